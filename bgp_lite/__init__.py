@@ -32,26 +32,6 @@ if TYPE_CHECKING:
     from bgp_lite.session import Changed as Changed
     from bgp_lite.session import Session as Session
 
-__all__ = [
-    "BgpError",
-    "Cease",
-    "Changed",
-    "Driver",
-    "Family",
-    "Listener",
-    "Path",
-    "PeerConfig",
-    "Prefix",
-    "Session",
-    "State",
-    "Timeout",
-    "UsageError",
-    "open_blocking_session",
-    "open_session",
-    "parse_community",
-    "parse_prefix",
-]
-
 __version__: Final = "0.2.0.dev0"
 """The next release of Crier, to which this library belongs (`crier/version.py`)."""
 
@@ -67,6 +47,8 @@ _MODULES: Final = {
     "prefix": ("Family", "Prefix", "parse_prefix"),
     "session": ("Changed", "Session"),
 }
+
+__all__ = [name for names in _MODULES.values() for name in names]
 
 
 def __getattr__(name: str) -> object:

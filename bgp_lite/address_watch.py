@@ -11,6 +11,7 @@ import anyio
 
 from bgp_lite import netlink
 from bgp_lite.addresses import interface_index
+from bgp_lite.socket_options import open_socket
 
 _RTMGRP_IPV4_IFADDR, _RTMGRP_IPV6_IFADDR = 0x10, 0x100
 COALESCE: Final = 0.2
@@ -21,14 +22,8 @@ class AddressWatch:
     """Use it in a `with` statement.  Raises OSError if the kernel allows no further socket."""
 
     def __init__(self) -> None:
-        self._sock = socket.socket(
-            socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE
-        )
-        try:
+        with open_socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as self._sock:
             self._sock.bind((0, _RTMGRP_IPV4_IFADDR | _RTMGRP_IPV6_IFADDR))
-        except BaseException:
-            self._sock.close()
-            raise
 
     def __enter__(self) -> Self:
         return self

@@ -7,7 +7,6 @@ costs no memory and gets only the newest state.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
@@ -67,7 +66,6 @@ class SessionEncoding:
     next_hops: Mapping[Family, bytes]
     """The session's own next hop for each family.  Routes of a family without next hop are not announced."""
     families: frozenset[Family]
-    max_message: int = MAX_MESSAGE
     extended_next_hop: bool = True
     """True if IPv4 routes may have an IPv6 next hop (RFC 8950)."""
 
@@ -279,7 +277,7 @@ class AdjRibOut:
         for family in sorted(encoding.families) if all_gone else ():
             gone = [prefix for prefix in all_gone if prefix.family is family]
             overhead = _EMPTY_UPDATE + (_UNREACH_HEAD if family is Family.IPV6 else 0)
-            for batch in _packed(gone, encoding.max_message - overhead):
+            for batch in _packed(gone, MAX_MESSAGE - overhead):
                 due = batch
                 if self._changes != changes:  # skip prefixes that are wanted again since the start
                     due = [prefix for prefix in batch if is_gone(prefix)]
@@ -290,10 +288,9 @@ class AdjRibOut:
                 if not nlri:
                     continue
                 if family is Family.IPV4:
-                    yield frame_update(struct.pack("!H", len(nlri)) + nlri + b"\0\0")
+                    yield frame_update(withdrawn=nlri)
                 else:
-                    attributes = encode_raw(unreach(family, nlri))
-                    yield frame_update(b"\0\0" + struct.pack("!H", len(attributes)) + attributes)
+                    yield frame_update(attributes=encode_raw(unreach(family, nlri)))
 
     def _announcements(
         self, changed: dict[Prefix, None], encoding: SessionEncoding, done: list[list[Prefix]]
@@ -308,10 +305,10 @@ class AdjRibOut:
             classic = family is Family.IPV4 and len(next_hop) == 4
             if classic:
                 fixed = before + encode_next_hop(next_hop) + after
-                room = encoding.max_message - _EMPTY_UPDATE - len(fixed)
+                room = MAX_MESSAGE - _EMPTY_UPDATE - len(fixed)
             else:
                 fixed = before + after
-                room = encoding.max_message - _EMPTY_UPDATE - len(fixed) - _REACH_HEAD - len(next_hop)
+                room = MAX_MESSAGE - _EMPTY_UPDATE - len(fixed) - _REACH_HEAD - len(next_hop)
             for batch in _packed(prefixes, room):
                 due = batch
                 if self._changes != changes:  # skip prefixes that have changed since the start
@@ -322,11 +319,10 @@ class AdjRibOut:
                 if not nlri:
                     continue
                 if classic:
-                    yield frame_update(b"\0\0" + struct.pack("!H", len(fixed)) + fixed + nlri)
+                    yield frame_update(attributes=fixed, nlri=nlri)
                 else:
                     # RFC 7606 §5.1: MP_REACH comes first, so that errors after it do not hide it.
-                    attributes = encode_raw(reach(family, next_hop, nlri)) + fixed
-                    yield frame_update(b"\0\0" + struct.pack("!H", len(attributes)) + attributes)
+                    yield frame_update(attributes=encode_raw(reach(family, next_hop, nlri)) + fixed)
 
     def _grouped(self, changed: dict[Prefix, None]) -> dict[tuple[Family, Path], list[Prefix]]:
         """Group the prefixes to announce by family and path.  One UPDATE can have only one of each."""

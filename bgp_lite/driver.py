@@ -78,7 +78,6 @@ class Driver:
         self._flush = anyio.Event()
         self._rearm = anyio.Event()
         self._connect = anyio.Event()
-        self._closed = anyio.Event()
         self._progress = anyio.Event()
         self._last_message = b""
         self._writing = False
@@ -130,14 +129,16 @@ class Driver:
         self.perform(self.session.stop(self._now(), cease, text))
         self.session.rib.export(Export.NORMAL)
         while self._stream is not None or self._adopted is not None:
-            await self._closed.wait()
+            await self._progress.wait()
 
     async def _drain(self, seconds: float) -> None:
         rib = self.session.rib
         try:
             rib.export(Export.LAST_RESORT)
             await self._wait_until_sent()
-            await self._wait_while_established(seconds)
+            with anyio.move_on_after(seconds):
+                while self.session.state is State.ESTABLISHED:
+                    await self._progress.wait()
             rib.export(Export.WITHDRAWN)
             await self._wait_until_sent()
         except anyio.get_cancelled_exc_class():
@@ -150,11 +151,6 @@ class Driver:
         self.send_changes()
         with anyio.move_on_after(FLUSH_TIMEOUT):
             while self.session.state is State.ESTABLISHED and not self._is_settled:
-                await self._progress.wait()
-
-    async def _wait_while_established(self, seconds: float) -> None:
-        with anyio.move_on_after(seconds):
-            while self.session.state is State.ESTABLISHED:
                 await self._progress.wait()
 
     @property
@@ -186,11 +182,12 @@ class Driver:
                     tasks.start_soon(self._router_finder.run)
                 self.perform(self.session.start(self._now()))
         finally:
+            # Without a NOTIFICATION, because only then a router with graceful restart keeps the routes.
             for stream in (self._stream, self._adopted):
                 if stream is not None:
                     stream.close()
             self._stream = self._adopted = None
-            self._closed.set()
+            self._notify_progress()
             self._stop_listening()
 
     def perform(self, effects: Iterable[Effect]) -> None:
@@ -232,17 +229,9 @@ class Driver:
             if self._adopted is None and self.session.state is not State.CONNECT:
                 continue
             self._last_message = b""
-            try:
-                with anyio.CancelScope() as self._connection_scope:
-                    await self._one_connection()
-                await self._close_stream()
-            except BaseException:
-                # The task was cancelled.  A router with graceful restart keeps the routes only if the
-                # connection is closed without a NOTIFICATION.
-                for stream in (self._stream, self._adopted):
-                    if stream is not None:
-                        stream.close()
-                raise
+            with anyio.CancelScope() as self._connection_scope:
+                await self._one_connection()
+            await self._close_stream()
 
     async def _one_connection(self) -> None:
         """Connect, or use a connection that the peer has opened.  Send and receive until it ends."""
@@ -381,17 +370,17 @@ class Driver:
                 await stream.send_last(self._last_message, NOTIFICATION_TIMEOUT)
         stream.close()
         self._writing = False
-        self._closed.set()
-        self._closed = anyio.Event()
+        self._notify_progress()
 
 
 async def dial(config: PeerConfig, peer: str) -> Connection:
     """Connect to the peer's address with the socket options of the session.  Raises OSError."""
     address = peer.partition("%")[0]
     family = options.family_of(address)
-    sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        options.prepare(sock, config, address)
+    with options.open_socket(family, socket.SOCK_STREAM, device=config.device) as sock:
+        options.tune(sock, config)
+        if config.password is not None:
+            options.set_key(sock, address, config.password)
         scope = 0
         if family is socket.AF_INET6 and config.scope and ipaddress.ip_address(address).is_link_local:
             scope = socket.if_nametoindex(config.scope)
@@ -400,10 +389,7 @@ async def dial(config: PeerConfig, peer: str) -> Connection:
         await connect(
             sock, (address, config.port, 0, scope) if family is socket.AF_INET6 else (address, config.port)
         )
-    except BaseException:
-        sock.close()
-        raise
-    return Connection(sock)
+        return Connection(sock)
 
 
 def canonical(address: str, interface: str | None) -> str:
@@ -427,10 +413,8 @@ def peer_address(stream: Connection) -> str:
 
 def local_address(stream: Connection) -> addresses.Ip:
     """Return this end's address in a connection."""
-    address = ipaddress.ip_address(stream.socket.getsockname()[0].partition("%")[0])
-    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
-        return address.ipv4_mapped
-    return address
+    text = stream.socket.getsockname()[0].partition("%")[0]
+    return ipaddress.ip_address(canonical(text, None))
 
 
 def local_addresses(stream: Connection) -> dict[Family, bytes]:
@@ -448,11 +432,8 @@ def _known_addresses() -> list[addresses.Address]:
 
 def is_distant(stream: Connection) -> bool:
     """Return True if the router is not on one of this host's networks."""
-    router = ipaddress.ip_address(peer_address(stream).partition("%")[0])
-    try:
-        return not addresses.on_link(router, addresses.addresses())
-    except OSError:
-        return False
+    router, known = ipaddress.ip_address(peer_address(stream).partition("%")[0]), _known_addresses()
+    return bool(known) and not addresses.on_link(router, known)
 
 
 def _place(config: PeerConfig, peer: str) -> str:

@@ -1,7 +1,8 @@
 """The BGP finite state machine as a table (RFC 4271 §8.2.2).
 
-`TRANSITIONS` has an entry for each event in each state: the action that `Session` takes, and the new state.
-A connection that the peer has opened does not appear here until its OPEN has arrived (`collision`).
+`TRANSITIONS` has the events that matter in each state, each with the action that `Session` takes, and the new
+state.  All others are ignored.  For example, without a connection a message can only come from one that was
+closed.  A connection that the peer has opened does not count until its OPEN has arrived (`Session.choose`).
 """
 
 from __future__ import annotations
@@ -43,19 +44,14 @@ class Event(Enum):
 class Action(Enum):
     """The reaction of the session to an event."""
 
-    NOTHING = "nothing"
     CONNECT = "connect"
     SEND_OPEN = "send OPEN"
-    CONFIRM = "check OPEN, send KEEPALIVE"
-    ADOPT = "take the peer's connection, send KEEPALIVE"
+    CONFIRM = "send KEEPALIVE"
     ESTABLISH = "session up"
     ALIVE = "restart the hold timer"
-    GO_IDLE = "close"
-    RETRY_LATER = "close, set the retry timer"
-    CEASE = "send NOTIFICATION cease, close"
-    HOLD = "send NOTIFICATION 4/0, close, set the retry timer"
-    UNEXPECTED = "send NOTIFICATION 5/x, close, set the retry timer"
-    REJECT = "send the error's NOTIFICATION, close, set the retry timer"
+    CLOSE = "close"
+    NOTIFY = "send the NOTIFICATION that belongs to the event, close"
+    UNEXPECTED = "send NOTIFICATION 5/x, close"
 
 
 UNEXPECTED_SUBCODE: Final = {State.OPEN_SENT: 1, State.OPEN_CONFIRM: 2, State.ESTABLISHED: 3}
@@ -64,76 +60,34 @@ UNEXPECTED_SUBCODE: Final = {State.OPEN_SENT: 1, State.OPEN_CONFIRM: 2, State.ES
 Row = dict[Event, tuple[Action, State]]
 
 _S, _A, _E = State, Action, Event
-# Without a connection, a message can only come from one that was closed.  Ignore it.
-_DEAF: Row = dict.fromkeys(
-    (_E.CONNECTED, _E.ACCEPTED, _E.OPEN, _E.KEEPALIVE, _E.UPDATE, _E.REFRESH, _E.NOTIFICATION, _E.BROKEN),
-    (_A.NOTHING, _S.IDLE),
-)
-
-
-def _stay(state: State, row: Row) -> Row:
-    return {event: (action, state) for event, (action, _) in row.items()}
-
-
-def _connected(state: State, expected: Row) -> Row:
-    """Return the transitions of a state that has a connection.
-
-    `expected` has the messages that are valid in this state.  All others are FSM errors (RFC 6608).
-    """
-    messages = (_E.OPEN, _E.KEEPALIVE, _E.UPDATE, _E.REFRESH)
-    unexpected: Row = dict.fromkeys(messages, (_A.UNEXPECTED, _S.ACTIVE))
-    return {
-        **unexpected,
-        _E.START: (_A.NOTHING, state),
-        _E.RETRY: (_A.NOTHING, state),
-        _E.CONNECTED: (_A.NOTHING, state),
-        _E.ACCEPTED: (_A.ADOPT, _S.OPEN_CONFIRM),
-        _E.STOP: (_A.CEASE, _S.IDLE),
-        _E.FAILED: (_A.RETRY_LATER, _S.ACTIVE),
-        _E.NOTIFICATION: (_A.RETRY_LATER, _S.ACTIVE),
-        _E.HOLD_EXPIRED: (_A.HOLD, _S.ACTIVE),
-        _E.BROKEN: (_A.REJECT, _S.ACTIVE),
-        **expected,
-    }
-
+_CONNECTED: Final[Row] = {
+    **dict.fromkeys((_E.OPEN, _E.KEEPALIVE, _E.UPDATE, _E.REFRESH), (_A.UNEXPECTED, _S.ACTIVE)),
+    _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
+    _E.STOP: (_A.NOTIFY, _S.IDLE),
+    _E.FAILED: (_A.CLOSE, _S.ACTIVE),
+    _E.NOTIFICATION: (_A.CLOSE, _S.ACTIVE),
+    _E.HOLD_EXPIRED: (_A.NOTIFY, _S.ACTIVE),
+    _E.BROKEN: (_A.NOTIFY, _S.ACTIVE),
+}
+"""The transitions of all states that have a connection.  Each of them accepts other messages."""
 
 TRANSITIONS: Final[dict[State, Row]] = {
-    _S.IDLE: {
-        **_DEAF,
-        _E.START: (_A.CONNECT, _S.CONNECT),
-        _E.STOP: (_A.NOTHING, _S.IDLE),
-        _E.RETRY: (_A.NOTHING, _S.IDLE),
-        _E.FAILED: (_A.NOTHING, _S.IDLE),
-        _E.HOLD_EXPIRED: (_A.NOTHING, _S.IDLE),
-    },
+    _S.IDLE: {_E.START: (_A.CONNECT, _S.CONNECT)},
     _S.CONNECT: {
-        **_stay(_S.CONNECT, _DEAF),
-        _E.START: (_A.NOTHING, _S.CONNECT),
-        _E.STOP: (_A.GO_IDLE, _S.IDLE),
-        _E.RETRY: (_A.NOTHING, _S.CONNECT),
+        _E.STOP: (_A.CLOSE, _S.IDLE),
         _E.CONNECTED: (_A.SEND_OPEN, _S.OPEN_SENT),
-        _E.ACCEPTED: (_A.ADOPT, _S.OPEN_CONFIRM),
-        _E.FAILED: (_A.RETRY_LATER, _S.ACTIVE),
-        _E.HOLD_EXPIRED: (_A.NOTHING, _S.CONNECT),
+        _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
+        _E.FAILED: (_A.CLOSE, _S.ACTIVE),
     },
     _S.ACTIVE: {
-        **_stay(_S.ACTIVE, _DEAF),
-        _E.START: (_A.NOTHING, _S.ACTIVE),
-        _E.STOP: (_A.GO_IDLE, _S.IDLE),
+        _E.STOP: (_A.CLOSE, _S.IDLE),
         _E.RETRY: (_A.CONNECT, _S.CONNECT),
-        _E.CONNECTED: (_A.NOTHING, _S.ACTIVE),
-        _E.ACCEPTED: (_A.ADOPT, _S.OPEN_CONFIRM),
-        _E.FAILED: (_A.NOTHING, _S.ACTIVE),
-        _E.HOLD_EXPIRED: (_A.NOTHING, _S.ACTIVE),
+        _E.ACCEPTED: (_A.CONFIRM, _S.OPEN_CONFIRM),
     },
-    _S.OPEN_SENT: _connected(_S.OPEN_SENT, {_E.OPEN: (_A.CONFIRM, _S.OPEN_CONFIRM)}),
-    _S.OPEN_CONFIRM: _connected(_S.OPEN_CONFIRM, {_E.KEEPALIVE: (_A.ESTABLISH, _S.ESTABLISHED)}),
-    _S.ESTABLISHED: _connected(
-        _S.ESTABLISHED,
-        {
-            _E.KEEPALIVE: (_A.ALIVE, _S.ESTABLISHED),
-            _E.UPDATE: (_A.ALIVE, _S.ESTABLISHED),
-            _E.REFRESH: (_A.ALIVE, _S.ESTABLISHED),
-        },
-    ),
+    _S.OPEN_SENT: {**_CONNECTED, _E.OPEN: (_A.CONFIRM, _S.OPEN_CONFIRM)},
+    _S.OPEN_CONFIRM: {**_CONNECTED, _E.KEEPALIVE: (_A.ESTABLISH, _S.ESTABLISHED)},
+    _S.ESTABLISHED: {
+        **_CONNECTED,
+        **dict.fromkeys((_E.KEEPALIVE, _E.UPDATE, _E.REFRESH), (_A.ALIVE, _S.ESTABLISHED)),
+    },
 }

@@ -5,19 +5,18 @@ from __future__ import annotations
 import errno
 import socket
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
 from bgp_lite import socket_options as options
-from bgp_lite.collision import Candidate
 from bgp_lite.connection import Connection, ConnectionLost
 from bgp_lite.driver import READ, Driver, canonical
 from bgp_lite.errors import Code, PeerError, UsageError
 from bgp_lite.messages import Notification
-from bgp_lite.wire import encode
+from bgp_lite.session import OPEN_HOLD
+from bgp_lite.wire import Framer, decode, encode
 
 if TYPE_CHECKING:
     import trio
@@ -27,18 +26,6 @@ NOTIFICATION_TIMEOUT: Final = 0.2
 """Longest time in seconds for sending a refusal."""
 RETRY: Final = 0.1
 """Seconds until the next attempt if the process has no free file descriptor."""
-
-
-@dataclass(slots=True, eq=False)
-class _Accepting:
-    driver: Driver
-    pending: anyio.CancelScope | None = None
-    """The cancel scope of the peer's newest connection.  It ends when the peer's OPEN has arrived."""
-
-    def cancel(self) -> None:
-        """Close the newest connection if the peer's OPEN has not arrived."""
-        if self.pending is not None:
-            self.pending.cancel()
 
 
 class Listener:
@@ -51,7 +38,10 @@ class Listener:
         """
         if not isinstance(port, int) or not 0 <= port <= 65535:
             raise UsageError(f"port: {port!r} is not in 0..65535")
-        self._drivers: dict[str, _Accepting] = {}
+        self._drivers: dict[str, Driver] = {}
+        """By the address of the peer."""
+        self._pending: dict[str, anyio.CancelScope] = {}
+        """The scope of each peer's newest connection.  It ends when the peer's OPEN has arrived."""
         self._sockets: list[socket.socket] = []
         wanted = [address] if address is not None else ["0.0.0.0", "::"]
         try:
@@ -75,15 +65,19 @@ class Listener:
             raise UsageError(f"the unnumbered peer at {config.interface} has no address to accept from")
         if config.password is not None:
             self._set_key(config.peer, config.password)
-        self._drivers[canonical(config.peer, config.scope)] = _Accepting(driver)
+        self._drivers[canonical(config.peer, config.scope)] = driver
 
     def remove(self, driver: Driver) -> None:
         config = driver.session.config
-        accepting = self._drivers.pop(canonical(config.peer, config.scope), None)
-        if accepting is not None:
-            accepting.cancel()
+        peer = canonical(config.peer, config.scope)
+        if self._drivers.pop(peer, None) is not None:
+            self._cancel_pending(peer)
             if config.password is not None:
                 self._set_key(config.peer, b"")
+
+    def _cancel_pending(self, peer: str) -> None:
+        if (scope := self._pending.pop(peer, None)) is not None:
+            scope.cancel()
 
     def close(self) -> None:
         for sock in self._sockets:
@@ -117,13 +111,14 @@ class Listener:
                 if problem.errno in (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM):
                     await anyio.sleep(RETRY)
                 continue  # the peer may have closed the connection already
-            accepting = self._drivers.get(canonical(source[0], None))
-            if accepting is None:
+            peer = canonical(source[0], None)
+            driver = self._drivers.get(peer)
+            if driver is None:
                 accepted.close()
                 continue
-            accepting.cancel()
-            accepting.pending = anyio.CancelScope()
-            tasks.start_soon(self._handle, accepting.driver, accepting.pending, Connection(accepted))
+            self._cancel_pending(peer)
+            self._pending[peer] = anyio.CancelScope()
+            tasks.start_soon(self._handle, driver, self._pending[peer], Connection(accepted))
 
     async def _handle(self, driver: Driver, scope: anyio.CancelScope, stream: Connection) -> None:
         adopted = False
@@ -138,16 +133,15 @@ class Listener:
 async def _receive_open(driver: Driver, stream: Connection) -> bool:
     """Wait for the peer's OPEN.  Return False if the connection must be closed."""
     config = driver.session.config
-    options.tune(stream.socket, config, config.peer)
-    refusal = Notification(Code.HOLD_TIMER, 0)
+    options.tune(stream.socket, config)
+    refusal, framer = Notification(Code.HOLD_TIMER, 0), Framer()
     try:
-        candidate = Candidate(driver.session, anyio.current_time())
-        with anyio.CancelScope(deadline=candidate.deadline):
-            await stream.send(candidate.open_message)
+        with anyio.move_on_after(OPEN_HOLD):
+            await stream.send(driver.session.greet())
             while data := await stream.receive(READ):
-                theirs = candidate.received(data)
-                if theirs is not None:
-                    driver.accept(stream, candidate.framer, theirs)
+                framer.feed(data)
+                if (frame := framer.next_frame()) is not None:
+                    driver.accept(stream, framer, driver.session.choose(decode(*frame)))
                     return True
             return False
     except PeerError as problem:
@@ -158,17 +152,11 @@ async def _receive_open(driver: Driver, stream: Connection) -> bool:
 
 def _listen(address: str, port: int) -> socket.socket:
     family = options.family_of(address)
-    sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
+    with options.open_socket(family, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family is socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, options.TTL)
-        else:
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, options.TTL)
+        options.set_ttl(sock)
         sock.bind((address, port))
         sock.listen(BACKLOG)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+        return sock

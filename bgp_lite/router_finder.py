@@ -12,6 +12,7 @@ from typing import Final
 import anyio
 
 from bgp_lite.router_discovery import ADVERTISEMENT, ALL_ROUTERS, HOP_LIMIT, SOLICITATION, Discovery
+from bgp_lite.socket_options import open_socket
 
 _ICMP6_FILTER: Final = 1
 _SIOCGIFHWADDR: Final = 0x8927
@@ -98,13 +99,12 @@ class RouterFinder:
 
 
 def _open(interface: str) -> socket.socket:
-    sock = socket.socket(socket.AF_INET6, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMPV6)
-    try:
+    protocol = socket.IPPROTO_ICMPV6
+    with open_socket(socket.AF_INET6, socket.SOCK_RAW, protocol, device=interface) as sock:
         # In this filter, a set bit blocks an ICMPv6 type.
         allowed = {SOLICITATION, ADVERTISEMENT}
         words = [sum(1 << bit for bit in range(32) if word * 32 + bit not in allowed) for word in range(8)]
-        sock.setsockopt(socket.IPPROTO_ICMPV6, _ICMP6_FILTER, struct.pack("=8I", *words))
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode() + b"\0")
+        sock.setsockopt(protocol, _ICMP6_FILTER, struct.pack("=8I", *words))
         scope = socket.if_nametoindex(interface)
         level = socket.IPPROTO_IPV6
         sock.setsockopt(level, socket.IPV6_MULTICAST_IF, scope)
@@ -113,10 +113,7 @@ def _open(interface: str) -> socket.socket:
         sock.setsockopt(level, socket.IPV6_RECVHOPLIMIT, 1)
         group = socket.inet_pton(socket.AF_INET6, ALL_ROUTERS) + struct.pack("@I", scope)
         sock.setsockopt(level, socket.IPV6_JOIN_GROUP, group)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+        return sock
 
 
 def _mac(sock: socket.socket, interface: str) -> bytes:

@@ -33,6 +33,7 @@ from bgp_lite.messages import (
     Capabilities,
     GracefulRestart,
     Keepalive,
+    Message,
     Notification,
     Open,
     RouteRefresh,
@@ -222,6 +223,25 @@ class Session:
         why = "BFD: the path to the router failed"
         return self._fire(Event.BROKEN, now, why, Notification(Code.CEASE, Cease.BFD_DOWN))
 
+    def greet(self) -> bytes:
+        """Return the OPEN for a connection that the peer has opened.  Raises PeerError to refuse it."""
+        if self.state is State.IDLE:
+            raise PeerError(Code.CEASE, Cease.REJECTED, "no session is wanted")
+        return encode(self.open_message())
+
+    def choose(self, message: Message) -> Open:
+        """Return the peer's OPEN if the connection that it has opened replaces the present one.
+
+        `message` is the first one on that connection.  Until it arrives, the connection does not affect the
+        session.  Raises PeerError if the connection must be refused.
+        """
+        if not isinstance(message, Open):
+            raise PeerError(Code.FSM, 1, f"{type(message).__name__} before the OPEN")
+        self.check(message)
+        if not self.prefers(message):
+            raise PeerError(Code.CEASE, Cease.COLLISION, "another connection is preferred")
+        return message
+
     def prefers(self, theirs: Open) -> bool:
         """Return True if a connection that the peer has opened replaces the present one (RFC 4271 §6.8).
 
@@ -248,9 +268,7 @@ class Session:
     ) -> list[Effect]:
         """Use a connection that the peer has opened, and close the present one.
 
-        Call this only if `prefers` returns True, and after the OPEN messages of both sides were sent on the
-        new connection.  `theirs` is the peer's OPEN.  `framer` has the octets that came after the peer's
-        OPEN.
+        `theirs` is the peer's OPEN, which `choose` has returned.  `framer` has the octets that came after it.
         """
         last = b""
         if self.state in (State.OPEN_SENT, State.OPEN_CONFIRM):
@@ -392,10 +410,10 @@ class Session:
     def _fire(
         self, event: Event, now: float, why: str, notification: Notification | None = None
     ) -> list[Effect]:
-        action, new = TRANSITIONS[self.state][event]
+        if (transition := TRANSITIONS[self.state].get(event)) is None:
+            return []
+        action, new = transition
         match action:
-            case Action.NOTHING:
-                return []
             case Action.CONNECT:
                 return [*self._enter(new, why), Connect()]
             case Action.SEND_OPEN:
@@ -404,7 +422,7 @@ class Session:
                 self._out += encode(self.open_message())
                 self.counters.opens_sent += 1
                 return [*self._enter(new, why), Flush()]
-            case Action.CONFIRM | Action.ADOPT:
+            case Action.CONFIRM:
                 self._retry_at = math.inf
                 self._negotiate(now)
                 self._send_keepalive()
@@ -414,12 +432,12 @@ class Session:
             case Action.ALIVE:
                 self._restart_hold(now)
                 return []
-            case Action.GO_IDLE | Action.RETRY_LATER:
+            case Action.CLOSE:
                 return self._leave(new, why, b"", now)
             case Action.UNEXPECTED:
                 notification = Notification(Code.FSM, UNEXPECTED_SUBCODE[self.state])
                 why = f"{event.value} in state {self.state.name}"
-            case Action.CEASE | Action.HOLD | Action.REJECT:
+            case Action.NOTIFY:
                 pass
         assert notification is not None
         self.counters.notifications_sent += 1
@@ -546,8 +564,7 @@ class Session:
         self.counters.keepalives_sent += 1
 
     def _refresh(self, family: Family) -> None:
-        if self._batches is not None:
-            self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
+        self._batches = None  # closes the generator, which puts its unsent changes back into `rib`
         theirs = self.peer_open.capabilities if self.peer_open else None
         enhanced = theirs is not None and theirs.enhanced_refresh
         if enhanced:

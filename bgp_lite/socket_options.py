@@ -1,14 +1,16 @@
-"""Sets the socket options of BGP sessions: MD5 signatures (RFC 2385), TTL security (RFC 5082), timeouts."""
+"""Opens sockets, and sets the options of BGP sessions: MD5 signatures (RFC 2385), TTL security (RFC 5082)."""
 
 from __future__ import annotations
 
 import ipaddress
 import socket
 import struct
-from collections.abc import Callable
-from typing import Final, Protocol
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
 
-from bgp_lite.config import DEFAULT_HOLD_TIME, PeerConfig
+if TYPE_CHECKING:
+    from bgp_lite.config import PeerConfig
 
 # Linux numbers that Python's socket module does not name (linux/in.h, linux/in6.h, linux/tcp.h).
 IP_MINTTL: Final = 21
@@ -22,11 +24,22 @@ CLASS_SELECTOR_6: Final = 0xC0
 """DSCP value CS6 in the TOS field, which marks routing traffic (RFC 4594)."""
 
 
-class Settable(Protocol):
-    """A socket."""
+@contextmanager
+def open_socket(
+    family: int, kind: int, protocol: int = 0, *, device: str | None = None
+) -> Iterator[socket.socket]:
+    """Open a socket that does not block, and close it if the `with` block fails.  Raises OSError.
 
-    @property
-    def setsockopt(self) -> Callable[..., None]: ...
+    `device`: the interface or VRF device to which it is bound.
+    """
+    sock = socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol)
+    try:
+        if device is not None:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode() + b"\0")
+        yield sock
+    except BaseException:
+        sock.close()
+        raise
 
 
 def family_of(address: str) -> socket.AddressFamily:
@@ -43,7 +56,7 @@ def md5_option(address: str, key: bytes) -> bytes:
     return struct.pack("=128sBBHi80s", sockaddr, 0, 0, len(key), 0, key)
 
 
-def set_key(sock: Settable, address: str, key: bytes) -> None:
+def set_key(sock: socket.socket, address: str, key: bytes) -> None:
     """Set the key for MD5 signatures of the TCP connections with a peer.  An empty key removes it.
 
     Raises OSError.
@@ -51,18 +64,25 @@ def set_key(sock: Settable, address: str, key: bytes) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, TCP_MD5SIG, md5_option(address, key))
 
 
-def prepare(sock: Settable, config: PeerConfig, peer: str) -> None:
-    """Set all options that a socket needs before it connects to the peer.  Raises OSError."""
-    tune(sock, config, peer)
-    if config.password is not None:
-        set_key(sock, peer, config.password)
-    if config.device is not None:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, config.device.encode() + b"\0")
+def set_ttl(sock: socket.socket, ttl: int = TTL) -> None:
+    if sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, ttl)
+    else:
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, ttl)
 
 
-def tune(sock: Settable, config: PeerConfig, peer: str) -> None:
+def mark(sock: socket.socket) -> None:
+    """Let switches and routers send the socket's packets before others."""
+    if sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CLASS_SELECTOR_6)
+    else:
+        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, CLASS_SELECTOR_6)
+
+
+def tune(sock: socket.socket, config: PeerConfig) -> None:
     """Set the options that each connection needs, whichever side has opened it.  Raises OSError."""
-    six = family_of(peer) is socket.AF_INET6
+    from bgp_lite.config import DEFAULT_HOLD_TIME  # `bgp_lite.bfd` does not need this module
+
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     # The kernel must close a dead connection after the hold time, not after 15 minutes.  If the hold timer is
     # off, only TCP keepalives notice a router without power.
@@ -71,13 +91,9 @@ def tune(sock: Settable, config: PeerConfig, peer: str) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
         sock.setsockopt(socket.IPPROTO_TCP, option, max(1, min(patience // 3, MAX_KEEPALIVE)))
-    if six:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, TTL)
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CLASS_SELECTOR_6)
-        if config.ttl_security:
-            sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MINHOPCOUNT, TTL)
-    else:
-        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, TTL)
-        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, CLASS_SELECTOR_6)
-        if config.ttl_security:
-            sock.setsockopt(socket.IPPROTO_IP, IP_MINTTL, TTL)
+    set_ttl(sock)
+    mark(sock)
+    if config.ttl_security and sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MINHOPCOUNT, TTL)
+    elif config.ttl_security:
+        sock.setsockopt(socket.IPPROTO_IP, IP_MINTTL, TTL)

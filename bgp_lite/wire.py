@@ -55,13 +55,11 @@ class Framer:
         Raises PeerError if the header is invalid.
         """
         buffer = self._buffer
-        if len(buffer) < HEADER:
-            # Check the marker even if the header is incomplete, because the peer may use another protocol.
-            if buffer and not MARKER.startswith(buffer[:16]):
-                raise PeerError(Code.HEADER, 1, "connection not synchronised: wrong marker")
-            return None
-        if buffer[:16] != MARKER:
+        # Check the marker even if the header is incomplete, because the peer may use another protocol.
+        if not MARKER.startswith(buffer[:16]):
             raise PeerError(Code.HEADER, 1, "connection not synchronised: wrong marker")
+        if len(buffer) < HEADER:
+            return None
         length, kind = struct.unpack_from("!HB", buffer, 16)
         try:
             message_type = Type(kind)
@@ -80,13 +78,13 @@ class Framer:
         return message_type, body
 
 
-def decode(kind: Type, body: bytes) -> Message:
+def decode(kind: Type, body: bytes, decode_prefixes: PrefixDecoder = decode_prefixes) -> Message:
     """Decode the body of a message.  Raises PeerError if it is invalid."""
     match kind:
         case Type.OPEN:
             return _decode_open(body)
         case Type.UPDATE:
-            return decode_update(body)
+            return decode_update(body, decode_prefixes)
         case Type.NOTIFICATION:
             return Notification(body[0], body[1], body[2:])
         case Type.KEEPALIVE:
@@ -107,7 +105,7 @@ def encode(message: Message) -> bytes:
             )
             return _frame(Type.OPEN, head + parameters)
         case Update():
-            return _frame(Type.UPDATE, _encode_update(message))
+            return _encode_update(message)
         case Notification(code, subcode, data):
             return _frame(Type.NOTIFICATION, bytes((code, subcode)) + data)
         case Keepalive():
@@ -116,8 +114,10 @@ def encode(message: Message) -> bytes:
             return _frame(Type.ROUTE_REFRESH, struct.pack("!HBB", afi, subtype, safi))
 
 
-def frame_update(body: bytes) -> bytes:
-    return _frame(Type.UPDATE, body)
+def frame_update(*, withdrawn: bytes = b"", attributes: bytes = b"", nlri: bytes = b"") -> bytes:
+    """Return an UPDATE with these fields, which are encoded already."""
+    lengths = struct.pack("!H", len(withdrawn)), struct.pack("!H", len(attributes))
+    return _frame(Type.UPDATE, lengths[0] + withdrawn + lengths[1] + attributes + nlri)
 
 
 def _frame(kind: Type, body: bytes) -> bytes:
@@ -169,7 +169,7 @@ def decode_update(body: bytes, decode_prefixes: PrefixDecoder = decode_prefixes)
                 if family is not None:
                     announced += decode_prefixes(nlri, family)
             case Attribute.MP_UNREACH:
-                family, nlri = _decode_unreach(attribute.value)
+                family, nlri = _family(attribute.value), attribute.value[3:]
                 if family is not None:
                     withdrawn += decode_prefixes(nlri, family)
                     alone = len(attributes_field) <= 7 and not (withdrawn_field or nlri_field)
@@ -209,10 +209,6 @@ def _decode_reach(value: bytes) -> tuple[Family | None, bytes, bytes]:
     return family, value[4 : 4 + value[3]], value[5 + value[3] :]
 
 
-def _decode_unreach(value: bytes) -> tuple[Family | None, bytes]:
-    return _family(value), value[3:]
-
-
 def reach(family: Family, next_hop: bytes, nlri: bytes) -> RawAttribute:
     """Return the attribute MP_REACH_NLRI, which announces prefixes (RFC 4760 §3)."""
     head = struct.pack("!HBB", family, UNICAST, len(next_hop))
@@ -243,10 +239,4 @@ def _encode_update(update: Update) -> bytes:
     withdrawn = nlri(update.withdrawn, Family.IPV4)
     attributes = multi + b"".join(encode_raw(attribute) for attribute in update.attributes)
     announced = nlri(update.announced, Family.IPV4) if classic else b""
-    return (
-        struct.pack("!H", len(withdrawn))
-        + withdrawn
-        + struct.pack("!H", len(attributes))
-        + attributes
-        + announced
-    )
+    return frame_update(withdrawn=withdrawn, attributes=attributes, nlri=announced)

@@ -10,9 +10,8 @@ async with open_member(config) as member:
         print(event, member.members())
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from .blocking import BlockingMember, open_blocking_member
 from .config import Address, Config
 from .delegate import Delegate
 from .driver import Member
@@ -39,6 +38,9 @@ from .opening import open_member
 from .statistics import Statistics
 from .wire.keyring import Keyring, metallb_key
 from .wire.messages import State
+
+if TYPE_CHECKING:
+    from .blocking import BlockingMember, open_blocking_member
 
 __version__: Final = "0.2.0.dev0"
 """The next release of Crier, to which this library belongs (`crier/version.py`)."""
@@ -78,6 +80,15 @@ __all__ = [
     "open_blocking_member",
     "open_member",
 ]
+
+
+def __getattr__(name: str) -> object:
+    """Import `blocking` on its first use, because it takes memory that asynchronous programs do not need."""
+    if name in ("BlockingMember", "open_blocking_member"):
+        from . import blocking
+
+        return getattr(blocking, name)
+    raise AttributeError(f"module 'memberlist' has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

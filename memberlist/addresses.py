@@ -46,8 +46,6 @@ def parse_join(text: str, default_port: int, *, name_required: bool = False) -> 
         host, _, port_text = rest.partition(":")
     if not host:
         raise JoinError(f"{text!r}: there is no host")
-    if ":" in host and not _is_ipv6(host):
-        raise JoinError(f"{text!r}: {host!r} is no IPv6 address, and a name has no colons")
     check_host(host)
     if not port_text:
         return host, default_port
@@ -64,17 +62,12 @@ def check_host(host: str) -> None:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(host)
         return
+    if ":" in host:
+        raise JoinError(f"{host!r} is no IPv6 address, and a name has no colons")
     if NUMERIC_END.search(host):
         raise JoinError(f"{host!r} is no IP address")
     if NO_NAME.search(host):
         raise JoinError(f"{host!r} is no host name; give each host as a text of its own")
-
-
-def _is_ipv6(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).version == 6
-    except ValueError:
-        return False
 
 
 async def resolve(host: str, port: int) -> list[Address]:

@@ -97,5 +97,3 @@ class Broadcasts:
         del self._by_name[item.name]
         if item.token is not None:
             self._finished.append(item.token)
-        if not self._items:
-            self._next_id = 0

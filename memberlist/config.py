@@ -7,12 +7,10 @@ import math
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from .errors import ConfigError
-
-if TYPE_CHECKING:
-    from .wire.keyring import Keyring
+from .wire.keyring import Keyring
 
 Address: TypeAlias = tuple[str, int]
 """An IP address as text, and a port."""
@@ -141,7 +139,7 @@ class Config:
             raise ConfigError(
                 f"probe_timeout: {self.probe_timeout} exceeds probe_interval, {self.probe_interval}"
             )
-        if not _is_keyring(self.keyring):  # the error must not contain the keys
+        if not isinstance(self.keyring, Keyring | None):  # the error must not contain the keys
             raise ConfigError(f"keyring: {type(self.keyring).__name__} is no Keyring; write Keyring([key])")
         if self.ping_hosts and not self.watch:
             raise ConfigError("ping_hosts: has no effect without watch=True")
@@ -229,32 +227,22 @@ def _seconds(low: float, high: float = 86400.0) -> Callable[[object], bool]:
     return check
 
 
-def _flag(value: object) -> bool:
-    return isinstance(value, bool)
-
-
 def _is_name(value: object) -> bool:
     return isinstance(value, str) and 0 < len(value.encode("utf-8", "surrogateescape")) <= MAX_NAME
 
 
-def _is_address(value: object, *, lowest_port: int = 0) -> bool:
+def _is_address(value: object) -> bool:
     if not (isinstance(value, tuple) and len(value) == 2 and isinstance(value[0], str)):
         return False
     try:
         ipaddress.ip_address(value[0])
     except ValueError:
         return False
-    return _whole(lowest_port, 65535)(value[1])
+    return _whole(0, 65535)(value[1])
 
 
 def _is_advertised(value: Address | None) -> bool:
     return value is None or (_is_address(value) and not ipaddress.ip_address(value[0]).is_unspecified)
-
-
-def _is_keyring(value: object) -> bool:
-    from .wire.keyring import Keyring
-
-    return value is None or isinstance(value, Keyring)
 
 
 def _is_versions(value: object) -> bool:
@@ -281,17 +269,12 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
         lambda value: isinstance(value, str) and len(value.encode("utf-8", "surrogateescape")) <= MAX_LABEL,
         f"a text of at most {MAX_LABEL} octets",
     ),
-    ("skip_inbound_label_check", _flag, "True or False"),
-    ("verify_incoming", _flag, "True or False"),
-    ("verify_outgoing", _flag, "True or False"),
-    ("compress", _flag, "True or False"),
     ("protocol_version", _whole(1, 5), "a whole number from 1 to 5"),
     ("delegate_version", _is_versions, "three whole numbers from 0 to 255"),
     ("udp_buffer_size", _whole(512, 65507), "a whole number from 512 to 65507"),
     ("probe_interval", _seconds(0), "seconds, 0 (never) to 86400"),
     ("probe_timeout", _seconds(0.001), "seconds, 0.001 to 86400"),
     ("indirect_checks", _whole(0, 100), "a whole number from 0 to 100"),
-    ("tcp_pings", _flag, "True or False"),
     ("suspicion_mult", _whole(1, 100), "a whole number from 1 to 100"),
     ("suspicion_max_timeout_mult", _whole(1, 100), "a whole number from 1 to 100"),
     ("awareness_max", _whole(1, 100), "a whole number from 1 to 100"),
@@ -302,11 +285,12 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
     ("push_pull_interval", _seconds(0), "seconds, 0 (never) to 86400"),
     ("tcp_timeout", _seconds(0.001), "seconds, 0.001 to 86400"),
     ("dead_node_reclaim_time", _seconds(0, math.inf), "seconds, 0 (never) or more"),
-    ("require_node_names", _flag, "True or False"),
     ("cidrs_allowed", _is_networks, "None or a tuple of ipaddress networks"),
-    ("watch", _flag, "True or False"),
-    ("ping_hosts", _flag, "True or False"),
-    ("observe", _flag, "True or False"),
     ("watchers", _whole(1, 9), "a whole number from 1 to 9"),
     ("watch_interval", _seconds(0.01, 10), "seconds, 0.01 to 10"),
+    *(
+        (name, lambda value: isinstance(value, bool), "True or False")
+        for name, setting in Config.__dataclass_fields__.items()
+        if isinstance(setting.default, bool)
+    ),
 )

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 import logging
 import random
 from collections.abc import Iterable, Sequence
@@ -30,7 +31,7 @@ from .host_monitor import HostReport
 from .incarnation_reset import IncarnationReset
 from .indirect_ping import IndirectPings
 from .log_limit import LimitedLog
-from .member import MemberRecord, address_octets, address_text, remote_node, return_address
+from .member import MemberRecord, address_text, remote_node, return_address
 from .membership import Broadcast, MembershipEffect, MemberTable, NotifySuspect, Refutation, Unrefutable
 from .piggyback import Piggyback
 from .probe import Probe
@@ -127,7 +128,7 @@ class Core:
         `incarnation` should be the Unix time in seconds.  It is then greater than before a restart, so other
         members ignore old messages about this member.
         """
-        address, meta = address_octets(self._address), self.delegate.node_meta()
+        address, meta = ipaddress.ip_address(self._address).packed, self.delegate.node_meta()
         return self._apply(self.table.start(address, meta, now, incarnation=incarnation), now)
 
     def update(self, now: float) -> tuple[int, list[Effect]]:
@@ -454,17 +455,17 @@ class Core:
         While packets are unread, extend only those of the fast failure detector, because the packets may
         contain answers.  SWIM's deadlines continue, or a flood of packets could keep dead members alive.
         """
-        late = now - self.next_deadline()
+        late, since_tick = now - self.next_deadline(), now - self._ticked_at
         if drained and late > LATE:
             self.late_count += 1
             if self._lateness.take(now):
                 self.table.delay_suspicions(late)
                 if self.detector is not None:
-                    self.detector.delay(late, now)
+                    self.detector.delay(min(late, since_tick), now)  # the last call may have extended them
                 if self._probe is not None:
                     self._probe.delay(late)
         elif not drained and self.detector is not None:
-            self.detector.delay(now - self._ticked_at, now)
+            self.detector.delay(since_tick, now)
         self._ticked_at = now
 
     # ----------------------------------------------------------------------------------- probing

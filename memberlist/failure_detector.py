@@ -414,7 +414,7 @@ class FailureDetector:
     def _check_silent(self, monitored: MonitoredMember, now: float) -> list[Effect]:
         """Take the next step with a member that does not answer pings."""
         if monitored.suspected:
-            return self._vote_sender.send_to_all(monitored, now) if now >= monitored.vote_at else []
+            return self._vote_again(monitored, now) if now >= monitored.vote_at else []
         if now < monitored.next_step_at(self._interval):
             return []
         if monitored.indirect_since is None:
@@ -425,6 +425,19 @@ class FailureDetector:
         effects = self._ping_indirectly(monitored, now)
         if now - max(since, self._received_at) >= ISOLATED_AFTER * self._interval:
             effects += self._mark_isolated()
+        return effects
+
+    def _vote_again(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+        """Repeat the vote against a member.
+
+        If the other watchers do not agree, this member may have been cut off from them meanwhile.
+        """
+        effects = self._vote_sender.send_to_all(suspect, now)
+        if suspect.member.reachable:
+            tested_at = max(self._network_tests.values(), default=now)
+            if self._received_at < tested_at <= now - ISOLATED_AFTER * self._interval:
+                return effects + self._mark_isolated()
+            effects += self._ping_indirectly(suspect, now)
         return effects
 
     def _start_indirect_pings(self, monitored: MonitoredMember, now: float) -> list[Effect]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 from dataclasses import dataclass, field
 from typing import Final
 
 from .config import Address
 from .events import Node
-from .suspicion import Suspicion
 from .wire.messages import Alive, IndirectPing, Ping, PushNodeState, State
 
 MAPPED: Final = bytes(10) + b"\xff\xff"
@@ -30,11 +28,6 @@ def address_text(addr: bytes) -> str:
     return socket.inet_ntop(socket.AF_INET6, addr)
 
 
-def address_octets(text: str) -> bytes:
-    """Return an address as 4 or 16 octets.  Raises ValueError if the text is not an IP address."""
-    return ipaddress.ip_address(text).packed
-
-
 @dataclass(slots=True, kw_only=True, eq=False)
 class MemberRecord:
     """The entry of one member in the member table."""
@@ -49,7 +42,6 @@ class MemberRecord:
     incarnation: int
     state: State
     changed_at: float
-    suspicion: Suspicion | None = None
     unreachable: bool = False
     """True if the fast failure detector cannot reach the member."""
     former: tuple[bytes, int] = (b"", 0)

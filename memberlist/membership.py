@@ -163,7 +163,7 @@ class MemberTable:
                 return []
             if not self.may_move(member, now):
                 return _conflict(member, message, now)
-        self._clear_suspicion(member)
+        self._suspicions.pop(member.name, None)
         return self._replace(member, message, now)
 
     def _alive_about_us(self, message: Alive, now: float) -> list[MembershipEffect]:
@@ -226,14 +226,14 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is None or not is_current(message, member):
             return self._find_unrefutable(message)
-        if member.suspicion is not None:
-            return [Broadcast(message.node, message)] if member.suspicion.confirm(message.sender, now) else []
+        if (suspicion := self._suspicions.get(member.name)) is not None:
+            return [Broadcast(message.node, message)] if suspicion.confirm(message.sender, now) else []
         if member.state is not State.ALIVE:
             return []
         if member is self.me:
             return [] if self.leaving else self._refute(message.incarnation)
         member.incarnation, member.state, member.changed_at = message.incarnation, State.SUSPECT, now
-        member.suspicion = self._suspicions[member.name] = self._new_suspicion(message.sender, now)
+        self._suspicions[member.name] = self._new_suspicion(message.sender, now)
         return [Broadcast(message.node, message), Suspected(member.node(), message.sender)]
 
     def dead(self, message: Dead, now: float) -> list[MembershipEffect]:
@@ -244,7 +244,7 @@ class MemberTable:
         member = self.members.get(message.node)
         if member is None or not is_current(message, member):
             return self._find_unrefutable(message)
-        self._clear_suspicion(member)
+        self._suspicions.pop(member.name, None)
         if member.gone:
             return []
         if member is self.me and not self.leaving:
@@ -323,11 +323,6 @@ class MemberTable:
             now=now,
             notice=min(config.probe_timeout, shortest),
         )
-
-    def _clear_suspicion(self, member: MemberRecord) -> None:
-        if member.suspicion is not None:
-            member.suspicion = None
-            del self._suspicions[member.name]
 
     # -------------------------------------------------------------------------------- choosing members
 

@@ -11,11 +11,10 @@ from .delegate import SafeDelegate
 from .effects import SendPacket
 from .membership import MemberTable
 from .wire import codec
-from .wire.keyring import overhead
+from .wire.keyring import OVERHEAD
 from .wire.messages import PacketMessage, State, User
+from .wire.packet import MAX_PARTS, split
 
-MAX_PARTS: Final = 127
-"""Limit for the messages in one compound message.  Old versions of hashicorp/memberlist misread more."""
 PART_OVERHEAD: Final = 2
 """Octets that a compound message adds to each message in it."""
 USER_OVERHEAD: Final = 3
@@ -42,8 +41,7 @@ class Piggyback:
         targets = self._table.sample(
             self._config.gossip_nodes,
             lambda member: (
-                member.state in (State.ALIVE, State.SUSPECT)
-                or (member.state is State.DEAD and now - member.changed_at <= patience)
+                not member.gone or (member.state is State.DEAD and now - member.changed_at <= patience)
             ),
         )
         packets: list[SendPacket] = []
@@ -51,9 +49,7 @@ class Piggyback:
             messages = self._take(self._config.udp_buffer_size - 2 - self.overhead())
             if not messages:
                 break
-            for start in range(0, len(messages), MAX_PARTS):
-                parts = tuple(messages[start : start + MAX_PARTS])
-                packets.append(SendPacket(member.to, parts, member.speaks(5)))
+            packets += [SendPacket(member.to, tuple(parts), member.speaks(5)) for parts in split(messages)]
         return packets
 
     def with_piggyback(self, to: Address, message: PacketMessage) -> SendPacket:
@@ -69,7 +65,7 @@ class Piggyback:
         config = self._config
         encrypting = config.keyring is not None and len(config.keyring) and config.verify_outgoing
         version = 0 if config.protocol_version == 1 else 1
-        return self._label_octets + (overhead(version) if encrypting else 0)
+        return self._label_octets + (OVERHEAD[version] if encrypting else 0)
 
     def _take(self, room: int) -> list[bytes]:
         limit = timing.retransmit_limit(len(self._table.members), mult=self._config.retransmit_mult)

@@ -11,7 +11,7 @@ import os
 import select
 import socket
 import time
-from typing import Final, Protocol
+from typing import Final, TypeAlias
 
 import anyio
 
@@ -22,32 +22,6 @@ ABSOLUTE: Final = 1
 """The flag TFD_TIMER_ABSTIME: the timer has an absolute time."""
 NEVER: Final = 4e9
 """Latest deadline that the timer gets, in seconds since the machine started: 127 years."""
-
-
-class Poller(Protocol):
-    """Waits until the UDP socket is readable or a deadline passes.
-
-    `TimerPoller` and `ScopePoller` implement it.
-    """
-
-    def set(self, at: float) -> None:
-        """Set the deadline for the current or next `wait`, on the event loop's clock."""
-
-    async def wait(self) -> None:
-        """Wait until the socket is readable or the deadline has passed."""
-
-    def readable(self) -> bool:
-        """Return False if the socket has nothing to read.
-
-        This call is much cheaper than an attempt to read.
-        """
-
-    def close(self) -> None: ...
-
-
-def poller(udp: socket.socket) -> Poller:
-    """Return the poller that this system supports."""
-    return TimerPoller(udp) if _create is not None else ScopePoller(udp)
 
 
 class TimerPoller:
@@ -69,6 +43,7 @@ class TimerPoller:
         self._offset = clock()() - time.monotonic()
 
     def set(self, at: float) -> None:
+        """Set the deadline for the current or next `wait`, on the event loop's clock."""
         if at == self._at:
             return
         self._at = at
@@ -79,9 +54,14 @@ class TimerPoller:
         _set(self._timer, ABSOLUTE, setting, None)
 
     async def wait(self) -> None:
+        """Wait until the socket is readable or the deadline has passed."""
         await anyio.wait_readable(self._either_fd)
 
     def readable(self) -> bool:
+        """Return False if the socket has nothing to read.
+
+        This call is much cheaper than an attempt to read.
+        """
         return bool(self._udp.poll(0))
 
     def close(self) -> None:
@@ -91,7 +71,7 @@ class TimerPoller:
 
 
 class ScopePoller:
-    """Waits with the event loop's deadlines.  For systems without timerfd."""
+    """Does the same with the event loop's deadlines.  For systems without timerfd."""
 
     def __init__(self, udp: socket.socket) -> None:
         self._udp, self._at = udp, 0.0
@@ -109,6 +89,14 @@ class ScopePoller:
 
     def close(self) -> None:
         pass
+
+
+Poller: TypeAlias = TimerPoller | ScopePoller
+
+
+def poller(udp: socket.socket) -> Poller:
+    """Return the poller that this system supports."""
+    return TimerPoller(udp) if _create is not None else ScopePoller(udp)
 
 
 class _Setting(ctypes.Structure):

@@ -199,7 +199,7 @@ class Simulation:
         """Stop the process of a member for some seconds.  It receives its packets afterwards."""
         host = self.hosts[name]
         host.frozen_until = max(host.frozen_until, self.now + seconds)
-        self._wake_at(host.frozen_until, host)
+        self._at(host.frozen_until, host)
 
     def jump(self, name: str, seconds: float) -> None:
         """Set the clock of a host forward, as on a machine that resumes after a suspend."""
@@ -259,13 +259,9 @@ class Simulation:
 
     # -------------------------------------------------------------------------------------- details
 
-    def _at(self, when: float, due: Callable[[], None]) -> None:
+    def _at(self, when: float, due: _Datagram | Host | Callable[[], None]) -> None:
         self._number += 1
         heapq.heappush(self._agenda, (when, self._number, due))
-
-    def _wake_at(self, when: float, host: Host) -> None:
-        self._number += 1
-        heapq.heappush(self._agenda, (when, self._number, host))
 
     def _rearm(self, host: Host) -> None:
         deadline = host.core.next_deadline()
@@ -276,7 +272,7 @@ class Simulation:
             host.wake_at = at
             if self._lateness:
                 at += self._random() * self._lateness
-            self._wake_at(max(at, self.now), host)
+            self._at(max(at, self.now), host)
 
     def _wake(self, host: Host) -> None:
         if not host.running or self.now < host.frozen_until:
@@ -333,9 +329,7 @@ class Simulation:
             when = self.now + self._delay()
             if network.slow:
                 when += network.slow.get(name, 0.0)
-            self._number += 1
-            datagram = _Datagram(effect.to[0], messages, host.address)
-            heapq.heappush(self._agenda, (when, self._number, datagram))
+            self._at(when, _Datagram(effect.to[0], messages, host.address))
 
     def _carry(self, effect: SendPacket) -> Sequence[PacketMessage]:
         if self._wire is None:

@@ -20,7 +20,6 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup, TaskStatus
 
-from bgp_lite import diagnosis
 from bgp_lite.addresses import source_address
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.bfd.session import Changed, Effect, Profile, Send, Session
@@ -232,6 +231,8 @@ class Driver:
             running.taken = running.taken + 1 if seen else 0
             running.check_at = now + LISTEN
             if running.taken > 1:  # after a restart, the peer may still send packets for the earlier process
+                from bgp_lite import diagnosis  # memory, only if it is needed
+
                 problem = diagnosis.bfd_of_another_program(running.peer.address)
             if not seen:
                 problem = self._reopen(running, listen=False)
@@ -272,6 +273,8 @@ class Driver:
 
     @staticmethod
     def _explain(running: Running, now: float) -> str:
+        from bgp_lite import diagnosis
+
         peer, session = running.peer, running.session
         heard = running.heard_at > now - CHECK
         return diagnosis.bfd_not_up(

@@ -8,12 +8,20 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from bgp_lite.bfd.packet import ControlPacket, Diagnostic, State
-from bgp_lite.bfd.state import next_state
 from bgp_lite.errors import UsageError
 
 SLOW_TX: Final = 1.0
 """Shortest time between two packets while the session is not up, in seconds (RFC 5880 §6.8.3)."""
 _US: Final = 1_000_000
+
+TRANSITIONS: Final[dict[State, dict[State, State]]] = {
+    State.ADMIN_DOWN: {},  # only the operator can end this state
+    State.DOWN: {State.DOWN: State.INIT, State.INIT: State.UP},
+    State.INIT: {State.INIT: State.UP, State.UP: State.UP, State.ADMIN_DOWN: State.DOWN},
+    State.UP: {State.DOWN: State.DOWN, State.ADMIN_DOWN: State.DOWN},
+}
+"""The next state of this end, by its present state and the state in the received packet (RFC 5880 §6.8.6).
+If there is no entry, the state does not change."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,21 +43,18 @@ class Profile:
     send none."""
 
     def __post_init__(self) -> None:
-        for name in ("detect_multiplier", "minimum_ttl"):
-            if not isinstance(getattr(self, name), int):
-                raise UsageError(f"{name}: {getattr(self, name)!r} is not a whole number")
+        for name, low, high in (("detect_multiplier", 2, 255), ("minimum_ttl", 1, 254)):
+            value = getattr(self, name)
+            if not isinstance(value, int):
+                raise UsageError(f"{name}: {value!r} is not a whole number")
+            if not low <= value <= high:
+                raise UsageError(f"{name}: {value} is not in {low}..{high}")
         for name in ("transmit_interval", "receive_interval", "echo_interval"):
-            if not isinstance(getattr(self, name), int | float):
-                raise UsageError(f"{name}: {getattr(self, name)!r} is not a number")
-        for name in ("transmit_interval", "receive_interval"):
-            if not 0.010 <= getattr(self, name) <= 60:
-                raise UsageError(f"{name}: {getattr(self, name)} s is not in 0.010..60")
-        if self.echo_interval and not 0.010 <= self.echo_interval <= 60:
-            raise UsageError(f"echo_interval: {self.echo_interval} s is not in 0.010..60")
-        if not 2 <= self.detect_multiplier <= 255:
-            raise UsageError(f"detect_multiplier: {self.detect_multiplier} is not in 2..255")
-        if not 1 <= self.minimum_ttl <= 254:
-            raise UsageError(f"minimum_ttl: {self.minimum_ttl} is not in 1..254")
+            value = getattr(self, name)
+            if not isinstance(value, int | float):
+                raise UsageError(f"{name}: {value!r} is not a number")
+            if not 0.010 <= value <= 60 and (value or name != "echo_interval"):
+                raise UsageError(f"{name}: {value} s is not in 0.010..60")
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,12 +132,13 @@ class Session:
         effects: list[Effect] = []
         if self.state is State.ADMIN_DOWN:
             return effects
-        new = next_state(self.state, packet.state)
+        new = TRANSITIONS[self.state].get(packet.state, self.state)
         if new is not self.state:
             diagnostic = Diagnostic.NEIGHBOR_DOWN if new is State.DOWN else self.local_diag
             effects += self._enter(new, diagnostic, now)
         self._detect_at = now + self.detection_time
-        self._pace(now)
+        # Send the next packet earlier if the interval has become shorter.
+        self._tx_at = min(self._tx_at, now + self.transmit_interval)
         if packet.poll:
             effects.append(Send(self._packet(final=True)))
         return effects
@@ -208,10 +214,6 @@ class Session:
         if self._may_send:
             effects.append(Send(self._packet()))  # informs the peer of the new state at once
         return effects
-
-    def _pace(self, now: float) -> None:
-        """Send the next packet earlier if the interval has become shorter."""
-        self._tx_at = min(self._tx_at, now + self.transmit_interval)
 
     def _jittered(self, interval: float) -> float:
         """Return an interval shortened at random to 75..100 % (RFC 5880 §6.8.7)."""

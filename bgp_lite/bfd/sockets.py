@@ -15,13 +15,14 @@ import os
 import random
 import socket
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.errors import UsageError
+from bgp_lite.socket_options import mark, open_socket, set_ttl
 
 SINGLE_HOP: Final = 3784
 """UDP port for sessions with a peer on the same network (RFC 5881)."""
@@ -123,59 +124,31 @@ class Sockets:
     @classmethod
     def open(cls, peer: Peer, *, echo: bool, rng: random.Random) -> Sockets:
         """Open the sockets.  Raises OSError."""
-        opened: list[socket.socket] = []
-        try:
-            opened.append(sender := _open_sender(peer, rng))
+        with ExitStack() as opened:
+            sender = opened.enter_context(_open_sender(peer, rng))
             local = str(sender.getsockname()[0])
-            opened.append(receiver := _open_receiver(peer, local, peer.port))
+            receiver = opened.enter_context(_open_receiver(peer, local, peer.port))
             returning = None
             if echo and not peer.multihop:
-                opened.append(returning := _open_receiver(peer, local, ECHO))
-                _set_ttl(returning, RETURNED_TTL)
-        except BaseException:
-            for sock in opened:
-                sock.close()
-            raise
-        return cls(sender, receiver, returning, local, peer.interface_index)
+                returning = opened.enter_context(_open_receiver(peer, local, ECHO))
+                set_ttl(returning, RETURNED_TTL)
+            sockets = cls(sender, receiver, returning, local, peer.interface_index)
+            opened.pop_all()  # they stay open
+            return sockets
 
     @property
     def all(self) -> tuple[socket.socket, ...]:
         return tuple(sock for sock in (self.sender, self.receiver, self.echo) if sock is not None)
 
 
-def _open(peer: Peer) -> socket.socket:
-    sock = socket.socket(peer.family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    if peer.device is not None:
-        try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, peer.device.encode() + b"\0")
-        except BaseException:
-            sock.close()
-            raise
-    return sock
-
-
-def _set_ttl(sock: socket.socket, ttl: int) -> None:
-    if sock.family == socket.AF_INET6:
-        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, ttl)
-    else:
-        sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, ttl)
-
-
 def _open_sender(peer: Peer, rng: random.Random) -> socket.socket:
-    sock = _open(peer)
-    try:
-        _set_ttl(sock, 255)
-        if sock.family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, 0xC0)
-        else:
-            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, 0xC0)
+    with open_socket(peer.family, socket.SOCK_DGRAM, device=peer.device) as sock:
+        set_ttl(sock)
+        mark(sock)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, 6)
         _bind_source_port(sock, peer, rng)
         sock.connect(peer.endpoint(peer.port))
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+        return sock
 
 
 def _bind_source_port(sock: socket.socket, peer: Peer, rng: random.Random) -> None:
@@ -189,8 +162,7 @@ def _bind_source_port(sock: socket.socket, peer: Peer, rng: random.Random) -> No
 
 
 def _open_receiver(peer: Peer, local: str, port: int) -> socket.socket:
-    sock = _open(peer)
-    try:
+    with open_socket(peer.family, socket.SOCK_DGRAM, device=peer.device) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # other programs may use the port
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         if sock.family == socket.AF_INET6:
@@ -205,10 +177,7 @@ def _open_receiver(peer: Peer, local: str, port: int) -> socket.socket:
             why = f"another program on this host uses UDP port {port} and does not share it"
             raise OSError(errno.EADDRINUSE, why) from None
         sock.connect(peer.endpoint(0))  # port 0: packets from all ports of the peer
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+        return sock
 
 
 class Guard:
@@ -220,16 +189,11 @@ class Guard:
     def __init__(self, peer: Peer) -> None:
         """Raises OSError, for example without CAP_NET_RAW."""
         self._port = peer.port
-        self.sock = socket.socket(peer.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_UDP)
-        try:
-            if peer.device is not None:
-                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, peer.device.encode() + b"\0")
+        protocol = socket.IPPROTO_UDP
+        with open_socket(peer.family, socket.SOCK_RAW, protocol, device=peer.device) as self.sock:
             if peer.local is not None:
                 self.sock.bind(peer.own_endpoint(peer.local, 0))
             self.sock.connect(peer.endpoint(0))
-        except BaseException:
-            self.sock.close()
-            raise
 
     def sees_session(self) -> bool:
         """Read the packets that have arrived.  Return True if one of them belongs to a session."""

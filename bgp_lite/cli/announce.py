@@ -9,9 +9,9 @@ import random
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path as FilePath
 from typing import Final
@@ -144,75 +144,96 @@ def _leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]
             yield problem
 
 
-@dataclass(slots=True)
 class _Peer:
-    config: PeerConfig
-    session: Session
-    driver: Driver
-    start_bfd: Callable[[str], None] | None = None
-    """Starts BFD with the router.  The argument is the router's address."""
-    bfd_address: str | None = None
-    bfd: Running | None = None
+    """A router: the BGP session with it and, with a profile, BFD."""
 
+    def __init__(self, config: PeerConfig, report: Report, bfd: BfdDriver, profile: Profile | None) -> None:
+        self.config = config
+        self.session = Session(config, rng=random.SystemRandom())
+        self.driver = Driver(self.session, self._changed, self.report_synced, self._found)
+        self.bfd: Running | None = None
+        self._bfd_address: str | None = None
+        self._report, self._bfd_driver, self._profile = report, bfd, profile
 
-@dataclass(slots=True)
-class _Run:
-    report: Report
-    has_bfd: bool
-    """True if BFD runs in this process.  Then other work must be short, because it delays the BFD packets."""
-    peers: list[_Peer] = field(default_factory=list)
+    def _changed(self, change: Changed) -> None:
+        self._report("state", peer=self.config.name, old=change.old.name, new=change.new.name, why=change.why)
 
-    def send_changes(self) -> None:
-        for peer in self.peers:
-            peer.driver.send_changes()
+    def report_synced(self) -> None:
+        withheld = self.session.withheld()
+        why = {"why": withheld} if withheld else {}
+        self._report("synced", peer=self.config.name, prefixes=len(self.session.rib.sent), **why)
+
+    def _found(self) -> None:
+        """Start BFD with an unnumbered peer.  The router may refuse the BGP session until BFD is up."""
+        address = self.driver.peer_address
+        if address is not None and address != self._bfd_address:
+            self.start_bfd(address)
+
+    def start_bfd(self, address: str) -> None:
+        """Start BFD if it is wanted.  `address` is that of the router, also if the peer is unnumbered."""
+        config = self.config
+        if self._profile is None:
+            return
+        if self.bfd is not None:
+            self._bfd_driver.remove(self.bfd)
+        where = BfdPeer(address, config.source, config.device, config.multihop)
+        self._bfd_address = canonical(address, config.scope)
+        self.bfd = self._bfd_driver.add(where, self._profile, self._bfd_changed)
+
+    def _bfd_changed(self, change: BfdChanged) -> None:
+        report_change(self._report, self.config.name, change)
+        if change.path_failed:
+            self.driver.bfd_down()
 
 
 async def _announce(configs: list[PeerConfig], base: Path, arguments: argparse.Namespace) -> int:
     report = Report(as_json=arguments.json)
-    state = _Run(report, arguments.bfd is not None)
-    rng = random.SystemRandom()
-    bfd = BfdDriver(rng=rng, explained=partial(_bfd_explained, state))
+    peers: list[_Peer] = []
+
+    def explained(running: Running) -> None:
+        names = (peer.config.name for peer in peers if peer.bfd is running)
+        report_problem(report, next(names, running.peer.address), running)
+
+    bfd = BfdDriver(rng=random.SystemRandom(), explained=explained)
+    peers += [_Peer(config, report, bfd, arguments.bfd) for config in configs]
     async with anyio.create_task_group() as tasks:
-        for config in configs:
-            session = Session(config, rng=rng)
-            number = len(state.peers)
-            changed, synced = partial(_changed, state, number), partial(_synced, state, number)
-            found = partial(_found, state, number)
-            state.peers.append(_Peer(config, session, Driver(session, changed, synced, found)))
         if arguments.bfd is not None:
             await tasks.start(bfd.run)
             realtime.prioritize()
             tasks.start_soon(realtime.collect_garbage_periodically)
-            for peer in state.peers:
-                peer.start_bfd = partial(_start_bfd, bfd, arguments.bfd, report, peer)
+            for peer in peers:
                 if peer.config.interface is None:
                     peer.start_bfd(peer.config.peer)
         if arguments.listen is not None:
             listener = Listener(port=arguments.listen)
-            for peer in state.peers:
+            for peer in peers:
                 listener.add(peer.driver)
             await tasks.start(listener.run)
         with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-            tasks.start_soon(_run_sessions, state, base, arguments)
+            tasks.start_soon(_run_sessions, peers, report, base, arguments)
             await anext(signals)
-            await _end_sessions(state, signals, arguments)
+            await _end_sessions(peers, signals, arguments)
+            report("stopped", restart=arguments.restart)
         tasks.cancel_scope.cancel()
     return 0
 
 
-async def _run_sessions(state: _Run, base: Path, arguments: argparse.Namespace) -> None:
+async def _run_sessions(
+    peers: list[_Peer], report: Report, base: Path, arguments: argparse.Namespace
+) -> None:
     """Run the sessions, the health checks, and the commands from stdin."""
 
     def changed(service: Service) -> None:
         routes.export(service)
-        state.send_changes()
+        for peer in peers:
+            peer.driver.send_changes()
 
     watcher = Watcher(
         interval=arguments.check_interval,
         rise=arguments.rise,
         fall=arguments.fall,
         graceful=arguments.graceful_shutdown,
-        report=state.report,
+        report=report,
         changed=changed,
     )
     async with anyio.create_task_group() as tasks:
@@ -220,18 +241,20 @@ async def _run_sessions(state: _Run, base: Path, arguments: argparse.Namespace) 
         def start(service: Service) -> None:
             tasks.start_soon(watcher.watch, service)
 
-        ribs = [peer.session.rib for peer in state.peers]
+        ribs = [peer.session.rib for peer in peers]
         routes = Routes(ribs, base, arguments.check, arguments.disable_file, start)
         routes.read_options(arguments.prefix)
         # Routers with graceful restart remove old routes as soon as a session is up and has not sent them.
         await watcher.wait_decided(routes.services)
-        for peer in state.peers:
+        for peer in peers:
             tasks.start_soon(peer.driver.run)
         if not arguments.prefix:
-            await _read_lines(state, routes)
+            await _read_lines(peers, report, routes)
 
 
-async def _end_sessions(state: _Run, signals: AsyncIterator[int], arguments: argparse.Namespace) -> None:
+async def _end_sessions(
+    peers: list[_Peer], signals: AsyncIterator[int], arguments: argparse.Namespace
+) -> None:
     """Withdraw all routes and end the sessions.
 
     A second signal ends the graceful shutdown early.  The routes are withdrawn even then.
@@ -240,7 +263,7 @@ async def _end_sessions(state: _Run, signals: AsyncIterator[int], arguments: arg
 
     async def stop(graceful: float) -> None:
         async with anyio.create_task_group() as stopping:
-            for peer in state.peers:
+            for peer in peers:
                 stopping.start_soon(
                     partial(peer.driver.stop, cease, "announcer stopped", graceful=max(graceful, SOON))
                 )
@@ -254,48 +277,6 @@ async def _end_sessions(state: _Run, signals: AsyncIterator[int], arguments: arg
             tasks.start_soon(hurry)
             await stop(arguments.graceful_shutdown)
             tasks.cancel_scope.cancel()
-    state.report("stopped", restart=arguments.restart)
-
-
-def _changed(state: _Run, number: int, change: Changed) -> None:
-    peer = state.peers[number]
-    state.report("state", peer=peer.config.name, old=change.old.name, new=change.new.name, why=change.why)
-
-
-def _found(state: _Run, number: int) -> None:
-    """Start BFD with an unnumbered peer.  The router may refuse the BGP session until BFD is up."""
-    peer = state.peers[number]
-    if peer.start_bfd and peer.driver.peer_address not in (None, peer.bfd_address):
-        assert peer.driver.peer_address is not None
-        peer.start_bfd(peer.driver.peer_address)
-
-
-def _start_bfd(bfd: BfdDriver, profile: Profile, report: Report, peer: _Peer, address: str) -> None:
-    """Start BFD with a peer.  `address` is its address, also if the peer is unnumbered."""
-    config = peer.config
-    if peer.bfd is not None:
-        bfd.remove(peer.bfd)
-    where = BfdPeer(address, config.source, config.device, config.multihop)
-    peer.bfd_address = canonical(address, config.scope)
-    peer.bfd = bfd.add(where, profile, partial(_bfd_changed, report, peer))
-
-
-def _bfd_changed(report: Report, peer: _Peer, change: BfdChanged) -> None:
-    report_change(report, peer.config.name, change)
-    if change.path_failed:
-        peer.driver.bfd_down()
-
-
-def _bfd_explained(state: _Run, running: Running) -> None:
-    names = (peer.config.name for peer in state.peers if peer.bfd is running)
-    report_problem(state.report, next(names, running.peer.address), running)
-
-
-def _synced(state: _Run, number: int) -> None:
-    peer = state.peers[number]
-    withheld = peer.session.withheld()
-    why = {"why": withheld} if withheld else {}
-    state.report("synced", peer=peer.config.name, prefixes=len(peer.session.rib.sent), **why)
 
 
 async def _read_stdin() -> AsyncIterator[bytes]:
@@ -313,24 +294,24 @@ async def _read_stdin() -> AsyncIterator[bytes]:
             return
 
 
-async def _read_lines(state: _Run, routes: Routes) -> None:
+async def _read_lines(peers: list[_Peer], report: Report, routes: Routes) -> None:
     rest = b""
     async for data in _read_stdin():
         *lines, rest = (rest + data).split(b"\n")
         if len(rest) > MAX_LINE:
-            state.report("bad_line", why=f"longer than {MAX_LINE} octets")
+            report("bad_line", why=f"longer than {MAX_LINE} octets")
             rest = b""
         for line in lines:
             try:
                 routes.read_line(line.decode())
             except (UsageError, UnicodeDecodeError) as problem:
-                state.report("bad_line", why=str(problem))
-        if state.has_bfd:
+                report("bad_line", why=str(problem))
+        if any(peer.bfd for peer in peers):  # then this must be short, because it delays the BFD packets
             gc.freeze()  # the garbage collector skips the routes from now on, and is faster
-        for number, peer in enumerate(state.peers):
+        for peer in peers:
             if peer.session.synced:
-                _synced(state, number)  # even without a change, because programs may wait for the event
-        state.send_changes()
+                peer.report_synced()  # even without a change, because programs may wait for the event
+            peer.driver.send_changes()
 
 
 def _check(arguments: argparse.Namespace) -> None:

@@ -16,7 +16,7 @@ from functools import partial
 import anyio
 
 from bgp_lite.bfd.driver import Driver, Peer
-from bgp_lite.bfd.session import Changed, Profile
+from bgp_lite.bfd.session import Profile
 from bgp_lite.cli.report import Report, report_change, report_problem
 from bgp_lite.realtime import prioritize
 
@@ -59,12 +59,11 @@ async def _bfd(peers: list[Peer], profile: Profile, report: Report) -> int:
         explained=lambda running: report_problem(report, running.peer.address, running),
     )
 
-    def changed(peer: Peer, change: Changed) -> None:
-        report_change(report, peer.address, change)
-
     async with anyio.create_task_group() as tasks:
         try:
-            sessions = [driver.add(peer, profile, partial(changed, peer)) for peer in peers]
+            sessions = [
+                driver.add(peer, profile, partial(report_change, report, peer.address)) for peer in peers
+            ]
         except (OSError, ValueError) as problem:
             print(f"bfd: {problem}", file=sys.stderr)
             return 1

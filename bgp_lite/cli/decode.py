@@ -24,11 +24,10 @@ from bgp_lite.messages import (
     Open,
     RawAttribute,
     RouteRefresh,
-    Type,
     Update,
 )
 from bgp_lite.prefix import Prefix
-from bgp_lite.wire import MAX_EXTENDED, Framer, PrefixDecoder, decode, decode_update
+from bgp_lite.wire import MAX_EXTENDED, Framer, decode
 
 BGP_PORT: Final = 179
 _MARKER: Final = b"\xff" * 16
@@ -117,16 +116,12 @@ def messages(data: bytes) -> Iterator[dict[str, Any]]:
     try:
         while (frame := framer.next_frame()) is not None:
             used += 19 + len(frame[1])
-            yield explain(_decode(*frame, path_ids.decode_either))
+            yield explain(decode(*frame, path_ids.decode_either))
     except PeerError as problem:
         yield _describe_error(problem)
         return
     if used < len(data):
         yield {"error": f"{len(data) - used} octets of an unfinished message"}
-
-
-def _decode(kind: Type, body: bytes, decode_prefixes: PrefixDecoder) -> Message:
-    return decode_update(body, decode_prefixes) if kind is Type.UPDATE else decode(kind, body)
 
 
 def _describe_error(problem: PeerError) -> dict[str, Any]:
@@ -250,7 +245,7 @@ def _from_capture(file: io.BufferedReader, port: int) -> Iterator[dict[str, Any]
             if isinstance(found.frame, PeerError):
                 raise found.frame
             decode_prefixes = path_ids.decoder(opens.get(found.flow), opens.get(back))
-            message = _decode(*found.frame, decode_prefixes)
+            message = decode(*found.frame, decode_prefixes)
         except PeerError as problem:
             yield {**where, **_describe_error(problem)}
             continue

@@ -89,10 +89,7 @@ class Routes:
         `start` is called for a new service.
         """
         self._ribs, self._base, self._start = ribs, base, start
-        self._defaults = {
-            "check": [check] if check else [],
-            "disable-file": [disable_file] if disable_file else [],
-        }
+        self._defaults = {"check": [check], "disable-file": [disable_file]}
         self._known: dict[tuple[str, ...], tuple[Path, Service | None]] = {}
         """Path and service by the texts of the options, because most routes have the same."""
         self._services: dict[tuple[str, str], Service] = {}
@@ -178,9 +175,7 @@ class Routes:
                 )
             options.setdefault(name, []).append(value)
         path = read_path(options, self._base)
-        check, file = (
-            (options.get(name) or self._defaults[name] or [""])[-1] for name in ("check", "disable-file")
-        )
+        check, file = ((options.get(name) or default)[-1] for name, default in self._defaults.items())
         if not check and not file:
             return path, None
         service = self._services.get((check, file))

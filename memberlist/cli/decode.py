@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from typing import Final
 
-from memberlist.cli import hexdump, keys, pcap
+from memberlist.cli import hexdump, options, pcap
 from memberlist.cli.describe import Description, describe, render
 from memberlist.errors import ConfigError, DecodeError, MemberlistError
 from memberlist.wire.gomsgpack import measure
-from memberlist.wire.keyring import TAG_SIZE, Keyring, overhead
+from memberlist.wire.keyring import OVERHEAD, TAG_SIZE, Keyring
 from memberlist.wire.messages import MessageType
 from memberlist.wire.packet import Wire, split_label
 from memberlist.wire.stream import Reader
@@ -54,7 +54,7 @@ def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) 
         metavar="KEY",
         help="16, 24 or 32 octets as hex or base64; can be repeated",
     )
-    keys.add_arguments(parser)
+    options.add_keys(parser)
     parser.set_defaults(run=run, program="memberlist decode")
 
 
@@ -67,29 +67,22 @@ def run(args: argparse.Namespace) -> int:
         wire = Wire(_keyring(args), args.label or "", verify_incoming=False)
         with hexdump.open_input(args.file) as file:
             if not pcap.is_capture(file):
-                return _show(_from_text(file, wire, args), as_json=args.json)[1]
-            shown, status = _show(_from_pcap(pcap.read(file), wire, args), as_json=args.json)
-        if not shown:
-            where = f" from or to port {args.port}" if args.port is not None else ""
-            print(f"{args.program}: {source}: no UDP datagrams{where}", file=sys.stderr)
+                return _show(_from_text(file, wire, args), as_json=args.json)
+            return _show(_from_pcap(pcap.read(file), wire, args), as_json=args.json)
     except BrokenPipeError:
         raise  # `main` handles it: the program that reads our output has ended, which is not an error
-    except OSError as problem:
-        print(f"{args.program}: {problem.filename or source}: {problem.strerror}", file=sys.stderr)
-        return 2
-    except pcap.PcapError as problem:
-        print(f"{args.program}: {source}: {problem}", file=sys.stderr)
-        return 2
+    except (OSError, pcap.PcapError) as problem:
+        why = problem.strerror if isinstance(problem, OSError) else problem
+        print(f"{args.program}: {source}: {why}", file=sys.stderr)
     except MemberlistError as problem:
         print(f"{args.program}: {problem}", file=sys.stderr)
-        return 2
-    return status
+    return 2
 
 
 def _keyring(args: argparse.Namespace) -> Keyring | None:
     """Return a keyring with all keys.  If a text is valid hexadecimal and valid base64, it has both keys."""
-    octets = [key for text in args.key for key in keys.from_text(text)]
-    for readings in keys.from_file(args.secret_file, metallb=args.metallb_key):
+    octets = [key for text in args.key for key in options.from_text(text)]
+    for readings in options.from_file(args.secret_file, metallb=args.metallb_key):
         octets += readings
     return Keyring(octets) if octets else None
 
@@ -119,14 +112,19 @@ def _from_text(file: io.BufferedReader, wire: Wire, args: argparse.Namespace) ->
 def _from_pcap(
     datagrams: Iterable[pcap.Datagram], wire: Wire, args: argparse.Namespace
 ) -> Iterator[Description]:
+    shown = 0
     for datagram in datagrams:
         if args.port is not None and args.port not in (datagram.source_port, datagram.destination_port):
             continue
+        shown += 1
         where = {"time": datagram.time, "from": datagram.source, "to": datagram.destination}
         if datagram.problem:
             yield {**where, "error": datagram.problem}
         else:
             yield {**where, **decode_packet(datagram.payload, wire, any_label=args.label is None)}
+    if not shown:
+        port = f" from or to port {args.port}" if args.port is not None else ""
+        print(f"{args.program}: {args.file or 'stdin'}: no UDP datagrams{port}", file=sys.stderr)
 
 
 def decode_packet(data: bytes, wire: Wire, *, any_label: bool = True) -> Description:
@@ -172,7 +170,7 @@ def _foreign(data: bytes, wire: Wire, *, failed: bool) -> str:
     # content. But a real ping ends there, and an encrypted packet is longer.
     try:
         _, data = split_label(data)
-        if data[:1] not in (b"\x00", b"\x01") or len(data) < overhead(1):
+        if data[:1] not in (b"\x00", b"\x01") or len(data) < OVERHEAD[1]:
             return ""
         if not failed and len(data) - (measure(data, 1) or 0) < TAG_SIZE:
             return ""
@@ -186,14 +184,13 @@ def _labelled(wire: Wire, data: bytes) -> Wire:
     return dataclasses.replace(wire, label=label.decode("utf-8", "surrogateescape")) if label else wire
 
 
-def _show(results: Iterable[Description], *, as_json: bool) -> tuple[int, int]:
-    """Print the results.  Return their number and the exit status."""
-    shown, failed = 0, False
+def _show(results: Iterable[Description], *, as_json: bool) -> int:
+    """Print the results.  Return 1 if one of them is an error, else 0."""
+    status = 0
     for result in results:
-        shown += 1
-        failed |= "error" in result
+        status |= "error" in result
         print(json.dumps(result) if as_json else _line(result), flush=True)
-    return shown, 1 if failed else 0
+    return status
 
 
 def _line(result: Description) -> str:

@@ -39,8 +39,7 @@ from memberlist import (
     open_member,
 )
 from memberlist.addresses import parse_join
-from memberlist.cli import keys
-from memberlist.cli.options import add_secrets, keyring, parse_address
+from memberlist.cli.options import add_secrets, keyring, parse_address, read_keys
 from memberlist.config import DEFAULT_PORT
 
 PROFILES: Final[dict[str, Callable[..., Config]]] = {
@@ -61,7 +60,6 @@ NAMES: Final[dict[type[Event], str]] = {
     Conflict: "conflict",
     UserMessage: "user",
 }
-LEAVE_TIMEOUT: Final = 1.0
 
 
 def add_parser(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -120,9 +118,7 @@ def run(args: argparse.Namespace) -> int:
 def _reload(config: Config, args: argparse.Namespace) -> None:
     assert config.keyring is not None
     try:
-        config.keyring.replace(
-            readings[0] for readings in keys.from_file(args.secret_file, metallb=args.metallb_key)
-        )
+        config.keyring.replace(read_keys(args))
     except ConfigError as problem:
         print(f"memberlist join: {problem}; the keys stay as they were", file=sys.stderr, flush=True)
     else:
@@ -160,7 +156,7 @@ async def _run_member(
             tasks.cancel_scope.cancel()
             with anyio.CancelScope(shield=True):
                 try:
-                    await member.leave(LEAVE_TIMEOUT)
+                    await member.leave()
                 except Timeout as problem:
                     print(f"memberlist join: leaving: {problem}", file=sys.stderr)
 

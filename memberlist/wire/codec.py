@@ -6,25 +6,10 @@ An encoded message is one octet for its type, and a map in MessagePack with its 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from memberlist.errors import DecodeError
-from memberlist.wire.gomsgpack import (
-    ADDRESS,
-    BOOL,
-    META,
-    OCTETS,
-    STATE_VERSIONS,
-    TEXT,
-    U8,
-    U16,
-    U32,
-    VERSIONS,
-    Field,
-    StructCodec,
-    signed,
-    unpack,
-)
+from memberlist.wire.gomsgpack import U8, Bool, Octets, StructCodec, signed, unpack
 from memberlist.wire.messages import (
     Ack,
     Alive,
@@ -46,77 +31,33 @@ MAX_NODES: Final = 1_048_576
 MAX_USER_STATE: Final = 20 * 1024 * 1024
 """Limit for the application's state in a push/pull and for a user message over TCP, in octets."""
 
-_SOURCE = (
-    Field("SourceAddr", "source_addr", ADDRESS, omitted_when_empty=True),
-    Field("SourcePort", "source_port", U16, omitted_when_empty=True),
-    Field("SourceNode", "source_node", TEXT, omitted_when_empty=True),
-)
-_ACCUSATION = (
-    Field("Incarnation", "incarnation", U32),
-    Field("Node", "node", TEXT),
-    Field("From", "sender", TEXT),
-)
-
-PING: Final = StructCodec(Ping, Field("SeqNo", "seq_no", U32), Field("Node", "node", TEXT), *_SOURCE)
-INDIRECT_PING: Final = StructCodec(
-    IndirectPing,
-    Field("SeqNo", "seq_no", U32),
-    Field("Target", "target", ADDRESS),
-    Field("Port", "port", U16),
-    Field("Node", "node", TEXT),
-    Field("Nack", "nack", BOOL),
-    *_SOURCE,
-)
-ACK: Final = StructCodec(Ack, Field("SeqNo", "seq_no", U32), Field("Payload", "payload", OCTETS))
-NACK: Final = StructCodec(Nack, Field("SeqNo", "seq_no", U32))
-SUSPECT: Final = StructCodec(Suspect, *_ACCUSATION)
-DEAD: Final = StructCodec(Dead, *_ACCUSATION)
-ALIVE: Final = StructCodec(
-    Alive,
-    Field("Incarnation", "incarnation", U32),
-    Field("Node", "node", TEXT),
-    Field("Addr", "addr", ADDRESS),
-    Field("Port", "port", U16),
-    Field("Meta", "meta", META),
-    Field("Vsn", "vsn", VERSIONS),
-)
-ERROR: Final = StructCodec(Error, Field("Error", "error", TEXT))
-
-
-def _node_state(
-    name: str, addr: bytes, port: int, meta: bytes | None, incarnation: int, state: int, vsn: bytes
-) -> PushNodeState:
-    return PushNodeState(name, addr, port, incarnation, state, meta, vsn)
-
-
-NODE_STATE: Final = StructCodec(
-    _node_state,
-    Field("Name", "name", TEXT),
-    Field("Addr", "addr", ADDRESS),
-    Field("Port", "port", U16),
-    Field("Meta", "meta", META),
-    Field("Incarnation", "incarnation", U32),
-    Field("State", "state", signed()),
-    Field("Vsn", "vsn", STATE_VERSIONS),
-)
+PING: Final = StructCodec(Ping)
+INDIRECT_PING: Final = StructCodec(IndirectPing)
+ACK: Final = StructCodec(Ack)
+NACK: Final = StructCodec(Nack)
+SUSPECT: Final = StructCodec(Suspect)
+DEAD: Final = StructCodec(Dead)
+ALIVE: Final = StructCodec(Alive)
+ERROR: Final = StructCodec(Error)
+NODE_STATE: Final = StructCodec(PushNodeState)
 
 
 @dataclass(frozen=True, slots=True)
 class PushPullHeader:
     """The first part of a push/pull.  The members and the application's state follow."""
 
-    nodes: int
+    nodes: Annotated[int, signed(0, MAX_NODES)]
     """Number of members that follow."""
-    user_state_length: int
+    user_state_len: Annotated[int, signed(0, MAX_USER_STATE)]
     """Length of the application's state in octets."""
-    join: bool
+    join: Bool
 
 
 @dataclass(frozen=True, slots=True)
 class UserHeader:
     """The first part of a user message over TCP."""
 
-    length: int
+    user_msg_len: Annotated[int, signed(0, MAX_USER_STATE)]
     """Length of the content in octets."""
 
 
@@ -124,19 +65,14 @@ class UserHeader:
 class Compressed:
     """A message that contains another message in compressed form."""
 
-    algorithm: int
+    algo: U8
     """0 means LZW.  There is no other algorithm."""
-    data: bytes | None
+    buf: Octets
 
 
-PUSH_PULL_HEADER: Final = StructCodec(
-    PushPullHeader,
-    Field("Nodes", "nodes", signed(0, MAX_NODES)),
-    Field("UserStateLen", "user_state_length", signed(0, MAX_USER_STATE)),
-    Field("Join", "join", BOOL),
-)
-USER_HEADER: Final = StructCodec(UserHeader, Field("UserMsgLen", "length", signed(0, MAX_USER_STATE)))
-COMPRESSED: Final = StructCodec(Compressed, Field("Algo", "algorithm", U8), Field("Buf", "data", OCTETS))
+PUSH_PULL_HEADER: Final = StructCodec(PushPullHeader)
+USER_HEADER: Final = StructCodec(UserHeader)
+COMPRESSED: Final = StructCodec(Compressed)
 
 _PACKET_TYPES: Final[dict[type, tuple[bytes, StructCodec[Any]]]] = {
     Ping: (b"\x00", PING),
@@ -147,8 +83,6 @@ _PACKET_TYPES: Final[dict[type, tuple[bytes, StructCodec[Any]]]] = {
     Alive: (b"\x04", ALIVE),
     Dead: (b"\x05", DEAD),
 }
-
-
 _PACKET_LAYOUTS: Final = {kind[0]: layout for kind, layout in _PACKET_TYPES.values()}
 
 

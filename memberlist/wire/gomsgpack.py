@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, Final, Generic, TypeVar
+from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, get_type_hints
 
 import msgpack
 
+from memberlist.config import MAX_META
 from memberlist.errors import DecodeError
 
 MAX_BODY: Final = 1 << 16
@@ -27,8 +28,6 @@ MAX_ELEMENTS: Final = 2048
 Without a limit, a hostile sender could announce a huge array in five octets, and make us reserve memory for
 it.
 """
-
-MAX_META: Final = 512
 
 MAX_U8: Final = 0xFF
 MAX_U16: Final = 0xFFFF
@@ -146,51 +145,38 @@ class FieldCodec:
     """True if an empty value is encoded as nil."""
 
 
-def _unsigned(maximum: int) -> FieldCodec:
+def _integer(minimum: int, maximum: int, write: Callable[[int], bytes]) -> FieldCodec:
     def encode(value: int) -> bytes:
-        if not 0 <= value <= maximum:
-            raise ValueError(f"{value} is not within 0..{maximum}")
-        return pack(value)
+        if not minimum <= value <= maximum:
+            raise ValueError(f"{value} is not within {minimum}..{maximum}")
+        return write(value)
 
     def decode(value: object) -> int:
         if value is None:
             return 0
         if type(value) is not int:  # `isinstance` would accept a bool
             raise DecodeError("not an integer")
-        if not 0 <= value <= maximum:
-            raise DecodeError(f"{value} is not within 0..{maximum}")
+        if not minimum <= value <= maximum:
+            raise DecodeError(f"{value} is not within {minimum}..{maximum}")
         return value
 
     return FieldCodec(encode, decode)
 
 
 def signed(minimum: int = _INT_MIN, maximum: int = _INT_MAX) -> FieldCodec:
-    """Return the codec of a Go `int` within these limits.
+    """Return the codec of a Go `int` within these limits."""
+    return _integer(minimum, maximum, _write_signed)
 
-    It writes numbers above 127 like go-msgpack v2, which MetalLB uses.  Version 0.5 writes them as unsigned.
-    """
 
-    def encode(value: int) -> bytes:
-        if not minimum <= value <= maximum:
-            raise ValueError(f"{value} is not within {minimum}..{maximum}")
-        if value <= 127:
-            return pack(value)
-        if value <= 0x7FFF:
-            return b"\xd1" + value.to_bytes(2, "big")
-        if value <= 0x7FFF_FFFF:
-            return b"\xd2" + value.to_bytes(4, "big")
-        return b"\xd3" + value.to_bytes(8, "big")
-
-    def decode(value: object) -> int:
-        if value is None:
-            value = 0
-        if type(value) is not int:
-            raise DecodeError("not an integer")
-        if not minimum <= value <= maximum:
-            raise DecodeError(f"{value} is not within {minimum}..{maximum}")
-        return value
-
-    return FieldCodec(encode, decode)
+def _write_signed(value: int) -> bytes:
+    """Write numbers above 127 like go-msgpack v2, which MetalLB uses.  Version 0.5 writes unsigned ones."""
+    if value <= 127:
+        return pack(value)
+    if value <= 0x7FFF:
+        return b"\xd1" + value.to_bytes(2, "big")
+    if value <= 0x7FFF_FFFF:
+        return b"\xd2" + value.to_bytes(4, "big")
+    return b"\xd3" + value.to_bytes(8, "big")
 
 
 def _decode_bool(value: object) -> bool:
@@ -221,59 +207,48 @@ def _decode_text(value: object) -> str:
     return octets.decode("utf-8", "surrogateescape") if octets else ""
 
 
-def _octets(wrong: Callable[[int], str | None]) -> FieldCodec:
-    """Return the codec of octets whose length is checked.
+def _octets(is_valid: Callable[[int], bool], rule: str, *, has_nil: bool = False) -> FieldCodec:
+    """Return the codec of octets.  Their length is checked unless it is 0; `rule` is the error text.
 
-    `wrong` gets the length.  It returns None if the length is valid, else the error text.
+    With `has_nil`, None is a value of its own.  Otherwise, empty octets are sent as nil.
     """
 
-    def encode(value: bytes) -> bytes:
-        if reason := wrong(len(value)):
-            raise ValueError(reason)
-        return pack(value or None)
+    def encode(value: bytes | None) -> bytes:
+        if value and not is_valid(len(value)):
+            raise ValueError(f"{len(value)} octets; {rule}")
+        return pack(value if value or has_nil else None)
 
-    def decode(value: object) -> bytes:
-        octets = _decode_octets(value) or b""
-        if reason := wrong(len(octets)):
-            raise DecodeError(reason)
-        return octets
+    def decode(value: object) -> bytes | None:
+        octets = _decode_octets(value)
+        if octets and not is_valid(len(octets)):
+            raise DecodeError(f"{len(octets)} octets; {rule}")
+        return octets if octets or has_nil else b""
 
-    return FieldCodec(encode, decode, nil_when_empty=True)
-
-
-def _wrong_address(length: int) -> str | None:
-    return None if length in (0, 4, 16) else f"{length} octets; an address has 4 or 16"
+    return FieldCodec(encode, decode, nil_when_empty=not has_nil)
 
 
-def _wrong_versions(length: int) -> str | None:
-    # hashicorp/memberlist crashes on one to five octets, and ignores all after the sixth.
-    return f"{length} octets; versions are six" if 0 < length < 6 else None
+# hashicorp/memberlist crashes on one to five octets, and ignores all after the sixth.
+_VERSIONS: Final = _octets(lambda length: length >= 6, "versions are six")
 
-
-def _encode_meta(value: bytes | None) -> bytes:
-    if value is not None and len(value) > MAX_META:
-        raise ValueError(f"{len(value)} octets; at most {MAX_META} are allowed")
-    return pack(value)
-
-
-def _decode_meta(value: object) -> bytes | None:
-    meta = _decode_octets(value)
-    if meta is not None and len(meta) > MAX_META:
-        raise DecodeError(f"{len(meta)} octets; at most {MAX_META} are allowed")
-    return meta
-
-
-U8: Final = _unsigned(MAX_U8)
-U16: Final = _unsigned(MAX_U16)
-U32: Final = _unsigned(MAX_U32)
-BOOL: Final = FieldCodec(pack, _decode_bool)
-TEXT: Final = FieldCodec(_encode_text, _decode_text)
-OCTETS: Final = FieldCodec(pack, _decode_octets)
-ADDRESS: Final = _octets(_wrong_address)
-META: Final = FieldCodec(_encode_meta, _decode_meta)
-VERSIONS: Final = _octets(_wrong_versions)
+# The types of the fields in `messages`.
+U8: TypeAlias = Annotated[int, _integer(0, MAX_U8, pack)]
+U16: TypeAlias = Annotated[int, _integer(0, MAX_U16, pack)]
+U32: TypeAlias = Annotated[int, _integer(0, MAX_U32, pack)]
+Bool: TypeAlias = Annotated[bool, FieldCodec(pack, _decode_bool)]
+Text: TypeAlias = Annotated[str, FieldCodec(_encode_text, _decode_text)]
+Octets: TypeAlias = Annotated[bytes | None, FieldCodec(pack, _decode_octets)]
+IpAddress: TypeAlias = Annotated[bytes, _octets(lambda length: length in (4, 16), "an address has 4 or 16")]
+Meta: TypeAlias = Annotated[
+    bytes | None, _octets(lambda length: length <= MAX_META, f"at most {MAX_META} are allowed", has_nil=True)
+]
+Versions: TypeAlias = Annotated[bytes, _VERSIONS]
 # Missing versions in a push/pull crash Go programs that have a merge delegate.  So they are sent as zeros.
-STATE_VERSIONS: Final = FieldCodec(lambda value: VERSIONS.encode(value or bytes(6)), VERSIONS.decode)
+StateVersions: TypeAlias = Annotated[
+    bytes, FieldCodec(lambda value: _VERSIONS.encode(value or bytes(6)), _VERSIONS.decode)
+]
+
+OMITTED_WHEN_EMPTY: Final = True
+"""Marks the type of a field that is not sent if its value is empty."""
 
 
 # --- structs ----------------------------------------------------------------------------------------------
@@ -289,17 +264,24 @@ class Field:
     """Name of the attribute in Python."""
     kind: FieldCodec
     omitted_when_empty: bool = False
-    """True if an empty value is not sent."""
+
+
+def _go_name(attribute: str) -> str:
+    """Return the name of a field in Go: `SeqNo` for `seq_no`.  `From` would be a keyword in Python."""
+    return "From" if attribute == "sender" else "".join(map(str.capitalize, attribute.split("_")))
 
 
 T = TypeVar("T")
+_MAP_HEADERS: Final = [bytes((0x80 | size,)) for size in range(16)]
 
 
 class StructCodec(Generic[T]):
     """Encodes and decodes one type of Go struct."""
 
-    def __init__(self, make: Callable[..., T], *fields: Field) -> None:
-        """`fields` have the order of the struct in Go.  `make` gets their values and returns the result."""
+    def __init__(self, make: type[T]) -> None:
+        """`make`: a dataclass whose fields have the order of the struct in Go, and types from this module."""
+        hints = get_type_hints(make, include_extras=True)
+        fields = tuple(Field(_go_name(name), name, *hint.__metadata__) for name, hint in hints.items())
         assert 0 < len(fields) < 16, "a longer map needs another header"
         self.fields = fields
         self._make = make
@@ -332,7 +314,7 @@ class StructCodec(Generic[T]):
                 fragments.append(encode(value))
             except (ValueError, TypeError) as problem:
                 raise ValueError(f"{type(message).__name__} {key[1:].decode()}: {problem}") from None
-        fragments[0] = b"%c" % (0x80 | len(fragments) >> 1)
+        fragments[0] = _MAP_HEADERS[len(fragments) >> 1]
         return b"".join(fragments)
 
     def describe(self, message: T) -> dict[str, int | bool | str | bytes | None]:

@@ -41,12 +41,8 @@ _LAST_TYPE: Final = 13
 _FIRST_BLOCK: Final = b"\0\0\0\2"
 """Value of GCM's counter for the first block of the text (NIST SP 800-38D, 7.1)."""
 _BLOCK: Final = 16
-_OVERHEAD: Final = (1 + NONCE_SIZE + _BLOCK + TAG_SIZE, 1 + NONCE_SIZE + TAG_SIZE)
-
-
-def overhead(version: int) -> int:
-    """Return the greatest number of octets that encryption adds: 45 for version 0, 29 for version 1."""
-    return _OVERHEAD[version]
+OVERHEAD: Final = (1 + NONCE_SIZE + _BLOCK + TAG_SIZE, 1 + NONCE_SIZE + TAG_SIZE)
+"""The greatest number of octets that encryption adds, for version 0 and version 1."""
 
 
 def nonces() -> Iterator[bytes]:
@@ -191,7 +187,7 @@ class Keyring:
         version = payload[0]
         if version > 1:
             raise DecodeError(f"encryption version {version} is unknown")
-        if len(payload) < _OVERHEAD[version]:
+        if len(payload) < OVERHEAD[version]:
             raise DecodeError(f"{len(payload)} octets are too few to decrypt")
         nonce, ciphertext = payload[1 : 1 + NONCE_SIZE], memoryview(payload)[1 + NONCE_SIZE :]
         for ciphers in self._ciphers.values():

@@ -3,13 +3,29 @@
 Addresses have 4 or 16 octets and stay exactly as received.  hashicorp/memberlist takes an IPv4 address in 4
 octets and the same one in 16 octets for two different addresses.  Names may contain octets that are not
 UTF-8; `surrogateescape` preserves them.
+
+The fields have the names and the order of those in Go, where `sender` is called `From`.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
+
+from memberlist.wire.gomsgpack import (
+    OMITTED_WHEN_EMPTY,
+    U16,
+    U32,
+    Bool,
+    IpAddress,
+    Meta,
+    Octets,
+    StateVersions,
+    Text,
+    Versions,
+    signed,
+)
 
 
 class MessageType(IntEnum):
@@ -50,76 +66,74 @@ the same of the application's protocol."""
 class Ping:
     """Asks a member for an `Ack`."""
 
-    seq_no: int
-    node: str
+    seq_no: U32
+    node: Text
     """Name of the member that must answer.  Other members ignore the ping."""
-    source_addr: bytes = b""
-    source_port: int = 0
-    source_node: str = ""
+    source_addr: Annotated[IpAddress, OMITTED_WHEN_EMPTY] = b""
+    source_port: Annotated[U16, OMITTED_WHEN_EMPTY] = 0
+    source_node: Annotated[Text, OMITTED_WHEN_EMPTY] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class IndirectPing:
     """Asks a member to ping another one, the target, and to forward the answer."""
 
-    seq_no: int
-    target: bytes
+    seq_no: U32
+    target: IpAddress
     """IP address of the target."""
-    port: int
-    node: str
+    port: U16
+    node: Text
     """Name of the target."""
-    nack: bool
+    nack: Bool
     """True if the sender wants a `Nack` in case the target does not answer."""
-    source_addr: bytes = b""
-    source_port: int = 0
-    source_node: str = ""
+    source_addr: Annotated[IpAddress, OMITTED_WHEN_EMPTY] = b""
+    source_port: Annotated[U16, OMITTED_WHEN_EMPTY] = 0
+    source_node: Annotated[Text, OMITTED_WHEN_EMPTY] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Ack:
     """The answer to a ping with the same sequence number."""
 
-    seq_no: int
-    payload: bytes | None = None
+    seq_no: U32
+    payload: Octets = None
 
 
 @dataclass(frozen=True, slots=True)
 class Nack:
     """Reports that the target of an indirect ping has not answered yet."""
 
-    seq_no: int
+    seq_no: U32
 
 
 @dataclass(frozen=True, slots=True)
 class Suspect:
     """Reports that `sender` suspects `node` to be dead."""
 
-    incarnation: int
-    node: str
-    sender: str
-    """The field `From` in Go."""
+    incarnation: U32
+    node: Text
+    sender: Text
 
 
 @dataclass(frozen=True, slots=True)
 class Alive:
     """Announces a member, or refutes a suspicion with a higher incarnation."""
 
-    incarnation: int
-    node: str
-    addr: bytes
-    port: int
-    meta: bytes | None = None
-    vsn: bytes = VSN
+    incarnation: U32
+    node: Text
+    addr: IpAddress
+    port: U16
+    meta: Meta = None
+    vsn: Versions = VSN
 
 
 @dataclass(frozen=True, slots=True)
 class Dead:
     """Reports that a member is dead or, if `sender` is the member itself, that it leaves."""
 
-    incarnation: int
-    node: str
-    sender: str
-    """The field `From` in Go."""
+    incarnation: U32
+    node: Text
+    sender: Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,20 +147,20 @@ class User:
 class Error:
     """The reason why the peer refuses a TCP connection."""
 
-    error: str
+    error: Text
 
 
 @dataclass(frozen=True, slots=True)
 class PushNodeState:
     """One member in a push/pull."""
 
-    name: str
-    addr: bytes
-    port: int
-    incarnation: int
-    state: int
-    meta: bytes | None = None
-    vsn: bytes = VSN
+    name: Text
+    addr: IpAddress
+    port: U16
+    meta: Meta
+    incarnation: U32
+    state: Annotated[int, signed()]
+    vsn: StateVersions = VSN
 
 
 @dataclass(frozen=True, slots=True)

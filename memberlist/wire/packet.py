@@ -16,11 +16,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from memberlist.config import MAX_LABEL, Address
 from memberlist.errors import ConfigError, DecodeError
 from memberlist.wire import codec, lzw
-from memberlist.wire.keyring import Keyring, overhead
+from memberlist.wire.keyring import OVERHEAD, Keyring
 from memberlist.wire.messages import MessageType, PacketMessage
-from memberlist.wire.peer_forms import FIRST, Address, PeerForms
+from memberlist.wire.peer_forms import FIRST, PeerForms
 
 MAX_PACKET: Final = 65536
 """Limit for the size of a received datagram, in octets."""
@@ -31,8 +32,6 @@ MAX_PAYLOAD: Final = 65507 - 5 - 45 - 2 - 255 - 16
 MAX_PARTS: Final = 127
 """Limit for the messages in a compound message that this member sends.  hashicorp/memberlist before 0.2.4
 cannot read more."""
-
-MAX_LABEL: Final = 255
 
 MAX_INFLATED: Final = 1 << 17
 """Limit for the decompressed size of one datagram, in octets."""
@@ -91,7 +90,7 @@ class Wire:
     @property
     def encryption_overhead(self) -> int:
         """Greatest number of octets that encryption adds to a datagram.  0 without keys."""
-        return overhead(self.encryption_version) if self.keyring else 0
+        return OVERHEAD[self.encryption_version] if self.keyring else 0
 
     @property
     def label_header(self) -> bytes:
@@ -139,7 +138,9 @@ class Wire:
         opened = OpenedPacket()
         data = datagram
         if self.label_octets or self.skip_label or data[:1] == b"\xf4":
-            data = self._strip_label(data, opened)
+            label, data = split_label(data)
+            self.check_label(label)
+            opened.layers += ["label"] if label else []
         undecipherable = ""
         if self.keyring:
             try:
@@ -160,17 +161,12 @@ class Wire:
             raise DecodeError(f"{undecipherable}; and as plain text: {problem}") from None
         return opened
 
-    def _strip_label(self, data: bytes, opened: OpenedPacket) -> bytes:
-        label, rest = split_label(data)
-        if self.skip_label:
-            if label:
-                raise DecodeError("a label header, though it should have been taken off")
-            return rest
-        if label != self.label_octets:
+    def check_label(self, label: bytes) -> None:
+        """Raise DecodeError if a packet or stream must not have this label.  It is empty if there is none."""
+        if self.skip_label and label:
+            raise DecodeError("a label header, though it should have been taken off")
+        if not self.skip_label and label != self.label_octets:
             raise DecodeError("another label")
-        if label:
-            opened.layers.append("label")
-        return rest
 
 
 class OpenedPacket:
@@ -331,9 +327,9 @@ def inflate(body: bytes, limit: int) -> bytes:
     Raises DecodeError if the content is invalid, empty, or longer than `limit` octets.
     """
     compressed = codec.COMPRESSED.decode(body, limit=len(body))
-    if compressed.algorithm != 0:
-        raise DecodeError(f"compress: algorithm {compressed.algorithm} is unknown")
-    data = lzw.decompress(compressed.data or b"", limit)
+    if compressed.algo != 0:
+        raise DecodeError(f"compress: algorithm {compressed.algo} is unknown")
+    data = lzw.decompress(compressed.buf or b"", limit)
     if not data:
         raise DecodeError("compress: holds nothing")
     return data

@@ -7,9 +7,9 @@ own form, and until it is known, each packet once in each form.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
-Address: TypeAlias = tuple[str, int]
+from memberlist.config import Address
 
 DOUBT: Final = 60.0
 """Seconds for which a member gets both forms after its form has changed.  Any host can repeat a recorded

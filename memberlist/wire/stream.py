@@ -84,10 +84,8 @@ def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, 
 def encode_plain(message: StreamMessage) -> bytes:
     """Encode a message without label, encryption and compression.  Raises ValueError if it is invalid."""
     match message:
-        case Ping():
-            return b"\x00" + codec.PING.encode(message)
-        case Ack():
-            return b"\x02" + codec.ACK.encode(message)
+        case Ping() | Ack():
+            return codec.encode(message)
         case Error():
             return b"\x0d" + codec.ERROR.encode(message)
         case User(payload):
@@ -167,11 +165,7 @@ def _read_label(source: _Octets, wire: Wire, layers: list[str]) -> Wait[None]:
             raise DecodeError("label: header without a label")
         label = yield from source.take(size)
         layers.append("label")
-    if wire.skip_label:
-        if label:
-            raise DecodeError("a label header, though it should have been taken off")
-    elif label != wire.label_octets:
-        raise DecodeError("another label")
+    wire.check_label(label)
 
 
 def _read_encrypted(source: _Octets, wire: Wire) -> Wait[bytes]:
@@ -204,7 +198,7 @@ def _read_message(kind: int, source: _Octets, max_nodes: int) -> Wait[StreamMess
             return codec.ERROR.decode((yield from source.take_object()))
         if kind == MessageType.USER:
             user = codec.USER_HEADER.decode((yield from source.take_object()))
-            return User((yield from source.take(user.length)))
+            return User((yield from source.take(user.user_msg_len)))
         if kind == MessageType.PUSH_PULL:
             return (yield from _read_push_pull(source, max_nodes))
     except DecodeError as problem:
@@ -220,7 +214,7 @@ def _read_push_pull(source: _Octets, max_nodes: int) -> Wait[PushPull]:
     for _ in range(header.nodes):
         body = yield from source.take_object()
         nodes.append(codec.NODE_STATE.decode(body))
-    user_state = yield from source.take(header.user_state_length)
+    user_state = yield from source.take(header.user_state_len)
     return PushPull(header.join, tuple(nodes), user_state)
 
 

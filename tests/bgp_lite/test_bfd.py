@@ -12,8 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, Diagnostic, State
-from bgp_lite.bfd.session import Changed, Effect, Profile, Send, Session
-from bgp_lite.bfd.state import TRANSITIONS, next_state
+from bgp_lite.bfd.session import TRANSITIONS, Changed, Effect, Profile, Send, Session
 
 u32 = st.integers(0, 2**32 - 1)
 packets = st.builds(
@@ -83,8 +82,8 @@ LIVE = sorted(set(State) - {State.ADMIN_DOWN})
 @pytest.mark.parametrize(("a", "b"), list(itertools.product(LIVE, repeat=2)))
 def test_two_running_ends_always_reach_up(a: State, b: State) -> None:
     for _ in range(3):
-        a = next_state(a, b)
-        b = next_state(b, a)
+        a = TRANSITIONS[a].get(b, a)
+        b = TRANSITIONS[b].get(a, b)
     assert (a, b) == (State.UP, State.UP)
 
 

@@ -8,10 +8,9 @@ from dataclasses import replace
 import pytest
 
 from bgp_lite.attributes import Path
-from bgp_lite.collision import Candidate
 from bgp_lite.errors import Cease, PeerError
 from bgp_lite.fsm import State
-from bgp_lite.messages import Keepalive, Notification, Open, Update
+from bgp_lite.messages import Keepalive, Message, Notification, Open, Update
 from bgp_lite.prefix import parse_prefix
 from bgp_lite.session import Adopt, Close, Session
 from bgp_lite.wire import Framer, decode, encode
@@ -21,10 +20,14 @@ LOW, HIGH = 0x0A000001, 0x0A000003
 """Router IDs that are lower and higher than that of this end."""
 
 
-def meet(session: Session, theirs: Open, more: bytes = b"") -> tuple[Candidate, Open | None]:
-    candidate = Candidate(session, 0.0)
-    assert isinstance(read(candidate.open_message)[0], Open)
-    return candidate, candidate.received(encode(theirs) + more)
+def meet(session: Session, theirs: Message, more: bytes = b"") -> tuple[Framer, Open]:
+    """Let the peer open a connection and send its OPEN.  Return what came after it, and the OPEN."""
+    assert isinstance(read(session.greet())[0], Open)
+    framer = Framer()
+    framer.feed(encode(theirs) + more)
+    frame = framer.next_frame()
+    assert frame is not None
+    return framer, session.choose(decode(*frame))
 
 
 def read(octets: bytes) -> list[object]:
@@ -55,9 +58,8 @@ def test_the_higher_identifier_keeps_the_connection_it_made(
         assert (refused.value.code, refused.value.subcode) == (6, Cease.COLLISION)
         assert router.session.state is State[ours]
         return
-    candidate, message = meet(router.session, theirs, encode(Keepalive()))
-    assert message is not None
-    effects = router.session.accepted(0, LOCAL, candidate.framer, message)
+    framer, message = meet(router.session, theirs, encode(Keepalive()))
+    effects = router.session.accepted(0, LOCAL, framer, message)
     assert last_words([*effects]) == [(6, Cease.COLLISION)]
     assert Adopt() in effects
     assert router.session.state is State.ESTABLISHED, "the KEEPALIVE that came with the OPEN counts"
@@ -91,10 +93,9 @@ def test_a_peer_that_restarts_gracefully_has_lost_the_first_connection() -> None
     )
     router.session.rib.announce(parse_prefix("203.0.113.1"), Path())
     router.establish(theirs)
-    candidate, message = meet(router.session, theirs, encode(Keepalive()))
-    assert message is not None
+    framer, message = meet(router.session, theirs, encode(Keepalive()))
     router.received_messages.clear()
-    effects = router.session.accepted(1.0, LOCAL, candidate.framer, message)
+    effects = router.session.accepted(1.0, LOCAL, framer, message)
     assert [each.last for each in effects if isinstance(each, Close)] == [b""], "without a NOTIFICATION"
     router.do(effects)
     assert router.session.state is State.ESTABLISHED
@@ -106,9 +107,9 @@ def test_a_peer_that_restarts_gracefully_has_lost_the_first_connection() -> None
 def test_a_connection_is_refused_without_a_session_or_with_a_wrong_open() -> None:
     session = Session(US, rng=random.Random(0))
     with pytest.raises(PeerError, match="no session"):
-        Candidate(session, 0.0)
+        session.greet()
     session.start(0.0)
     with pytest.raises(PeerError, match="expected 65000"):
         meet(session, replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, asn=64999)))
     with pytest.raises(PeerError, match="before the OPEN"):
-        Candidate(session, 0.0).received(encode(Keepalive()))
+        meet(session, Keepalive())

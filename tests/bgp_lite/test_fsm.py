@@ -8,13 +8,13 @@ from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
 
 
 @pytest.mark.parametrize(("state", "event"), list(itertools.product(State, Event)), ids=str)
-def test_the_table_is_total(state: State, event: Event) -> None:
-    action, new = TRANSITIONS[state][event]
-    assert isinstance(action, Action)
-    if action is Action.NOTHING:
-        assert new is state, "doing nothing changes nothing"
-    if action is Action.UNEXPECTED:
-        assert state in UNEXPECTED_SUBCODE
+def test_messages_count_only_with_a_connection(state: State, event: Event) -> None:
+    has_connection = state in UNEXPECTED_SUBCODE
+    action, new = TRANSITIONS[state].get(event, (None, state))
+    if event in (Event.OPEN, Event.KEEPALIVE, Event.UPDATE, Event.REFRESH, Event.NOTIFICATION, Event.BROKEN):
+        assert (action is not None) is has_connection
+    if action in (Action.UNEXPECTED, Action.NOTIFY):
+        assert has_connection
     if event is Event.STOP:
         assert new is State.IDLE
 

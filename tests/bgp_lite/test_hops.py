@@ -148,7 +148,7 @@ def test_tcp_gives_up_after_the_hold_time(family: socket.AddressFamily, hold_tim
         peer=peer, local_as=65001, peer_as=65000, router_id="1.1.1.1", hold_time=hold_time, ttl_security=True
     )
     with socket.socket(family, socket.SOCK_STREAM) as found:
-        options.prepare(found, config, peer)
+        options.tune(found, config)
         assert found.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == timeout * 1000
         assert found.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
         assert found.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == timeout // 3

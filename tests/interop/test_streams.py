@@ -31,7 +31,7 @@ async def conversation(programs: Programs, go: str, wire: Wire) -> None:
 
 
 async def we_dial(peer: Peer, wrapping: Wrapping) -> None:
-    me = PushNodeState("ours", octets("127.0.0.1"), PORT, 1, State.LEFT)
+    me = PushNodeState("ours", octets("127.0.0.1"), PORT, None, 1, State.LEFT)
     answer = await ask(peer, wrapping, PushPull(join=True, nodes=(me,), user_state=b"our state"))
     assert answer == PushPull(join=True, nodes=(as_listed(peer),), user_state=STATE)
     await peer.expect("state", state=b"our state".hex(), join=True, within=MESSAGE_SECONDS)
@@ -47,7 +47,7 @@ async def we_dial(peer: Peer, wrapping: Wrapping) -> None:
 
 async def they_dial(peer: Peer, wrapping: Wrapping, cluster: Cluster) -> None:
     host = cluster.free_host()
-    me = PushNodeState("ours", octets(host), PORT, 1, State.ALIVE, meta=b"us")
+    me = PushNodeState("ours", octets(host), PORT, b"us", 1, State.ALIVE)
     (listener,) = await trio.open_tcp_listeners(PORT, host=host)
     async with listener, trio.open_nursery() as nursery:
         send, received = trio.open_memory_channel[StreamMessage](100)
@@ -110,7 +110,7 @@ async def receive(
 
 
 def as_listed(peer: Peer) -> PushNodeState:
-    return PushNodeState(peer.name, octets(peer.host), PORT, 1, State.ALIVE, meta=b"who I am")
+    return PushNodeState(peer.name, octets(peer.host), PORT, b"who I am", 1, State.ALIVE)
 
 
 def octets(host: str) -> bytes:

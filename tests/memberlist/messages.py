@@ -51,9 +51,9 @@ NODE_STATES = st.builds(
     NAMES,
     ADDRESSES,
     U16,
+    METAS,
     U32,
     st.integers(0, 3) | st.integers(-(1 << 63), (1 << 63) - 1),
-    METAS,
     st.binary(min_size=6, max_size=8),
 )
 PUSH_PULLS = st.builds(PushPull, st.booleans(), st.lists(NODE_STATES, max_size=5).map(tuple), PAYLOADS)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from memberlist.addresses import advertised, parse_join
 from memberlist.errors import ConfigError, JoinError
-from memberlist.member import address_octets, address_text
+from memberlist.member import address_text
 
 
 @pytest.mark.parametrize(
@@ -49,8 +49,7 @@ def test_any_text_is_a_join_address_or_an_error(text: str) -> None:
 
 @given(st.ip_addresses())
 def test_octets_and_text(address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> None:
-    octets = address_octets(str(address))
-    assert octets == address.packed
+    octets = address.packed
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is not None:
         assert address_text(octets) == str(address.ipv4_mapped)
     else:

@@ -172,7 +172,7 @@ def test_versions_may_be_nil_or_more_than_six_as_in_go() -> None:
 
 
 def test_a_push_pull_never_carries_nil_versions() -> None:
-    state = PushNodeState("a", b"", 0, 1, 0, None, b"")
+    state = PushNodeState("a", b"", 0, None, 1, 0, b"")
     assert codec.NODE_STATE.decode(codec.NODE_STATE.encode(state)).vsn == bytes(6)
 
 

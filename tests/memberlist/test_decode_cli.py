@@ -10,7 +10,7 @@ import pytest
 
 from memberlist.__main__ import main
 from memberlist.cli.describe import describe, render
-from memberlist.cli.keys import from_text
+from memberlist.cli.options import from_text
 from memberlist.errors import ConfigError
 from memberlist.wire import codec, stream
 from memberlist.wire.keyring import Keyring, metallb_key
@@ -111,7 +111,7 @@ def test_packets_are_shown_as_text(cli: Cli) -> None:
 
 
 def test_a_push_pull_is_shown_as_text() -> None:
-    state = PushNodeState("a", bytes((10, 0, 0, 1)), 7946, 3, 1)
+    state = PushNodeState("a", bytes((10, 0, 0, 1)), 7946, None, 3, 1)
     assert render(describe(PushPull(True, (state,), b"hi"), on_stream=True)) == (
         "pushPull user_state=6869 Join=true Nodes=1 UserStateLen=2 "
         "{ Addr=10.0.0.1 Incarnation=3 Meta=nil Name=a Port=7946 State=suspect "

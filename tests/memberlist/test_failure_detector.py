@@ -23,9 +23,9 @@ from memberlist.wire.messages import Ack, Alive, Dead, Ping, Suspect
 from tests.memberlist.one_core import SENDER, only, run
 
 
-def make(others: int, **settings: object) -> tuple[Core, FailureDetector]:
+def make(others: int, probe_interval: float = 0, **settings: object) -> tuple[Core, FailureDetector]:
     core = Core(
-        Config.lan(name="n0", watch=True, probe_interval=0, push_pull_interval=0, **settings),
+        Config.lan(name="n0", watch=True, probe_interval=probe_interval, push_pull_interval=0, **settings),
         address="10.0.0.1",
         port=7946,
         now=0.0,
@@ -235,6 +235,27 @@ def test_after_a_long_pause_no_member_is_suspected() -> None:
         assert not only(Suspect, sent)
         answer(core, sent, now + 0.001)
     assert core.late_count == 2
+
+
+def test_a_pause_extends_the_deadlines_once() -> None:
+    """Otherwise a member that dies in a pause of this process counts as alive for as long again."""
+    core, detector = make(5, probe_interval=1.0)
+    silent = detector.monitored[0]
+    monitored = detector._monitored[silent]
+    core.connection_changed(monitored.member.to, 0.1, is_open=True)
+    while core._probe is None:
+        now = core.next_deadline()
+        sent = core.tick(now)
+        if core._probe is None:
+            answer(core, sent, now + 0.001)
+    now = end = core.next_deadline() + 3.0
+    core.tick(now, drained=False)
+    core.connection_changed(monitored.member.to, now, is_open=False)
+    core.tick(now)
+    while not monitored.suspected:
+        now = core.next_deadline()
+        answer(core, [effect for effect in core.tick(now) if silent not in str(effect)], now + 0.001)
+    assert now - end < 0.5
 
 
 def test_a_suspicion_is_sent_to_all_members_several_times() -> None:

@@ -47,7 +47,7 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
 
 def test_a_large_message_in_the_second_form_is_read() -> None:
     """The key of a large message is checked before the message is complete."""
-    nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, n, 0, None, b"\1\5\2\0\0\0") for n in range(2000))
+    nodes = tuple(PushNodeState(f"node{n}", bytes(4), 7946, None, n, 0, b"\1\5\2\0\0\0") for n in range(2000))
     message = PushPull(join=True, nodes=nodes)
     theirs = Wire(Keyring([PRESENT]), compress=False)
     data = stream.encode(message, theirs, dialling=True, nonce=NONCE)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from memberlist.errors import ConfigError, DecodeError
-from memberlist.wire.keyring import NONCE_SIZE, NONCES_AT_ONCE, Keyring, metallb_key, nonces, overhead
+from memberlist.wire.keyring import NONCE_SIZE, NONCES_AT_ONCE, OVERHEAD, Keyring, metallb_key, nonces
 
 K16, K24, K32 = bytes(range(16)), bytes(range(24)), bytes(range(32))
 NONCE = bytes(12)
@@ -85,7 +85,7 @@ def test_decompress_reverses_compress(
     payload = ring.encrypt(text, aad=aad, nonce=nonce, version=version)
     assert ring.decrypt(payload, aad=aad) == text
     assert len(payload) == len(text) + (29 if version else 29 + 16 - len(text) % 16)
-    assert len(payload) <= len(text) + overhead(version)
+    assert len(payload) <= len(text) + OVERHEAD[version]
     with pytest.raises(DecodeError):
         ring.decrypt(payload, aad=aad + b"x")
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from memberlist.cli.keys import from_file
+from memberlist.cli.options import from_file
 from memberlist.errors import ConfigError
 from memberlist.keyfile import MAX_SECRET, load, readings
 from memberlist.wire.keyring import metallb_key

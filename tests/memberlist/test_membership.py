@@ -402,7 +402,7 @@ def test_a_leave_is_not_a_death() -> None:
 
 
 def entry(name: str, state: int, incarnation: int = 1, last: int = 9) -> PushNodeState:
-    return PushNodeState(name, bytes((10, 0, 0, last)), 7946, incarnation, state)
+    return PushNodeState(name, bytes((10, 0, 0, last)), 7946, None, incarnation, state)
 
 
 def test_dead_members_in_a_push_pull_become_suspects() -> None:
@@ -491,7 +491,7 @@ rumours = st.one_of(
 
 @given(st.lists(st.tuples(rumours, st.floats(0, 5)), max_size=40))
 def test_any_messages_keep_incarnations_growing_and_us_alive(effects: list[tuple[Any, float]]) -> None:
-    """Also check that each suspect has a timeout."""
+    """Also check that suspects have a timeout."""
     table, now = make(), 0.0
     for rumour, wait in effects:
         now += wait
@@ -505,8 +505,9 @@ def test_any_messages_keep_incarnations_growing_and_us_alive(effects: list[tuple
                 table.dead(rumour, now)
         table.tick(now)
         assert table.me.state is State.ALIVE
+        has_suspects = any(member.state is State.SUSPECT for member in table.members.values())
+        assert (table.next_deadline() < float("inf")) == has_suspects
         for name, member in table.members.items():
-            assert (member.suspicion is not None) == (member.state is State.SUSPECT)
             if name in before and before[name][1] is not State.LEFT:
                 assert member.incarnation >= before[name][0]
         assert table.next_deadline() > now

@@ -15,7 +15,7 @@ from tests.memberlist.one_core import SENDER, make, meet, only, parts, run
 
 
 def theirs(*names: str, vsn: bytes = VSN, state: int = State.ALIVE, user: bytes = b"") -> PushPull:
-    states = (PushNodeState(n, bytes((10, 0, 1, i)), 7946, 1, state, None, vsn) for i, n in enumerate(names))
+    states = (PushNodeState(n, bytes((10, 0, 1, i)), 7946, None, 1, state, vsn) for i, n in enumerate(names))
     return PushPull(True, tuple(states), user)
 
 

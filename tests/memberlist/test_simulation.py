@@ -317,6 +317,17 @@ def test_an_isolated_member_suspects_no_other(seed: int, size: int) -> None:
 
 
 @seeds
+def test_a_member_notices_that_the_last_other_one_on_its_side_has_failed(seed: int) -> None:
+    """It has suspected one beyond the partition before, and the other watchers of that one cannot agree."""
+    simulation = cluster(seed, 5, ping_hosts=True)
+    simulation.partition({"n0", "n3"}, {"n1", "n2", "n4"})
+    simulation.run(0.05)
+    simulation.crash("n3")
+    simulation.run(1.5)
+    assert not any(node.reachable for name, node in simulation.view("n0").items() if name != "n0")
+
+
+@seeds
 def test_after_an_isolation_the_application_prepares_for_packets_to_all_lost_members(seed: int) -> None:
     """The kernel may wait for an answer to an ARP request that got lost, and send no packet meanwhile."""
     prepared: list[str] = []

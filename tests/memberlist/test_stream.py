@@ -195,7 +195,7 @@ def test_other_message_types_are_refused_on_a_stream() -> None:
 
 
 def node(name: str = "a") -> PushNodeState:
-    return PushNodeState(name, bytes((10, 0, 0, 1)), 7946, 1, 0)
+    return PushNodeState(name, bytes((10, 0, 0, 1)), 7946, None, 1, 0)
 
 
 @pytest.mark.parametrize(
