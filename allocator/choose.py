@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import Final
 
 from allocator.events import NO_POOL
 from allocator.ipam import AllocationTable
@@ -20,32 +19,16 @@ from crier.ops.text import printable
 
 
 class RefusalReason(Enum):
-    """Reasons why a Service gets no address."""
+    """Reasons why a Service gets no address, each with its usual remedy."""
 
-    EXHAUSTED = "no matching pool has a free address"
-    UNKNOWN_POOL = "the requested pool does not exist"
-    NOT_ALLOWED = "no pool has the requested addresses"
-    NOT_COMPATIBLE = "the pool is not for this Service"
-    IN_USE = "another Service or a node has the address"
-    WRONG_FAMILY = "the requested addresses have another family than the Service"
-    INVALID = "the request is invalid"
-    WRONG_POOL = "the requested addresses are not in the requested pool"
-
-    @property
-    def remedy(self) -> str:
-        return _REMEDIES[self]
-
-
-_REMEDIES: Final = {
-    RefusalReason.EXHAUSTED: "add addresses to the pool",
-    RefusalReason.UNKNOWN_POOL: "name an existing pool in its annotation metallb.io/address-pool",
-    RefusalReason.NOT_ALLOWED: "request an address of an IPAddressPool, or add this one to a pool",
-    RefusalReason.NOT_COMPATIBLE: "correct spec.serviceAllocation of the pool",
-    RefusalReason.IN_USE: "request another address, or let both Services share it (docs/configuration.md)",
-    RefusalReason.WRONG_FAMILY: "request addresses of its ipFamilies",
-    RefusalReason.INVALID: "correct the request in its annotations or in spec.loadBalancerIP",
-    RefusalReason.WRONG_POOL: "request an address of the pool that the annotation names",
-}
+    EXHAUSTED = "add addresses to the pool"
+    UNKNOWN_POOL = "name an existing pool in its annotation metallb.io/address-pool"
+    NOT_ALLOWED = "request an address of an IPAddressPool, or add this one to a pool"
+    NOT_COMPATIBLE = "correct spec.serviceAllocation of the pool"
+    IN_USE = "request another address, or let both Services share it (docs/configuration.md)"
+    WRONG_FAMILY = "request addresses of its ipFamilies"
+    INVALID = "correct the request in its annotations or in spec.loadBalancerIP"
+    WRONG_POOL = "request an address of the pool that the annotation names"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +53,7 @@ class Refusal:
 
         `service`: the Service, as `namespace/name`.  `namespace`: that of the pools.
         """
-        what = self.hint or self.reason.remedy
+        what = self.hint or self.reason.value
         if self.hint == NO_POOL:
             return what
         pool = self.faulty_pool
@@ -249,7 +232,7 @@ def _find_change(pools: Sequence[Pool], usable: Sequence[Pool], request: Address
             "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
         )
         return hint, kept.name
-    return (RefusalReason.NOT_COMPATIBLE.remedy, pools[0].name) if pools else (NO_POOL, "")
+    return (RefusalReason.NOT_COMPATIBLE.value, pools[0].name) if pools else (NO_POOL, "")
 
 
 def _choose_among(pools: Sequence[Pool], request: AddressRequest, table: AllocationTable) -> Choice | None:

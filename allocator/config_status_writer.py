@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import random
 from datetime import UTC, datetime
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from allocator.config_watch import ConfigWatch
 from allocator.controller import EVENT_REPEAT_INTERVAL, Controller
 from allocator.overwrites import OverwriteDetector
 from allocator.speaker_config_validation import ConfigFinding
-from crier.kube.client import Api, PatchType, decode_document
+from crier.kube.client import Api, decode_document
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, Invalid, NotFound
 from crier.kube.events import Recorder, Reference
 from crier.kube.model.errors import DecodeError
@@ -24,6 +24,7 @@ from crier.kube.model.states import (
     CONFIGURATION_ERROR,
     Result,
     condition_document,
+    find_condition,
     judge,
 )
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
@@ -73,7 +74,6 @@ class ConfigStatusWriter:
             controller.l2_advertisements,
             namespace=namespace,
         )
-        self._rng = random.Random()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -91,7 +91,7 @@ class ConfigStatusWriter:
                     failures += 1
                     log.warning("status_not_written", error=problem, attempt=failures)
                     self._wakeup.set()
-                    await trio.sleep(backoff(failures, self._rng))
+                    await trio.sleep(backoff(failures))
                 await trio.sleep(SETTLE_TIME)
 
     async def _follow_controller(self) -> None:
@@ -176,12 +176,7 @@ class ConfigStatusWriter:
         if self._is_paused(key, counters):
             return
         self._counters_written[pool_object.uid] = trio.current_time()
-        document = {
-            "apiVersion": IP_ADDRESS_POOLS.api_version,  # items of a list do not have these two
-            "kind": IP_ADDRESS_POOLS.kind,
-            **decode_document(pool_object.document),
-            "status": status_document.counters_json(counters),
-        }
+        document = {**decode_document(pool_object.document), "status": counters}
         try:
             await self._api.replace(
                 IP_ADDRESS_POOLS,
@@ -205,36 +200,27 @@ class ConfigStatusWriter:
             await self._create_state()
         state = self._controller.states.objects.get(key)
         existing = state.conditions if state is not None else ()
-        condition = status_document.condition(self._controller.problems)
+        condition = find_condition(status_document.CONDITION_TYPE, "; ".join(self._controller.problems))
         result, summary = judge([condition])
         is_written = condition in existing
         is_judged = state is not None and (state.result, state.error_summary) == (result.value, summary)
         has_former = any(old.type == FORMER_CONDITION for old in existing)
         if (is_written and is_judged and not has_former) or self._is_paused(key, (condition, summary)):
             return
+        apply = partial(
+            self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"
+        )
         try:
             document = condition_document(STATE_NAME, self._namespace, condition, datetime.now(UTC))
             if not is_written:
-                await self._apply(document, FIELD_MANAGER)
+                await apply(document, field_manager=FIELD_MANAGER)
             if has_former:
-                await self._apply({**document, "status": {}}, FORMER_FIELD_MANAGER)
+                await apply({**document, "status": {}}, field_manager=FORMER_FIELD_MANAGER)
             if not is_judged:
                 await self._write_result(result, summary)
             self._overwrites.record_write(key, (condition, summary), trio.current_time())
         except NotFound:
             self._wakeup.set()  # deleted in the meantime: create it again
-
-    async def _apply(self, document: dict[str, Any], field_manager: str) -> None:
-        await self._api.patch(
-            CONFIGURATION_STATES,
-            STATE_NAME,
-            document,
-            namespace=self._namespace,
-            subresource="status",
-            kind=PatchType.APPLY,
-            field_manager=field_manager,
-            force=True,
-        )
 
     async def _write_result(self, result: Result, summary: str) -> None:
         body = {"status": {"result": result.value, "errorSummary": summary}}
@@ -252,13 +238,8 @@ class ConfigStatusWriter:
             self._owner = await self._find_owner()
         if self._owner:
             metadata["ownerReferences"] = [self._owner]
-        body = {
-            "apiVersion": CONFIGURATION_STATES.api_version,
-            "kind": CONFIGURATION_STATES.kind,
-            "metadata": metadata,
-        }
         try:
-            await self._api.create(CONFIGURATION_STATES, body, namespace=self._namespace)
+            await self._api.create(CONFIGURATION_STATES, {"metadata": metadata}, namespace=self._namespace)
         except AlreadyExists:
             log.debug("state_exists", name=STATE_NAME)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -58,13 +59,11 @@ class ConfigWatch:
         return self._nodes.synced and all(mirror.synced for _, mirror in self._kinds())
 
     async def run(self) -> None:
+        ours = partial(watch, self._api, namespace=self._namespace)
         async with trio.open_nursery() as nursery:
             for resource, mirror in self._kinds():
                 if mirror is not self.l2_advertisements:
-                    nursery.start_soon(self._watch, resource, mirror)
-
-    async def _watch(self, resource: Resource, mirror: Mirror[Any]) -> None:
-        await watch(self._api, resource, mirror, self._changed, namespace=self._namespace)
+                    nursery.start_soon(ours, resource, mirror, self._changed)
 
     def findings(self, pools: PoolIndex) -> tuple[ConfigFinding, ...]:
         """Return the faults and warnings of all objects.  Validates again only after a change.

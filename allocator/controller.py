@@ -8,7 +8,8 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 import trio
 
@@ -32,7 +33,7 @@ from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advert
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import LABEL, LABEL_VALUE, NodeRecord, combine
+from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
@@ -46,7 +47,6 @@ from crier.kube.resources import (
     NODES,
     SERVICE_L2_STATUSES,
     SERVICES,
-    Resource,
 )
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
@@ -132,21 +132,26 @@ class Controller:
 
         Calls `task_status.started` after the first reconciliation.
         """
+        everywhere, changed = partial(watch, self.api), self._wakeup.set
+        ours = partial(everywhere, namespace=self._namespace)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             async with trio.open_nursery() as first_lists:
-                for resource, mirror, namespace in (
-                    (SERVICES, self.services, None),
-                    (NAMESPACES, self.namespaces, None),
-                    (IP_ADDRESS_POOLS, self.pools, self._namespace),
+                for task in (
+                    partial(everywhere, SERVICES, self.services, changed),
+                    partial(everywhere, NAMESPACES, self.namespaces, changed),
+                    partial(ours, IP_ADDRESS_POOLS, self.pools, changed),
                 ):
-                    first_lists.start_soon(nursery.start, self._watch, resource, mirror, namespace)
-                nursery.start_soon(self._watch_nodes, NODES, self.nodes, None)
-                nursery.start_soon(self._watch_nodes, CONFIGURATION_STATES, self.states, self._namespace)
-                labels = f"{LABEL}={LABEL_VALUE}"
-                nursery.start_soon(self._watch_nodes, LEASES, self.node_records, self._namespace, labels)
-                nursery.start_soon(self._watch_own_namespace, L2_ADVERTISEMENTS, self.l2_advertisements)
-                nursery.start_soon(self._watch_own_namespace, SERVICE_L2_STATUSES, self.l2_statuses)
+                    first_lists.start_soon(nursery.start, task)
+                records = partial(ours, label_selector=SELECTOR)
+                for watch_nodes, resource, mirror in (
+                    (everywhere, NODES, self.nodes),
+                    (ours, CONFIGURATION_STATES, self.states),
+                    (records, LEASES, self.node_records),
+                ):
+                    nursery.start_soon(watch_nodes, resource, mirror, self._on_node_change)
+                nursery.start_soon(ours, L2_ADVERTISEMENTS, self.l2_advertisements, changed)
+                nursery.start_soon(ours, SERVICE_L2_STATUSES, self.l2_statuses, changed)
                 first_lists.start_soon(self._wait_for_nodes)
                 first_lists.start_soon(self._restore_former)
             nursery.start_soon(self._queue.run)
@@ -155,28 +160,9 @@ class Controller:
             nursery.start_soon(self._repeat_warnings)
             task_status.started()
 
-    async def _watch(
-        self,
-        resource: Resource,
-        mirror: Mirror[Any],
-        namespace: str | None,
-        task_status: trio.TaskStatus[None],
-    ) -> None:
-        await watch(
-            self.api, resource, mirror, self._wakeup.set, namespace=namespace, task_status=task_status
-        )
-
-    async def _watch_own_namespace(self, resource: Resource, mirror: Mirror[Any]) -> None:
-        await watch(self.api, resource, mirror, self._wakeup.set, namespace=self._namespace)
-
-    async def _watch_nodes(
-        self, resource: Resource, mirror: Mirror[Any], namespace: str | None, labels: str = ""
-    ) -> None:
-        def changed() -> None:
-            self._nodes_changed = True
-            self._wakeup.set()
-
-        await watch(self.api, resource, mirror, changed, namespace=namespace, label_selector=labels)
+    def _on_node_change(self) -> None:
+        self._nodes_changed = True
+        self._wakeup.set()
 
     async def _wait_for_nodes(self) -> None:
         deadline = trio.current_time() + NODES_TIMEOUT
@@ -210,7 +196,7 @@ class Controller:
     async def _repeat_warnings(self) -> None:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
-            for event in self.allocator.warnings:
+            for event in self.allocator.reported.warnings:
                 self._report(event)
             # The other load balancer may write no more.
             self._paused |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from crier.kube.errors import Unavailable
-from crier.kube.transport import Stream, Transport
+from crier.kube.transport import Transport, WrappedTransport
 
 
 def clock() -> float:
@@ -57,43 +57,12 @@ class Fence:
                 self._passing -= 1
 
 
-class FencedTransport(Transport):
+class FencedTransport(WrappedTransport):
     """Sends requests over another transport, but writes only while the fence is open."""
 
     def __init__(self, inner: Transport, fence: Fence) -> None:
-        self.host = inner.host
-        self._inner = inner
+        super().__init__(inner)
         self._fence = fence
 
-    def request(
-        self,
-        method: str,
-        path: str,
-        *,
-        query: Mapping[str, str] | None = None,
-        body: bytes | None = None,
-        content_type: str = "application/json",
-        timeout: float,
-        max_size: int = 0,
-    ) -> bytes:
-        def send() -> bytes:
-            return self._inner.request(
-                method,
-                path,
-                query=query,
-                body=body,
-                content_type=content_type,
-                timeout=timeout,
-                max_size=max_size,
-            )
-
-        if method == "GET":
-            return send()
-        with self._fence.enter():
-            return send()
-
-    def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
-        return self._inner.stream(path, query=query, timeout=timeout)
-
-    def close(self) -> None:
-        self._inner.close()
+    def around(self, method: str, /) -> AbstractContextManager[None]:
+        return nullcontext() if method == "GET" else self._fence.enter()

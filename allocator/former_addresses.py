@@ -19,6 +19,7 @@ from allocator.ipam import AllocationTable, Reservation
 from crier.kube.model.addresses import Address, family_of_all, parse_address
 from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES
 from crier.kube.model.service import Service
+from crier.kube.model.timestamps import parse_time
 
 ANNOTATION: Final = FORMER_ADDRESSES
 KEEP_WITHOUT_POOL: Final = 15.0
@@ -169,4 +170,4 @@ def parse_former(text: str) -> tuple[tuple[Address, ...], float]:
     addresses_text, _, time = text.partition(_UNTIL)
     addresses = tuple(parse_address(part) for part in addresses_text.split(",", 2))
     family_of_all(addresses)
-    return addresses, datetime.fromisoformat(time).replace(tzinfo=UTC).timestamp()
+    return addresses, parse_time(time)

@@ -6,10 +6,9 @@ addresses, either, while another load balancer overwrites it.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Iterable, Iterator
 from heapq import nlargest
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -40,7 +39,6 @@ class FormerAddressesLease:
         self._version = ""
         """The Lease's resourceVersion; "" if there is no Lease."""
         self._stored = ""
-        self._rng = random.Random()
 
     async def read(self) -> tuple[Reservation, ...]:
         """Return the reservations that the last controller has stored.  Wait until the API answers."""
@@ -55,7 +53,7 @@ class FormerAddressesLease:
             except ApiError as problem:
                 failures += 1
                 log.warning("former_addresses_not_read", error=problem, attempt=failures)
-                await trio.sleep(backoff(failures, self._rng))
+                await trio.sleep(backoff(failures))
 
     async def run(self, changed: Wakeup, find: Callable[[], Iterable[Reservation]]) -> None:
         """Store the result of `find` after each change.  Never returns."""
@@ -75,7 +73,7 @@ class FormerAddressesLease:
                 failures += 1
                 log.warning("former_addresses_not_stored", error=problem, attempt=failures)
                 changed.set()
-            await trio.sleep(INTERVAL + (backoff(failures, self._rng) if failures else 0.0))
+            await trio.sleep(INTERVAL + backoff(failures))
 
     async def _read(self) -> None:
         try:
@@ -88,7 +86,7 @@ class FormerAddressesLease:
 
     async def _write(self, text: str) -> None:
         metadata = {"name": NAME, "namespace": self._namespace, "annotations": {ANNOTATION: text}}
-        body = {"apiVersion": LEASES.api_version, "kind": LEASES.kind, "metadata": metadata, "spec": {}}
+        body: dict[str, Any] = {"metadata": metadata, "spec": {}}
         try:
             if self._version:
                 body["metadata"] = {**metadata, "resourceVersion": self._version}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import random
 import secrets
 from typing import Any, Final
 
@@ -33,13 +32,7 @@ def secret_object(namespace: str, name: str, value: bytes, owner: dict[str, Any]
     metadata: dict[str, Any] = {"name": name, "namespace": namespace}
     if owner is not None:
         metadata["ownerReferences"] = [owner]
-    return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": metadata,
-        "type": "Opaque",
-        "data": {KEY: base64.b64encode(value).decode()},
-    }
+    return {"metadata": metadata, "type": "Opaque", "data": {KEY: base64.b64encode(value).decode()}}
 
 
 async def ensure_secret(api: Api, namespace: str, name: str, deployment: str) -> None:
@@ -48,7 +41,6 @@ async def ensure_secret(api: Api, namespace: str, name: str, deployment: str) ->
     The Secret's owner is the controller's Deployment, so that Kubernetes deletes both together.  If there is
     no such Deployment, the Secret has no owner.
     """
-    rng = random.Random()
     failures = 0
     while True:
         try:
@@ -56,7 +48,7 @@ async def ensure_secret(api: Api, namespace: str, name: str, deployment: str) ->
         except ApiError as problem:
             failures += 1
             log.warning("gossip_secret_not_created", object=name, error=problem, attempt=failures)
-            await trio.sleep(backoff(failures, rng))
+            await trio.sleep(backoff(failures))
         else:
             return
 

@@ -7,16 +7,16 @@ pool knows its lowest free address, and the table lists the shared addresses by 
 from __future__ import annotations
 
 import bisect
-import heapq
 import itertools
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Address, IPv6Address
-from typing import Final, NamedTuple
+from typing import Final
 
+from allocator.address_range import AddressRange, make_ranges
 from crier.kube.model.addresses import Address, family_of_all, quoted
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import Pool, PoolIndex
+from crier.kube.model.service import ServicePort
 
 
 class AssignmentError(ValueError):
@@ -46,16 +46,6 @@ MAX_PORT_SETS: Final = 64
 """Largest number of search limits that are kept for one sharing key, in `_Shareable.conflict_below`."""
 
 
-class Port(NamedTuple):
-    """A port of a Service.  A named tuple is hashed and compared several times faster than a dataclass."""
-
-    protocol: str
-    number: int
-
-    def __str__(self) -> str:
-        return f"{self.protocol}/{self.number}"
-
-
 @dataclass(frozen=True, slots=True)
 class Assignment:
     """The addresses and ports that one Service holds."""
@@ -65,7 +55,7 @@ class Assignment:
     pool: str
     addresses: tuple[Address, ...]
     """One address, or one of each family, in the order in which the Service's status has them."""
-    ports: frozenset[Port] = frozenset()
+    ports: frozenset[ServicePort] = frozenset()
     key: SharingKey = NO_KEY
 
 
@@ -90,57 +80,13 @@ class Usage:
     ipv6: int = 0
 
 
-class AddressRange:
-    """Finds the lowest free address between `start` and `end`, which are addresses as numbers.
-
-    The search has passed all addresses below `_frontier`.  Each of them is taken, or was freed later and is
-    on the heap.  So the lowest free address is the top of the heap, or else the first free one from
-    `_frontier` on.
-    """
-
-    def __init__(self, version: int, start: int, end: int, *, skip_buggy: bool = False) -> None:
-        self.version = version
-        self.start = start
-        self.end = end
-        self.skip_buggy = skip_buggy
-        """True if addresses that end in .0 or .255 are not used."""
-        self.in_use = 0
-        """Number of addresses that Services hold."""
-        self._frontier = start
-        self._heap: list[int] = []
-        self._on_heap: set[int] = set()
-        self._taken: set[int] = set()
-
-    def take(self, number: int) -> None:
-        self._taken.add(number)
-
-    def free(self, number: int) -> None:
-        self._taken.discard(number)
-        if number < self._frontier and number not in self._on_heap:
-            self._on_heap.add(number)
-            heapq.heappush(self._heap, number)
-
-    def lowest_free(self) -> int | None:
-        """Return the lowest free address, or None if all are taken."""
-        while self._heap:
-            if self._heap[0] not in self._taken:
-                return self._heap[0]
-            self._on_heap.remove(heapq.heappop(self._heap))
-        while self._frontier <= self.end:
-            buggy = self.skip_buggy and self._frontier & 0xFF in (0x00, 0xFF)
-            if self._frontier not in self._taken and not buggy:
-                return self._frontier
-            self._frontier += 1
-        return None
-
-
 @dataclass(slots=True)
 class _Shareable:
     """The addresses that Services with one sharing key hold."""
 
     numbers: list[int] = field(default_factory=list)
     """The addresses as numbers, sorted."""
-    conflict_below: dict[tuple[int, frozenset[Port]], int] = field(default_factory=dict)
+    conflict_below: dict[tuple[int, frozenset[ServicePort]], int] = field(default_factory=dict)
     """Where to start the search for an address that a Service can share.  The key is the start of an address
     range, and the Service's ports.  On each shared address of the range below this number, one of these ports
     is in use."""
@@ -153,7 +99,7 @@ class AllocationTable:
         self._assignments: dict[str, Assignment] = {}
         """All assignments, by Service.  Only `assign` and `release` change them and the indexes below."""
         self._holders: dict[Address, dict[str, Assignment]] = {}
-        self._ports: dict[Address, dict[Port, str]] = {}
+        self._ports: dict[Address, dict[ServicePort, str]] = {}
         self._shareable: dict[tuple[SharingKey, int], _Shareable] = {}
         """The addresses that Services share, by sharing key and IP version."""
         self._ranges: dict[str, list[AddressRange]] = {}
@@ -168,6 +114,8 @@ class AllocationTable:
         self._node_addresses: Mapping[Address, NodeAddress] = {}
         self._leaving: dict[Address, set[str]] = {}
         """Addresses that are still in the status of Services that have lost them, with these Services."""
+        self._lost: dict[str, frozenset[Address]] = {}
+        """The same addresses by Service."""
         self._index = PoolIndex(())
         self.configure(pools)
 
@@ -194,7 +142,9 @@ class AllocationTable:
             counts[address_range.version] += address_range.in_use
         return Usage(counts[4], counts[6])
 
-    def find_conflict(self, address: Address, service: str, ports: frozenset[Port], key: SharingKey) -> str:
+    def find_conflict(
+        self, address: Address, service: str, ports: frozenset[ServicePort], key: SharingKey
+    ) -> str:
         """Return why the Service cannot share the address with the Services that have it, or "" if it can."""
         holders = self._holders.get(address, {})
         other = next((holder for name, holder in holders.items() if name != service), None)
@@ -238,7 +188,7 @@ class AllocationTable:
         return ""
 
     def lowest(
-        self, pool: str, version: int, service: str, ports: frozenset[Port], key: SharingKey
+        self, pool: str, version: int, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> Address | None:
         """Choose an address of the pool for the Service; None if there is none.
 
@@ -258,7 +208,7 @@ class AllocationTable:
             if key.sharing:
                 best = self._lowest_shareable(address_range, best, service, ports, key)
             if best <= address_range.end:
-                return _address(version, best)
+                return address_range.address(best)
         # The pool is full, except for addresses that other Services have lost.
         available = (
             address
@@ -268,7 +218,7 @@ class AllocationTable:
         return next(available, None)
 
     def _is_available(
-        self, address: Address, pool: str, service: str, ports: frozenset[Port], key: SharingKey
+        self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
     ) -> bool:
         owner = self._index.locate(address)
         if owner is None or owner.name != pool or self.find_obstacle(address, service):
@@ -276,10 +226,15 @@ class AllocationTable:
         return not self.find_conflict(address, service, ports, key)
 
     def _lowest_shareable(
-        self, address_range: AddressRange, below: int, service: str, ports: frozenset[Port], key: SharingKey
+        self,
+        address_range: AddressRange,
+        below: int,
+        service: str,
+        ports: frozenset[ServicePort],
+        key: SharingKey,
     ) -> int:
         """Return the lowest address that the Service can share, or `below` if no lower one exists."""
-        scoped = self._scoped(_address(address_range.version, address_range.start), service, key)
+        scoped = self._scoped(address_range.address(address_range.start), service, key)
         shareable = self._shareable.get((scoped, address_range.version))
         if shareable is None:
             return below
@@ -289,7 +244,7 @@ class AllocationTable:
         for number in itertools.islice(shareable.numbers, first, None):
             if number >= below:
                 break
-            address = _address(address_range.version, number)
+            address = address_range.address(number)
             if self._ports[address].keys().isdisjoint(ports):
                 if not self.find_obstacle(address, service):
                     return number
@@ -401,16 +356,25 @@ class AllocationTable:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
         return any(self._leaving.get(address, set()) - {service} for address in addresses)
 
-    def begin_leaving(self, address: Address, service: str) -> None:
-        """Record that the Service has lost the address, but still has it in its status."""
-        self._leaving.setdefault(address, set()).add(service)
-        self._update_range(address)
+    def leaving(self, service: str) -> frozenset[Address]:
+        """Return the addresses that the Service has lost, but that are still in its status."""
+        return self._lost.get(service, frozenset())
 
-    def end_leaving(self, address: Address, service: str) -> None:
-        self._leaving[address].discard(service)
-        if not self._leaving[address]:
-            del self._leaving[address]
+    def set_leaving(self, service: str, addresses: Iterable[Address]) -> bool:
+        """Replace the result of `leaving`.  Return whether an address is no longer in it.
+
+        Another Service can get such an address only after the new status of the old Service was written.
+        """
+        before, after = self._lost.pop(service, frozenset()), frozenset(addresses)
+        if after:
+            self._lost[service] = after
+        for address in before ^ after:
+            services = self._leaving.setdefault(address, set())
+            services ^= {service}
+            if not services:
+                del self._leaving[address]
             self._update_range(address)
+        return not before <= after
 
     # ---------------------------------------------------------------------- indexes
 
@@ -471,24 +435,7 @@ class AllocationTable:
             ranges[index].free(number)
 
 
-def make_ranges(pool: Pool) -> list[AddressRange]:
-    """Return the pool's address ranges in the order of its spec.  Adjacent networks become one range."""
-    ranges: list[AddressRange] = []
-    for network in pool.networks:
-        first, last = int(network.network_address), int(network.broadcast_address)
-        if ranges and (ranges[-1].version, ranges[-1].end + 1) == (network.version, first):
-            ranges[-1].end = last
-        else:
-            skip_buggy = pool.avoid_buggy_ips and network.version == 4
-            ranges.append(AddressRange(network.version, first, last, skip_buggy=skip_buggy))
-    return ranges
-
-
 def _some(services: Iterable[str]) -> str:
     """Return the names of the first Services, sorted."""
     names = list(itertools.islice(services, MAX_NAMED + 1))
     return ",".join(sorted(names[:MAX_NAMED])) + (",..." if len(names) > MAX_NAMED else "")
-
-
-def _address(version: int, number: int) -> Address:
-    return IPv4Address(number) if version == 4 else IPv6Address(number)

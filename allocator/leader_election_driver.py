@@ -143,8 +143,6 @@ class LeaderElector:
         if write.resource_version:
             metadata["resourceVersion"] = write.resource_version
         body = {
-            "apiVersion": LEASES.api_version,
-            "kind": LEASES.kind,
             "metadata": metadata,
             "spec": {
                 "holderIdentity": write.holder,

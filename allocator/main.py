@@ -17,13 +17,13 @@ from allocator.pod_failover import PodFailover
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
 from crier import __version__
-from crier.kube.access import SHORT_PATIENCE
-from crier.kube.client import Api, NoCluster
+from crier.kube.access import SHORT_PATIENCE, NoCluster
+from crier.kube.client import Api
 from crier.ops import logs, metrics_server
 from crier.ops.flags import SettingsError, exit_with_usage_error
 from crier.ops.http import Guard, Handler, Request, Response, serve
-from crier.ops.lifecycle import stop_on_signal
-from crier.ops.metrics_server import Tls
+from crier.ops.lifecycle import watch_stop_signals
+from crier.ops.tls import Tls
 
 log = logs.get(__name__)
 
@@ -76,14 +76,7 @@ async def run(api: Api, settings: Settings) -> None:
         routes |= page.routes(api, settings.namespace, __version__, lambda: terms.services)
     log.info("starting", version=__version__, namespace=settings.namespace, lb_class=settings.lb_class)
     async with trio.open_nursery() as nursery:
-        stopping = trio.Event()
-
-        def on_stop_signal(_: object) -> None:
-            if stopping.is_set():  # the second signal
-                nursery.cancel_scope.cancel()
-            stopping.set()
-
-        await nursery.start(stop_on_signal, on_stop_signal)
+        stopping = await watch_stop_signals(nursery)
         protected = partial(serve, routes, settings.health_host, settings.health_port, guard=guard(api))
         await nursery.start(protected)
         if settings.webhook_mode != "disabled":

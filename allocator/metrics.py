@@ -12,7 +12,7 @@ from allocator.controller import Controller
 from allocator.ipam import Usage
 from allocator.status_document import MAX_INT64, capacity
 from crier.ops import process_metrics
-from crier.ops.metrics import Family, Labels, Registry, Reported
+from crier.ops.metrics import Family, Labels, Registry, Reported, reading
 
 _LEADER_METRICS: Final[tuple[tuple[str, str, Callable[[Controller], float]], ...]] = (
     (
@@ -77,11 +77,10 @@ def registry(
     return Registry(
         *_pool_metrics(controller),
         *(of_leader(*metric) for metric in _LEADER_METRICS),
-        Reported(
+        reading(
             "crier_controller_leading",
             "1 in the controller that allocates addresses, 0 in the others.",
-            "gauge",
-            lambda: [((), float(leading()))],
+            leading,
         ),
         *process_metrics.families(),
         *more,

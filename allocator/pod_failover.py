@@ -11,18 +11,18 @@ the condition itself, and a pod whose kubelet does not work is rightly unready.
 from __future__ import annotations
 
 import math
-import random
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import trio
 
 from allocator.events import COMPONENT
 from allocator.node_failures import Decision, Evidence, count_majority, decide
+from allocator.pod_policies import PolicyCheck
 from allocator.pod_readiness import (
     ReadyCondition,
     Written,
@@ -32,17 +32,14 @@ from allocator.pod_readiness import (
 )
 from allocator.settings import Settings
 from crier.kube import resources
-from crier.kube.client import Api, PatchType, decode_document, decode_page
-from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Unavailable
 from crier.kube.events import EventType, Recorder, Reference
-from crier.kube.model import node_report
 from crier.kube.model.daemonset import DaemonSet
 from crier.kube.model.node import Node
-from crier.kube.model.node_report import NodeReport
+from crier.kube.model.node_report import SELECTOR, NodeReport
 from crier.kube.model.service import Service
-from crier.kube.model.wire import decode_meta
-from crier.kube.resources import PODS
-from crier.kube.transport import Stream, Transport
+from crier.kube.transport import Transport, WrappedTransport
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.backoff import backoff
@@ -59,19 +56,8 @@ SHORT_FAILURE: Final = 1.0
 """Seconds without an answer from any API server that are no outage."""
 MAX_ROUNDS: Final = 5
 """Largest number of times that the pods of a node are listed, because some changed in the meantime."""
-POLICY_PATIENCE: Final = 30.0
-"""Seconds after the start from which on a missing admission policy is a problem.  `kubectl apply` may create
-them last."""
-POLICY_INTERVAL: Final = 1.0
-"""Seconds between two checks of the admission policies while they have no effect."""
-RECHECK_INTERVAL: Final = 30.0
-"""Replaces `POLICY_INTERVAL` while they have an effect."""
 REPORT_PATIENCE: Final = 60.0
 """Seconds for which most speakers may lack a report, because they start at the same time."""
-POLICIES: Final = ("crier-controller", "crier-speaker")
-"""Names of the admission policies, without the namespace."""
-FORBIDDEN_CHANGE: Final = {"status": {"message": "Crier tries whether its admission policy has an effect."}}
-"""A change of a pod that the policy `crier-controller` refuses."""
 
 
 class Leadership(Protocol):
@@ -88,7 +74,7 @@ class Leadership(Protocol):
         """The Services, if this controller leads."""
 
 
-class ObservedTransport(Transport):
+class ObservedTransport(WrappedTransport):
     """Sends requests over another transport, and records when the API did not answer.
 
     If another request is answered at once, only one of several API servers has failed.  It may have been on
@@ -96,10 +82,9 @@ class ObservedTransport(Transport):
     """
 
     def __init__(self, inner: Transport, clock: Callable[[], float]) -> None:
-        self.host = inner.host
+        super().__init__(inner)
         self.failed_at = -math.inf
         """Unix time of the last request without an answer."""
-        self._inner = inner
         self._clock = clock
         self._first_failure: float | None = None
         """Time of the first failure since the last answer."""
@@ -107,7 +92,7 @@ class ObservedTransport(Transport):
         """The value of `failed_at` before that failure."""
 
     @contextmanager
-    def _observe(self) -> Iterator[None]:
+    def around(self, _method: str, /) -> Iterator[None]:
         try:
             yield
         except Unavailable:
@@ -120,17 +105,6 @@ class ObservedTransport(Transport):
         if first is not None and 0 <= self._clock() - first <= SHORT_FAILURE:
             self.failed_at = self._failed_before
 
-    def request(self, method: str, path: str, **options: Any) -> bytes:
-        with self._observe():
-            return self._inner.request(method, path, **options)
-
-    def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
-        with self._observe():
-            return self._inner.stream(path, query=query, timeout=timeout)
-
-    def close(self) -> None:
-        self._inner.close()
-
 
 class PodFailover:
     """Watches the speakers' reports, and changes the readiness of pods."""
@@ -141,8 +115,6 @@ class PodFailover:
         controller has changed."""
         self.refused: Mapping[str, str] = {}
         """Failed nodes whose pods stay ready, with the reason."""
-        self._missing_policy = ""
-        """Why the admission policies have no effect; "" if they have one.  Otherwise no pod is changed."""
         self._started_at = math.inf
         """Time at which the policies and the reports were known."""
         self.pods_changed = Counter(
@@ -159,7 +131,7 @@ class PodFailover:
         self._nodes = Mirror(Node.decode)
         self._speakers = Mirror(DaemonSet.decode)
         self._wakeup = Wakeup()
-        self._rng = random.Random()
+        self._policies = PolicyCheck(self._api, settings, self._wakeup.set)
 
     def metrics(self) -> tuple[Counter | Reported, ...]:
         def nodes() -> Iterable[tuple[tuple[str, ...], float]]:
@@ -180,130 +152,45 @@ class PodFailover:
     @property
     def problem(self) -> str:
         """The reason if this cannot work at all; "" if it can."""
-        if self._missing_policy or trio.current_time() < self._started_at + REPORT_PATIENCE:
-            return self._missing_policy
+        why = self._policies.problem or self._check_speakers()
+        return f"does not work: {why}" if why else ""
+
+    def _check_speakers(self) -> str:
+        """Return why the speakers' reports are not enough; "" if they are."""
+        if trio.current_time() < self._started_at + REPORT_PATIENCE:
+            return ""
         evidence = self._evidence()
         if not evidence.speakers:
-            return f"does not work: there is no DaemonSet {self._settings.speaker_daemonset}"
+            return f"there is no DaemonSet {self._settings.speaker_daemonset}"
         if evidence.speakers <= count_majority(evidence.speakers):
-            return "does not work: more than half of all speakers must report a node, so three are needed"
+            return "more than half of all speakers must report a node, so three are needed"
         reporting = len(evidence.reports.keys() & evidence.nodes.keys())
         if reporting >= count_majority(evidence.speakers):
             return ""
         return (
-            f"does not work: only {reporting} of {evidence.speakers} speakers write reports about failed "
-            "nodes (Leases); start all speakers with --pod-failover, and look for errors in their logs"
+            f"only {reporting} of {evidence.speakers} speakers write reports about failed nodes (Leases); "
+            "start all speakers with --pod-failover, and look for errors in their logs"
         )
 
     async def run(self, leadership: Leadership) -> None:
         """Run until cancelled.  Change no pod while the admission policies do not limit that."""
-        namespace = self._settings.namespace
-        follow = partial(watch, self._api)
+        changed = self._wakeup.set
+        ours = partial(watch, self._api, namespace=self._settings.namespace)
+        reports = partial(ours, label_selector=SELECTOR)
+        speakers = partial(ours, field_selector=f"metadata.name={self._settings.speaker_daemonset}")
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._check_policies)
+            await nursery.start(self._policies.run)
             nursery.start_soon(self._recorder.run)
             async with trio.open_nursery() as first_lists:
                 for task in (
-                    partial(follow, resources.NODES, self._nodes, self._wakeup.set),
-                    partial(
-                        follow,
-                        resources.LEASES,
-                        self._reports,
-                        self._wakeup.set,
-                        namespace=namespace,
-                        label_selector=f"{node_report.LABEL}={node_report.LABEL_VALUE}",
-                    ),
-                    partial(
-                        follow,
-                        resources.DAEMON_SETS,
-                        self._speakers,
-                        self._wakeup.set,
-                        namespace=namespace,
-                        field_selector=f"metadata.name={self._settings.speaker_daemonset}",
-                    ),
+                    partial(watch, self._api, resources.NODES, self._nodes, changed),
+                    partial(reports, resources.LEASES, self._reports, changed),
+                    partial(speakers, resources.DAEMON_SETS, self._speakers, changed),
                 ):
                     first_lists.start_soon(nursery.start, task)
             self._started_at = trio.current_time()
             log.info("pod_failover_started", speakers=self._evidence().speakers)
             await self._act(leadership)
-
-    async def _check_policies(self, task_status: trio.TaskStatus[None]) -> None:
-        """Check again and again whether the admission policies have an effect.  Never returns.
-
-        Calls `task_status.started` when they have one for the first time.
-        """
-        deadline, failures, has_started = trio.current_time() + POLICY_PATIENCE, 0, False
-        while True:
-            try:
-                why = await self._find_missing_policy()
-            except ApiError as problem:
-                failures += 1
-                log.warning("policies_not_checked", error=problem)
-                if has_started:
-                    await trio.sleep(backoff(failures, self._rng))
-                    continue  # a node with an API server may have failed, and its pods must become unready
-                why = f"does not work: the admission policies cannot be checked: {problem.message}"
-            else:
-                failures = 0
-            if not why and not has_started:
-                has_started = True
-                task_status.started()
-            if why != self._missing_policy and (has_started or trio.current_time() > deadline):
-                self._missing_policy = why
-                self._wakeup.set()
-                if why:
-                    log.error("pod_failover_stopped", why=why)
-            pause = POLICY_INTERVAL if why else RECHECK_INTERVAL
-            await trio.sleep(max(pause, backoff(failures, self._rng) if failures else 0.0))
-
-    async def _find_missing_policy(self) -> str:
-        """Return why the policies do not limit the permission to change pods; "" if they do.
-
-        Raises ApiError.
-        """
-        for policy in POLICIES:
-            name = f"{policy}.{self._settings.namespace}"
-            for kind in (resources.ADMISSION_POLICIES, resources.ADMISSION_POLICY_BINDINGS):
-                try:
-                    found = decode_document(await self._api.get(kind, name))
-                except NotFound:
-                    return (
-                        f"does not work: there is no {kind.kind} {name}, which limits the permission to "
-                        "change pods; install Crier's manifests for pod-failover, on Kubernetes 1.30 or newer"
-                    )
-            actions = (found.get("spec") or {}).get("validationActions", ["Deny"])
-            if "Deny" not in actions:
-                return (
-                    f"does not work: the {kind.kind} {name} forbids nothing; "
-                    f"its spec.validationActions is {actions} and must be [Deny]"
-                )
-        return await self._api.in_thread(self._try_forbidden_change)
-
-    def _try_forbidden_change(self) -> str:
-        """Try to change a pod in a forbidden way, as a dry run.  Return why that is possible, or "".
-
-        Blocks the thread.  Raises ApiError.
-        """
-        path = PODS.path(self._settings.namespace, self._settings.pod_name)
-        try:
-            self._api.call("GET", path)
-        except NotFound:  # this controller does not run in a pod
-            page = decode_page(self._api.call("GET", PODS.path(), query={"limit": "1"}))
-            if not page.items:
-                return "does not work: there is no pod with which the admission policy can be tried"
-            pod = decode_meta(page.items[0])
-            path = PODS.path(pod.namespace, pod.name)
-        kind, query = PatchType.MERGE.value, {"dryRun": "All"}
-        try:
-            self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
-        except Forbidden as problem:
-            if POLICIES[0] in problem.message:
-                return ""
-            return f"does not work: the controller may not change pods: {problem.message}"
-        return (
-            "does not work: the API server accepts a change of a pod that the ValidatingAdmissionPolicy "
-            f"{POLICIES[0]}.{self._settings.namespace} forbids; apply Crier's manifests again"
-        )
 
     # ------------------------------------------------------------------------------- deciding
 
@@ -322,7 +209,7 @@ class PodFailover:
     async def _act(self, leadership: Leadership) -> None:
         failures = 0
         while True:
-            if self._missing_policy:
+            if self._policies.problem:
                 await self._wakeup.wait()
                 continue
             for node in self.handled.keys() - self._nodes.objects.keys():
@@ -340,7 +227,7 @@ class PodFailover:
             except ApiError as problem:
                 failures += 1
                 log.warning("pods_not_changed", error=problem, failures=failures)
-                await trio.sleep(backoff(failures, self._rng))
+                await trio.sleep(backoff(failures))
 
     def _report_refused(self, refused: Mapping[str, str]) -> None:
         for node in refused.keys() - self.refused.keys():

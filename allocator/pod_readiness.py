@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any, Final
 
 import msgspec
@@ -18,7 +17,7 @@ import msgspec
 from crier.kube.client import REQUEST_TIMEOUT, Api, PatchType
 from crier.kube.errors import ApiError, Invalid, NotFound, TooLarge, TooManyRequests, Unavailable
 from crier.kube.model.service import Service
-from crier.kube.model.timestamps import format_time
+from crier.kube.model.timestamps import format_time, parse_time
 from crier.kube.model.wire import MetaWire
 from crier.kube.pages import MAX_PAGE, Page, Pager, decode_page
 from crier.kube.resources import PODS
@@ -63,7 +62,7 @@ class ReadyCondition:
         if self.condition.get("status") != "True":
             return False
         try:
-            since = datetime.fromisoformat(self.condition["lastTransitionTime"]).timestamp()
+            since = parse_time(self.condition["lastTransitionTime"])
         except (KeyError, TypeError, ValueError, OverflowError):  # the field is optional
             return True
         return since <= at

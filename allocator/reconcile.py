@@ -36,7 +36,7 @@ from allocator.events import ServiceEvent
 from allocator.external_addresses import ExternalAddresses
 from allocator.former_addresses import FormerAddresses, is_assignable
 from allocator.ipam import AllocationTable, Assignment, Reservation
-from allocator.leaving_addresses import LeavingAddresses
+from allocator.reported_events import ReportedEvents
 from allocator.request import AddressRequest, read_request
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM, deprecated
@@ -157,10 +157,8 @@ class Allocator:
         """True if an address became free or shareable since the unserved Services were last tried."""
         self._requests: dict[str, tuple[Service, AddressRequest]] = {}
         """The requests of the unserved Services.  To read a large Service takes milliseconds."""
-        self._leaving = LeavingAddresses(self.table)
         self._external = ExternalAddresses()
-        self._reported: dict[str, frozenset[ServiceEvent]] = {}
-        """The events of each Service's last reconciliation, so that the same event is not recorded again."""
+        self.reported = ReportedEvents()
         self._faulty_pools: tuple[str, ...] = ()
         """Names of the pools with errors.  Their last valid version is in use, or only what is valid."""
         self._held_since: dict[str, tuple[tuple[Address, ...], int]] = {}
@@ -173,16 +171,6 @@ class Allocator:
     @property
     def unserved(self) -> Collection[str]:
         return frozenset(self._unserved)
-
-    @property
-    def warnings(self) -> list[ServiceEvent]:
-        """The warnings that still apply."""
-        return [
-            event
-            for _, events_of_service in sorted(self._reported.items())
-            for event in sorted(events_of_service, key=str)
-            if event.type == "Warning"
-        ]
 
     @property
     def next_at(self) -> float:
@@ -229,7 +217,7 @@ class Allocator:
 
         Returns whether other Services can get addresses now that were in the old status.
         """
-        freed = self._leaving.replace(service, ())
+        freed = self.table.set_leaving(service, ())
         self._capacity_changed |= freed
         return freed
 
@@ -281,7 +269,7 @@ class Allocator:
             service = services.get(key)
             waits = service is not None and self._is_ours(service) and _wants_address(service)
             reason = f"no available IPs (no pool can be used{self._name_faulty_pools()})"
-            yield from self._new_events(key, [events.allocation_failed(key, reason)] if waits else [])
+            yield from self.reported.replace(key, [events.allocation_failed(key, reason)] if waits else [])
 
     def _name_faulty_pools(self) -> str:
         return f", because of faults in {', '.join(self._faulty_pools)}" if self._faulty_pools else ""
@@ -337,7 +325,7 @@ class Allocator:
         if isinstance(case.decision, _KeepWithoutPool):
             kept = case.recorded
         lost = [address for address in case.recorded if address not in kept]
-        self._capacity_changed |= self._leaving.replace(case.service.key, lost)
+        self._capacity_changed |= self.table.set_leaving(case.service.key, lost)
 
     def _record_change(self, before: Assignment | None, after: Assignment | None) -> None:
         """Request another try for the unserved Services if an address was released or can be shared now."""
@@ -360,7 +348,7 @@ class Allocator:
         self.confirm_write(key)
         self._unserved.pop(key, None)
         self._requests.pop(key, None)
-        self._reported.pop(key, None)
+        self.reported.replace(key, ())
         self._held_since.pop(key, None)
         self._external.forget(key)
         self._capacity_changed |= self._former.forget(key)
@@ -475,8 +463,8 @@ class Allocator:
                     self._top_up(case, request)
 
     def _serve(self, case: _Case, request: AddressRequest) -> None:
-        leaving = self._leaving.of(request.service)
-        self._leaving.replace(request.service, ())  # a Service can get the addresses in its own status
+        leaving = self.table.leaving(request.service)
+        self.table.set_leaving(request.service, ())  # a Service can get the addresses in its own status
         choice = choose(request, self.table)
         case.refusal = choice if isinstance(choice, Refusal) else None
         if isinstance(choice, Choice):
@@ -485,7 +473,7 @@ class Allocator:
                 self._record_change(None, self._assign(request, choice.pool, choice.addresses))
                 case.events_after_write.append(events.assigned(request.service, choice.addresses))
                 leaving -= set(choice.addresses)
-        self._leaving.replace(request.service, leaving)
+        self.table.set_leaving(request.service, leaving)
 
     def _top_up(self, case: _Case, request: AddressRequest) -> None:
         """Add an address of the missing family, from the pool of the address that the Service has."""
@@ -518,7 +506,7 @@ class Allocator:
             if self.table.get(key) is None and not isinstance(case.decision, _KeepWithoutPool):
                 self._held_since.pop(key, None)
             self._explain_refusal(case)
-            new_events.extend(self._new_events(key, case.events))
+            new_events.extend(self.reported.replace(key, case.events))
         return AllocationPlan(tuple(writes), tuple(new_events))
 
     def _remember_unserved(self, case: _Case) -> None:
@@ -532,13 +520,6 @@ class Allocator:
         self._unserved[key] = may_help or self.table.reservation(key) is not None
         if isinstance(case.request, AddressRequest):
             self._requests[key] = case.service, case.request
-
-    def _new_events(self, key: str, current: Collection[ServiceEvent]) -> list[ServiceEvent]:
-        """Return the events that did not apply at the Service's last reconciliation."""
-        before = self._reported.pop(key, frozenset())
-        if current:
-            self._reported[key] = frozenset(current)
-        return [event for event in current if event not in before]
 
     def _explain_refusal(self, case: _Case) -> None:
         """Add an event that says why the Service gets no address."""

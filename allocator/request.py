@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from itertools import islice
 from typing import Final
 
-from allocator.ipam import NO_KEY, Port, SharingKey
+from allocator.ipam import NO_KEY, SharingKey
 from crier.kube.model import annotations as names
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted
 from crier.kube.model.common_mistakes import unknown_annotations
-from crier.kube.model.service import MAX_SHARED_PORTS, Service
+from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
 
 _ONE: Final = "must be an IP address"
@@ -52,7 +51,7 @@ class AddressRequest:
     """The addresses in spec.externalIPs.  Those in one of the Service's pools are a request, too."""
     pool: str = ""
     """The pool that the Service names, or ""."""
-    ports: frozenset[Port] = frozenset()
+    ports: frozenset[ServicePort] = frozenset()
     key: SharingKey = NO_KEY
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
@@ -124,14 +123,8 @@ def sharing_key(service: Service) -> SharingKey:
     return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend)
 
 
-def ports_of(service: Service) -> frozenset[Port]:
-    return frozenset(_port(port.protocol, port.port) for port in service.ports)
-
-
-@lru_cache(maxsize=65536)
-def _port(protocol: str, number: int) -> Port:
-    """Return the same object for the same port, because Services can have thousands of them."""
-    return Port(protocol, number)
+def ports_of(service: Service) -> frozenset[ServicePort]:
+    return frozenset(share_port(port.protocol, port.port) for port in service.ports)
 
 
 def read_request(service: Service, namespace_labels: Mapping[str, str]) -> AddressRequest:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.ops import flags
-from crier.ops.flags import CommonSettings
+from crier.ops.common_settings import CommonSettings
 
 PROGRAM: Final = "crier-controller"
 

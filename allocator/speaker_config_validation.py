@@ -8,14 +8,14 @@ object.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from crier.kube import resources
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
-from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject, read_bfd_profiles
+from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import (
     BgpAdvertisementObject,
     attach_bgp_advertisements,
@@ -24,7 +24,7 @@ from crier.kube.model.bgpadvertisement import (
 from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
 from crier.kube.model.common_mistakes import misaligned_cidr
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import ConfigError, quote
+from crier.kube.model.errors import quote
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import PoolIndex, PoolObject
@@ -32,13 +32,10 @@ from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.model.wire import SpecObject
 from crier.kube.resources import Resource
 
-CONDITION_TYPE: Final = "configurationReviewed"
 UNKNOWN_REFERENCE: Final = "UnknownReference"
 """Reason of a finding about a missing object.  The configuration is still valid, as in MetalLB."""
 LIKELY_MISTAKE: Final = "LikelyMistake"
 """Reason of a finding about a valid setting that is probably a mistake."""
-MAX_MESSAGE: Final = 32768
-"""Largest number of characters that the API accepts in the message of a condition."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,30 +100,15 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
 
 def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
     """Return the peer without its passwordSecret, which may not exist yet and which only speakers read."""
-    spec = msgspec.structs.replace(peer.spec, password_secret=None)
-    return BgpPeerObject(
-        namespace=peer.namespace,
-        name=peer.name,
-        uid=peer.uid,
-        labels=peer.labels,
-        since=peer.since,
-        spec=spec,
-    )
+    spec: Any = msgspec.structs.replace(peer.spec, password_secret=None)
+    return replace(peer, spec=spec)
 
 
-def check_peers(peers: Iterable[BgpPeerObject], profiles: Mapping[str, BfdProfile] | None = None) -> None:
-    """Validate BGPPeers without their Secrets.  Raises ConfigError."""
-    if problems := find_peer_errors(peers, profiles):
-        raise ConfigError(problems)
-
-
-def find_peer_errors(
-    peers: Iterable[BgpPeerObject], profiles: Mapping[str, BfdProfile] | None = None
-) -> tuple[str, ...]:
+def find_peer_errors(peers: Iterable[BgpPeerObject]) -> tuple[str, ...]:
     """Return the errors of BGPPeers that can be seen without their Secrets."""
     # A password beside a passwordSecret is such an error.
     checked = [peer if peer.spec.password else _without_secret(peer) for peer in peers]
-    return read_bgp_peers(checked, profiles or {}, {})[1]
+    return read_bgp_peers(checked, {}, {})[1]
 
 
 def _findings(
@@ -140,48 +122,36 @@ def _findings(
             yield ConfigFinding(resource, obj.namespace, obj.name, obj.uid, text)
 
 
+_Existing: TypeAlias = tuple[Collection[str], str, str]
+"""The names of existing objects, their kind, and the effect if another name is used."""
+
+
 def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Iterator[ConfigFinding]:
     """Find references to objects that do not exist."""
 
-    def missing(
-        resource: Resource, obj: SpecObject[Any], path: str, names: Iterable[str] | None,
-        existing: Collection[str], kind: str, effect: str,
-    ) -> Iterator[ConfigFinding]:  # fmt: skip
-        for index, name in enumerate(names or ()):
+    pools = {pool.name for pool in objects.pools}, "IPAddressPool", "the name selects nothing"
+    peers = {peer.name for peer in objects.peers}, "BGPPeer", "no router gets the routes"
+    profiles = {profile.name for profile in objects.profiles}, "BFDProfile", "BFD uses the default values"
+    aliases = alias_names, "Community with", "the advertisement waits"
+    references: list[tuple[Resource, SpecObject[Any], str, Iterable[str] | None, _Existing]] = []
+    for l2_ad in objects.l2_advertisements:
+        names = l2_ad.spec.ip_address_pools
+        references.append((resources.L2_ADVERTISEMENTS, l2_ad, "ipAddressPools[{}]", names, pools))
+    for ad in objects.bgp_advertisements:
+        used = ["" if ":" in text else text for text in ad.spec.communities or ()]
+        references += [
+            (resources.BGP_ADVERTISEMENTS, ad, "ipAddressPools[{}]", ad.spec.ip_address_pools, pools),
+            (resources.BGP_ADVERTISEMENTS, ad, "peers[{}]", ad.spec.peers, peers),
+            (resources.BGP_ADVERTISEMENTS, ad, "communities[{}]", used, aliases),
+        ]
+    for peer in objects.peers:
+        profile = (peer.spec.bfd_profile or "",)
+        references.append((resources.BGP_PEERS, peer, "bfdProfile", profile, profiles))
+    for resource, obj, path, named, (existing, kind, effect) in references:
+        for index, name in enumerate(named or ()):
             if name and name not in existing:
                 text = f"spec.{path.format(index)}: there is no {kind} {quote(name)}: {effect}"
                 yield ConfigFinding(resource, obj.namespace, obj.name, obj.uid, text, UNKNOWN_REFERENCE)
-
-    pool_names = {pool.name for pool in objects.pools}
-    peer_names = {peer.name for peer in objects.peers}
-    profile_names = {profile.name for profile in objects.profiles}
-    in_pools = ("IPAddressPool", "the name selects nothing")
-    l2, bgp = resources.L2_ADVERTISEMENTS, resources.BGP_ADVERTISEMENTS
-    for l2_ad in objects.l2_advertisements:
-        yield from missing(
-            l2, l2_ad, "ipAddressPools[{}]", l2_ad.spec.ip_address_pools, pool_names, *in_pools
-        )
-    for ad in objects.bgp_advertisements:
-        spec = ad.spec
-        yield from missing(bgp, ad, "ipAddressPools[{}]", spec.ip_address_pools, pool_names, *in_pools)
-        yield from missing(
-            bgp, ad, "peers[{}]", spec.peers, peer_names, "BGPPeer", "no router gets the routes"
-        )
-        aliases = ["" if ":" in text else text for text in spec.communities or ()]
-        yield from missing(
-            bgp, ad, "communities[{}]", aliases, alias_names, "Community with", "the advertisement waits"
-        )
-    for peer in objects.peers:
-        names = (peer.spec.bfd_profile or "",)
-        yield from missing(
-            resources.BGP_PEERS,
-            peer,
-            "bfdProfile",
-            names,
-            profile_names,
-            "BFDProfile",
-            "BFD uses the default values",
-        )
 
 
 def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[ConfigFinding]:

@@ -9,9 +9,8 @@ from typing import Any, Final
 from allocator.controller import Controller
 from allocator.events import ServiceEvent
 from allocator.ipam import AllocationTable, Usage
-from allocator.speaker_config_validation import MAX_MESSAGE, ConfigFinding
+from allocator.speaker_config_validation import ConfigFinding
 from crier.kube.model.pool import Counters, Pool, PoolObject
-from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, Condition
 from crier.kube.resources import IP_ADDRESS_POOLS
 
 MAX_INT64: Final = 2**63 - 1
@@ -45,25 +44,6 @@ def counters(pool: Pool, table: AllocationTable) -> Counters:
     return Counters(used.ipv4, used.ipv6, total.ipv4 - used.ipv4, total.ipv6 - used.ipv6)
 
 
-def counters_json(numbers: Counters) -> dict[str, int]:
-    return {
-        "assignedIPv4": numbers.assigned_ipv4,
-        "assignedIPv6": numbers.assigned_ipv6,
-        "availableIPv4": numbers.available_ipv4,
-        "availableIPv6": numbers.available_ipv6,
-    }
-
-
-def condition(problems: Iterable[str]) -> Condition:
-    """Return the condition that says whether the newest pools are in use, for the ConfigurationState."""
-    text = "; ".join(problems)
-    if not text:
-        return Condition(CONDITION_TYPE, "True", RECONCILED)
-    return Condition(
-        CONDITION_TYPE, "False", CONFIGURATION_ERROR, f"configuration error: {text}"[:MAX_MESSAGE]
-    )
-
-
 def pool_findings(
     problems: Iterable[str], pools: Iterable[PoolObject], namespace: str
 ) -> list[ConfigFinding]:
@@ -86,7 +66,7 @@ def pool_findings(
 def _refusals(controller: Controller) -> list[dict[str, Any]]:
     """Return the Services that get no address, by the reason.  The remedy names the first of them."""
     refused: dict[str, list[ServiceEvent]] = {}
-    for event in controller.allocator.warnings:
+    for event in controller.allocator.reported.warnings:
         if event.why:
             refused.setdefault(event.why, []).append(event)
     return [

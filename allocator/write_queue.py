@@ -7,7 +7,6 @@ decision is based on a version that is older than the controller's own writes.
 
 from __future__ import annotations
 
-import random
 import time
 from collections.abc import Callable, Collection, Mapping
 from collections.abc import Set as AbstractSet
@@ -23,7 +22,7 @@ from allocator.service_writer import Done, Stale, write_services
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Conflict, Forbidden, Invalid, TooManyRequests
 from crier.kube.model.service import Service
-from crier.kube.watch import version_number
+from crier.kube.watch_events import version_number
 from crier.ops import logs
 from crier.ops.backoff import backoff
 
@@ -69,7 +68,6 @@ class WriteQueue:
         self._written = written
         self._report_refusal = refused
         self._wake = wake
-        self._rng = random.Random()
         self._busy: set[str] = set()
         self._refused: set[str] = set()
         """Busy Services whose write the API has refused, for example because of a policy."""
@@ -155,7 +153,7 @@ class WriteQueue:
     async def _retry(self, attempt: _Attempt, problem: ApiError) -> None:
         """Repeat the write.  It has no effect if the Service has changed since the decision."""
         wait = problem.retry_after if isinstance(problem, TooManyRequests) else 0.0
-        await trio.sleep(max(wait, backoff(attempt.number + 1, self._rng)))
+        await trio.sleep(max(wait, backoff(attempt.number + 1)))
         self._to_write.send_nowait(replace(attempt, number=attempt.number + 1))
 
     def _finish(self, attempt: _Attempt, outcome: Done | Stale) -> None:

@@ -31,11 +31,11 @@ from urllib.parse import urlsplit
 
 import trio
 
-from allocator.ipam import NO_KEY, AllocationTable, Assignment, Port
+from allocator.ipam import NO_KEY, AllocationTable, Assignment
 from crier.kube.client import Api
 from crier.kube.model.address_ranges import parse_networks
 from crier.kube.model.pool import Pool
-from crier.kube.model.service import Service
+from crier.kube.model.service import Service, ServicePort
 from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES, PODS, SERVICES
 from crier.kube.watch import Mirror, watch
 from lab import kube
@@ -146,7 +146,7 @@ def allocation_rate() -> float:
     """Return how many times a second an `AllocationTable` finds and assigns the lowest free address."""
     table = AllocationTable()
     table.configure([Pool(name="p", networks=parse_networks("2001:db8::/64"))])
-    ports = frozenset({Port("TCP", 80)})
+    ports = frozenset({ServicePort("TCP", 80)})
 
     def allocate(number: int) -> None:
         name = f"default/s{number}"

@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from crier.ops import flags
-from crier.ops.flags import CommonSettings, SettingsError
+from crier.ops.common_settings import CommonSettings
+from crier.ops.flags import SettingsError
 
 PROGRAM: Final = "crier-speaker"
 DEFAULT_GOSSIP_PORT: Final = 7946

@@ -3,15 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
 
+from crier.inspect.overview import TONES
 from crier.ops.text import escape
-
-TONES: Final[Mapping[str, str]] = {
-    "ok": "good", "alive": "good", "moving": "warn", "suspect": "warn", "away": "warn", "unknown": "warn",
-    "warning": "warn", "unanswered": "bad", "several": "bad", "conflict": "bad", "anomaly": "bad",
-    "unserved": "bad", "dead": "bad", "error": "bad", "info": "info",
-}  # fmt: skip
 
 
 def tag(word: str, title: str = "") -> str:
@@ -26,11 +20,6 @@ def node(name: str, colours: Mapping[str, int]) -> str:
     number = colours.get(name)
     dot = f'<span class="dot n{number}" aria-hidden="true"></span>' if number is not None else ""
     return f"{dot}{escape(name)}"
-
-
-def number(count: int) -> str:
-    """Format a count.  From 10^9 on it has two digits and an exponent, for example 1.8e+19."""
-    return f"{count:.1e}" if count >= 10**9 else f"{count}"
 
 
 def section(title: str, count: str, body: str) -> str:

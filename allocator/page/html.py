@@ -14,18 +14,11 @@ from importlib import resources
 from typing import Final
 
 from allocator.page import timeline
-from allocator.page.elements import folded, node, number, row, section, table, tag
-from crier.inspect.bgp_routes import ESTABLISHED
-from crier.inspect.overview import (
-    EXPLANATIONS,
-    ControllerLine,
-    FamilyLine,
-    NodeLine,
-    Overview,
-    PoolLine,
-    Problem,
-    VipLine,
-)
+from allocator.page.elements import folded, node, row, section, table, tag
+from crier.inspect.health import EXPLANATIONS
+from crier.inspect.overview import ControllerLine, FamilyLine, NodeLine, Overview, PoolLine, count_text
+from crier.inspect.problems import Problem
+from crier.inspect.vips import VipLine
 from crier.ops.remedies import split_command
 from crier.ops.text import escape
 
@@ -77,7 +70,8 @@ def page(overview: Overview | None, version: str, failure: str = "") -> str:
     `overview`: the last known state; None if there is none.  `failure`: why there is no newer one.
     """
     notice = f'<p class="notice" role="alert">{escape(failure)}</p>' if failure else ""
-    parts: dict[str, str] = {"head": '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'}
+    parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
+    parts["head"] = '<h1>Crier</h1><span class="tag bad" role="status">no answer</span>'
     if overview is not None:
         colours = {line.name: place % PALETTE for place, line in enumerate(overview.nodes)}
         parts = {
@@ -85,17 +79,10 @@ def page(overview: Overview | None, version: str, failure: str = "") -> str:
             "problems": _problems(overview.problems),
             "vips": _vips(overview.vips, colours),
             "rest": "\n".join(_rest(overview, colours)),
+            "find": "" if len(overview.vips) > FEW_VIPS else " hidden",
         }
     return _FRAME.format(
-        css=asset("page.css"),
-        js=asset("page.js"),
-        head=parts["head"],
-        notice=notice,
-        problems=parts.get("problems", ""),
-        find="" if overview is not None and len(overview.vips) > FEW_VIPS else " hidden",
-        vips=parts.get("vips", ""),
-        rest=parts.get("rest", ""),
-        version=escape(version),
+        css=asset("page.css"), js=asset("page.js"), notice=notice, version=escape(version), **parts
     )
 
 
@@ -206,30 +193,16 @@ def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int]) -> str:
     heads = ("Node", "Gossip", "#Reached by", "#VIPs")
     if len(nodes) <= MAX_NODES:
         return table("Nodes", heads, [_node_row(line, colours) for line in nodes], "No node is known.")
-    well = [line for line in nodes if not _notes(line) and line.reachable_for == line.asked]
-    others = [_node_row(line, colours) for line in nodes if line not in well]
+    well = [line for line in nodes if not line.is_unusual]
+    others = [_node_row(line, colours) for line in nodes if line.is_unusual]
     first = table("Nodes with a note", heads, others, "") if others else ""
     rest = table("Nodes that work", heads, [_node_row(line, colours) for line in well], "")
     return first + folded("nodes-well", f"{len(well)} nodes work", rest)
 
 
-def _notes(line: NodeLine) -> list[str]:
-    notes = ["its speaker is away; the node serves"] if line.away else [line.error] if line.error else []
-    if up := [session.state == ESTABLISHED for session in line.bgp]:
-        notes += [f"BGP: {sum(up)} of {len(up)} sessions up"] if not all(up) else []
-    if line.draining:
-        notes.append("drained" if "*" in line.draining else "draining")
-    if line.excluded:
-        notes.append("excluded from load balancers")
-    return notes
-
-
 def _node_row(line: NodeLine, colours: Mapping[str, int]) -> str:
-    notes = _notes(line)
-    if line.bgp and not any(note.startswith("BGP") for note in notes):
-        notes.append(f"{len(line.bgp)} BGP sessions up")
     reached = f"{line.reachable_for} of {line.asked}" if line.asked else "–"
-    note = f"<br><small>{escape('; '.join(notes))}</small>" if notes else ""
+    note = f"<br><small>{escape(line.note)}</small>" if line.note else ""
     state = "away" if line.away else line.state
     return row(
         f"<td>{node(line.name, colours)}{note}</td>",
@@ -248,7 +221,7 @@ def _pools(pools: Iterable[PoolLine]) -> str:
 
 
 def _pool_row(name: str, family: FamilyLine) -> str:
-    total = number(family.assigned + family.available)
+    total = count_text(family.assigned + family.available)
     label = f"{family.assigned} of {total} {family.name} addresses of {name} in use"
     ranges = "".join(f'<small class="range">{escape(entry)}</small>' for entry in family.addresses)
     meter = (
@@ -259,7 +232,7 @@ def _pool_row(name: str, family: FamilyLine) -> str:
         f"<td>{escape(name)} <small>{family.name}</small>{ranges}</td>",
         f"<td>{meter}</td>",
         f'<td class="number">{family.assigned}</td>',
-        f'<td class="number">{number(family.available)}</td>',
+        f'<td class="number">{count_text(family.available)}</td>',
     )
 
 

@@ -34,7 +34,6 @@ OPTIONS: Final = ReadOptions(
             "events", "leases",
         }
     ),
-    about_services=True,
     summary=True,
 )  # fmt: skip
 """The kinds of objects to read for the page.  The controller's role allows no others."""
@@ -89,7 +88,7 @@ class StatusPage:
             try:
                 return await self._read(form)
             except* ApiError as problems:
-                problem = f"The Kubernetes API does not answer: {_first(problems)}."
+                problem = f"The Kubernetes API does not answer: {problems.exceptions[0]}."
         return problem
 
     def _as_page(self, status: Overview) -> Response:
@@ -122,13 +121,6 @@ class StatusPage:
             return await reader.read(OPTIONS)
         cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
         return replace(cluster, services=known)
-
-
-def _first(problems: BaseExceptionGroup[ApiError]) -> BaseException:
-    problem: BaseException = problems
-    while isinstance(problem, BaseExceptionGroup):
-        problem = problem.exceptions[0]
-    return problem
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Final
 
 from crier.inspect.overview import Overview
+from crier.kube.model.timestamps import parse_time
 from crier.ops.text import escape
 
 HOUR: Final = 3600.0
@@ -60,7 +62,7 @@ class Announcement:
 
 def draw(overview: Overview, colours: Mapping[str, int]) -> str:
     """Return the SVGs, or "" if no Service moved and each was served."""
-    now = parse_time(overview.at)
+    now = _parse(overview.at)
     rows = find_announcements(overview, now)
     return "".join(_draw(rows, now, colours, size) for size in (WIDE, NARROW)) if rows else ""
 
@@ -110,38 +112,29 @@ def _bar(
 
 def find_announcements(overview: Overview, now: float) -> dict[str, list[Announcement]]:
     """Return who served each layer 2 Service that moved, or that no node served, within the last hour."""
-    rows: dict[str, list[Announcement]] = {}
+    changes: dict[str, dict[float, str]] = {}
+    """For each Service, the node that served it from a time on."""
     for move in reversed(overview.moves):
-        at = parse_time(move.at)
+        at = _parse(move.at)
         if move.protocol == "layer2" and now - HOUR <= at <= now:
-            row = rows.setdefault(move.service, [])
-            if row:
-                row[-1] = replace(row[-1], end=at)
-            row.append(Announcement(move.node, at, now))
+            changes.setdefault(move.service, {})[at] = move.node
     owners = {service: vip.owner for vip in overview.vips if vip.owner for service in vip.services}
     for outage in overview.outages:
-        begin, end = parse_time(outage.begin), parse_time(outage.end) if outage.end else now
+        begin, end = _parse(outage.begin), min(now, _parse(outage.end) if outage.end else now)
         if end >= now - HOUR and begin <= now:
-            before = rows.get(outage.service) or [
-                Announcement(owners.get(outage.service) or "?", now - HOUR, now)
-            ]
-            rows[outage.service] = list(_cut(before, Announcement(NONE, begin, min(end, now))))
-    return dict(sorted(rows.items())[:MAX_SERVICES])
-
-
-def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announcement]:
-    """Yield the announcements with a gap for the outage."""
-    is_new = True
-    for each in row:
-        if is_new and outage.begin < each.end:
-            if each.begin < outage.begin:
-                yield replace(each, end=outage.begin)
-            yield outage
-            is_new = False
-        if each.end <= outage.begin:
-            yield each
-        elif each.end > outage.end:
-            yield replace(each, begin=max(each.begin, outage.end))
+            known = changes.get(outage.service) or {now - HOUR: owners.get(outage.service) or "?"}
+            after = next((node for at, node in reversed(known.items()) if at <= end), "?")
+            others = {at: node for at, node in known.items() if not begin <= at <= end}
+            changes[outage.service] = dict(sorted({**others, end: after, begin: NONE}.items()))
+    rows = {
+        service: [
+            Announcement(node, begin, end)
+            for (begin, node), (end, _) in pairwise([*row.items(), (now, NONE)])
+            if begin < end
+        ]
+        for service, row in sorted(changes.items())[:MAX_SERVICES]
+    }
+    return {service: row for service, row in rows.items() if row}
 
 
 def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> str:
@@ -159,13 +152,12 @@ def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> st
     return "".join(parts)
 
 
-def parse_time(at: str) -> float:
-    """Return the Unix time of an RFC 3339 text; 0 if it is invalid."""
+def _parse(at: str) -> float:
+    """Return the Unix time; 0 if the text is invalid."""
     try:
-        time = datetime.fromisoformat(at)
-    except ValueError:
+        return parse_time(at)
+    except (ValueError, OverflowError):
         return 0.0
-    return (time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp()
 
 
 def clock(at: float) -> str:

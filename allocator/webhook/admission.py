@@ -12,16 +12,20 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from allocator.speaker_config_validation import check_peers
+from allocator.speaker_config_validation import find_peer_errors
 from allocator.webhook.reviews import AdmissionRequest, AdmissionResponse
-from crier.kube.model.advertisement import L2AdvertisementObject, parse_l2_advertisements
-from crier.kube.model.bfdprofile import BfdProfileObject, parse_bfd_profiles
-from crier.kube.model.bgpadvertisement import BgpAdvertisementObject, parse_bgp_advertisements
+from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
+from crier.kube.model.bgpadvertisement import (
+    BgpAdvertisementObject,
+    attach_bgp_advertisements,
+    read_bgp_advertisements,
+)
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.community import CommunityObject, parse_communities
-from crier.kube.model.errors import ConfigError, DecodeError
+from crier.kube.model.community import CommunityObject, read_communities
+from crier.kube.model.errors import DecodeError
 from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolObject, parse_pools, read_pools
+from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.resources import (
     BFD_PROFILES,
     BGP_ADVERTISEMENTS,
@@ -54,8 +58,8 @@ class Rule:
     """Validates the objects of one kind."""
 
     resource: Resource
-    check: Callable[[Sequence[Any], ExistingObjects], object]
-    """Checks all objects of this kind, together with existing objects of other kinds.  Raises ConfigError."""
+    find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[str]]
+    """Checks all objects of this kind, together with existing objects of other kinds."""
     needs: tuple[Resource, ...]
     """The kinds whose existing objects `check` needs."""
     operations: tuple[str, ...] = ("CREATE", "UPDATE")
@@ -72,12 +76,12 @@ def review(
     if request.operation == "CREATE" and request.namespace != namespace:
         return AdmissionResponse(False, f"resource must be created in {namespace} namespace")
     try:
-        candidate = DECODERS[rule.resource](request.object)
+        candidate = DECODERS[rule.resource](bytes(request.object))
     except DecodeError as problem:
         return AdmissionResponse(False, f"{rule.resource.kind} {request.name}: {problem}")
     others = [other for other in existing[rule.resource] if other.name != candidate.name]
-    before = _problems(rule, existing[rule.resource], existing)
-    after = _problems(rule, [*others, candidate], existing)
+    before = rule.find_problems(existing[rule.resource], existing)
+    after = rule.find_problems([*others, candidate], existing)
     new = [problem for problem in after if problem not in before]
     return AdmissionResponse(not new, "; ".join(new), _warnings(rule, request))
 
@@ -90,14 +94,6 @@ def _review_deletion(request: AdmissionRequest, existing: ExistingObjects) -> Ad
                 False, f"failed to delete BFDProfile {request.name}, used by BGPPeer {peer.name}"
             )
     return AdmissionResponse(True)
-
-
-def _problems(rule: Rule, objects: Sequence[Any], existing: ExistingObjects) -> tuple[str, ...]:
-    try:
-        rule.check(objects, existing)
-    except ConfigError as problem:
-        return problem.problems
-    return ()
 
 
 class _DisableMpSpecWire(msgspec.Struct, frozen=True):
@@ -118,12 +114,13 @@ def _warnings(rule: Rule, request: AdmissionRequest) -> tuple[str, ...]:
     return (DISABLE_MP,) if spec is not None and spec.disable_mp is True else ()
 
 
-def _check_bgp_advertisements(objects: Sequence[Any], existing: ExistingObjects) -> None:
+def _find_advertisement_problems(objects: Sequence[Any], existing: ExistingObjects) -> Sequence[str]:
     nodes = {node.name: node.labels for node in existing[NODES]}
     # A community alias may be defined later, so an unknown one is no fault.
     # The faults of pools are reported when a user changes these pools.
     pools, _ = read_pools(existing[IP_ADDRESS_POOLS])
-    parse_bgp_advertisements(objects, pools, {}, nodes)
+    ads, problems = read_bgp_advertisements(objects, {})
+    return (*problems, *attach_bgp_advertisements(ads, pools, nodes)[1])
 
 
 def _path(kind: str, version: str = "v1beta1") -> str:
@@ -132,19 +129,19 @@ def _path(kind: str, version: str = "v1beta1") -> str:
 
 RULES: Final[Mapping[str, Rule]] = {
     _path("ipaddresspool"): Rule(
-        IP_ADDRESS_POOLS, lambda objects, _: parse_pools(objects), (IP_ADDRESS_POOLS,)
+        IP_ADDRESS_POOLS, lambda objects, _: read_pools(objects)[1], (IP_ADDRESS_POOLS,)
     ),
     _path("l2advertisement"): Rule(
-        L2_ADVERTISEMENTS, lambda objects, _: parse_l2_advertisements(objects), (L2_ADVERTISEMENTS,)
+        L2_ADVERTISEMENTS, lambda objects, _: read_l2_advertisements(objects)[1], (L2_ADVERTISEMENTS,)
     ),
     _path("bgpadvertisement"): Rule(
-        BGP_ADVERTISEMENTS, _check_bgp_advertisements, (BGP_ADVERTISEMENTS, IP_ADDRESS_POOLS, NODES)
+        BGP_ADVERTISEMENTS, _find_advertisement_problems, (BGP_ADVERTISEMENTS, IP_ADDRESS_POOLS, NODES)
     ),
-    _path("community"): Rule(COMMUNITIES, lambda objects, _: parse_communities(objects), (COMMUNITIES,)),
-    _path("bgppeer", "v1beta2"): Rule(BGP_PEERS, lambda objects, _: check_peers(objects), (BGP_PEERS,)),
+    _path("community"): Rule(COMMUNITIES, lambda objects, _: read_communities(objects)[1], (COMMUNITIES,)),
+    _path("bgppeer", "v1beta2"): Rule(BGP_PEERS, lambda objects, _: find_peer_errors(objects), (BGP_PEERS,)),
     _path("bfdprofile"): Rule(
         BFD_PROFILES,
-        lambda objects, _: parse_bfd_profiles(objects),
+        lambda objects, _: read_bfd_profiles(objects)[1],
         (BFD_PROFILES, BGP_PEERS),
         ("CREATE", "UPDATE", "DELETE"),
     ),

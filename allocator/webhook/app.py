@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import ssl
 from collections.abc import Sequence
 from itertools import chain
@@ -14,6 +13,7 @@ import trio
 from allocator.webhook import admission, conversion, reviews
 from allocator.webhook.admission import DECODERS, RULES, Rule
 from allocator.webhook.certificate_manager import CertificateError, CertificateManager
+from allocator.webhook.reviews import ConversionRequest, Review
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
@@ -21,8 +21,8 @@ from crier.kube.resources import NODES, Resource
 from crier.ops import logs
 from crier.ops.backoff import backoff
 from crier.ops.http import Request, Response, Server
-from crier.ops.metrics_server import BadTls, Tls, load_pem
 from crier.ops.rate_limit import RateLimit
+from crier.ops.tls import BadTls, Tls, load_pem
 
 log = logs.get(__name__)
 
@@ -63,7 +63,8 @@ class Webhook:
         rule = RULES.get(path)
         if rule is None:
             return None
-        request = reviews.decode_admission(body)
+        found = reviews.decode_admission(body)
+        request = found.request
         try:
             existing = {resource: await self._list(resource) for resource in _needs(rule, request)}
         except ApiError as problem:
@@ -75,7 +76,7 @@ class Webhook:
         if not response.allowed and self._log_limit.take(None, trio.current_time()):
             kind, name = rule.resource.kind, request.name
             log.info("admission_refused", kind=kind, name=name, reason=response.message)
-        return reviews.encode_admission(request, response)
+        return reviews.encode_admission(found, response)
 
     async def _list(self, resource: Resource) -> Sequence[Any]:
         """List the existing objects.  A watch could miss an object that was created a moment ago."""
@@ -95,12 +96,12 @@ def _needs(rule: Rule, request: reviews.AdmissionRequest) -> Sequence[Resource]:
     return rule.needs if request.operation in rule.operations else ()
 
 
-def _convert(request: reviews.ConversionRequest) -> bytes:
+def _convert(review: Review[ConversionRequest]) -> bytes:
     try:
-        converted = [conversion.convert(obj, request.desired) for obj in request.objects]
+        converted = [conversion.convert(obj, review.request.desired) for obj in review.request.objects]
     except conversion.ConversionError as problem:
-        return reviews.encode_conversion_failure(request, str(problem))
-    return reviews.encode_conversion(request, converted)
+        return reviews.encode_conversion_failure(review, str(problem))
+    return reviews.encode_conversion(review, converted)
 
 
 async def serve_webhook(
@@ -113,7 +114,6 @@ async def serve_webhook(
             a certificate for the Service `service`, and keeps it in the Secret `secret`.
     """
     manager = CertificateManager(api, namespace=namespace, secret=secret, service=service)
-    rng = random.Random()
     failures = 0
     context = _context(tls)
     loaded = b""
@@ -132,7 +132,7 @@ async def serve_webhook(
             except (ApiError, CertificateError, OSError, ssl.SSLError) as problem:
                 failures += 1
                 log.warning("webhook_not_served", error=problem, attempt=failures)
-            await trio.sleep(backoff(failures, rng) if failures else CHECK_INTERVAL)
+            await trio.sleep(backoff(failures) or CHECK_INTERVAL)
 
 
 def server_for(webhook: Webhook, context: ssl.SSLContext) -> Server:

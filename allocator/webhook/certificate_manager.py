@@ -89,7 +89,7 @@ class CertificateManager:
 
     def _object(self, data: Mapping[str, str]) -> dict[str, Any]:
         metadata = {"name": self._secret, "namespace": self._namespace}
-        return {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "type": "Opaque", "data": data}
+        return {"metadata": metadata, "type": "Opaque", "data": data}
 
     async def _register_authority(self, authority: bytes) -> None:
         bundle = base64.b64encode(authority).decode()

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -13,71 +12,39 @@ MAX_BODY: Final = 8 * 1024 * 1024
 MAX_OBJECTS: Final = 10_000
 """Largest number of objects in one ConversionReview.  The API server sends one page of a list at a time."""
 
-_ADMISSION_VERSIONS: Final = ("admission.k8s.io/v1", "admission.k8s.io/v1beta1")
-_CONVERSION_VERSIONS: Final = ("apiextensions.k8s.io/v1", "apiextensions.k8s.io/v1beta1")
-
 
 class InvalidReview(ValueError):
     """The request is not a valid review.  The decoders raise no other exception."""
 
 
-class _AdmissionRequestWire(msgspec.Struct, frozen=True, rename="camel"):
-    uid: str
-    operation: str
-    namespace: str = ""
-    name: str = ""
-    object: msgspec.Raw = msgspec.Raw(b"null")
-    old_object: msgspec.Raw = msgspec.Raw(b"null")
-
-
-class _AdmissionWire(msgspec.Struct, frozen=True, rename="camel"):
-    api_version: str
-    kind: str
-    request: _AdmissionRequestWire
-
-
-class _ConversionRequestWire(msgspec.Struct, frozen=True):
-    uid: str
-    desired: str = msgspec.field(name="desiredAPIVersion")
-    objects: tuple[dict[str, Any], ...] = ()
-
-
-class _ConversionWire(msgspec.Struct, frozen=True, rename="camel"):
-    api_version: str
-    kind: str
-    request: _ConversionRequestWire
-
-
-_ADMISSION: Final = msgspec.json.Decoder(_AdmissionWire)
-_CONVERSION: Final = msgspec.json.Decoder(_ConversionWire)
-
-
-@dataclass(frozen=True, slots=True)
-class AdmissionRequest:
-    version: str
+class AdmissionRequest(msgspec.Struct, frozen=True):
     uid: str
     operation: str
     """CREATE, UPDATE, DELETE or CONNECT."""
-    namespace: str
-    name: str
+    namespace: str = ""
+    name: str = ""
     """Name of the object; "" if the API server will generate it."""
-    object: bytes
-    """JSON of the new object; empty for a deletion."""
-    old: bytes = b""
-    """JSON of the existing object; empty for a creation."""
+    object: msgspec.Raw = msgspec.Raw(b"null")
+    """JSON of the new object; `null` for a deletion."""
 
 
-@dataclass(frozen=True, slots=True)
-class ConversionRequest:
-    version: str
+class ConversionRequest(msgspec.Struct, frozen=True):
     uid: str
-    desired: str
+    desired: str = msgspec.field(name="desiredAPIVersion")
     """The wanted apiVersion."""
-    objects: tuple[dict[str, Any], ...]
+    objects: tuple[dict[str, Any], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class AdmissionResponse:
+AnyRequest = TypeVar("AnyRequest", AdmissionRequest, ConversionRequest)
+
+
+class Review(msgspec.Struct, Generic[AnyRequest], frozen=True, rename="camel"):
+    api_version: str
+    kind: str
+    request: AnyRequest
+
+
+class AdmissionResponse(msgspec.Struct, frozen=True):
     allowed: bool
     message: str = ""
     """The reason for a refusal."""
@@ -86,75 +53,56 @@ class AdmissionResponse:
     code: int = 403
 
 
-def decode_admission(body: bytes) -> AdmissionRequest:
+_ADMISSION: Final = msgspec.json.Decoder(Review[AdmissionRequest])
+_CONVERSION: Final = msgspec.json.Decoder(Review[ConversionRequest])
+
+
+def decode_admission(body: bytes) -> Review[AdmissionRequest]:
     """Decode an AdmissionReview.  Raises InvalidReview."""
-    review = _decode(_ADMISSION, body)
-    _check(review.api_version, review.kind, _ADMISSION_VERSIONS, "AdmissionReview")
-    request = review.request
-    return AdmissionRequest(
-        review.api_version,
-        request.uid,
-        request.operation,
-        request.namespace,
-        request.name,
-        _or_nothing(request.object),
-        _or_nothing(request.old_object),
-    )
+    return _decode(_ADMISSION, body, "AdmissionReview", "admission.k8s.io")
 
 
-def encode_admission(request: AdmissionRequest, answer: AdmissionResponse) -> bytes:
-    response: dict[str, Any] = {"uid": request.uid, "allowed": answer.allowed}
+def encode_admission(review: Review[AdmissionRequest], answer: AdmissionResponse) -> bytes:
+    response: dict[str, Any] = {"allowed": answer.allowed}
     if answer.warnings:
         response["warnings"] = answer.warnings
     if not answer.allowed:
         response["status"] = {"code": answer.code, "message": answer.message}
-    return _answer(request.version, "AdmissionReview", response)
+    return _encode(review, response)
 
 
-def decode_conversion(body: bytes) -> ConversionRequest:
+def decode_conversion(body: bytes) -> Review[ConversionRequest]:
     """Decode a ConversionReview.  Raises InvalidReview."""
-    review = _decode(_CONVERSION, body)
-    _check(review.api_version, review.kind, _CONVERSION_VERSIONS, "ConversionReview")
+    review = _decode(_CONVERSION, body, "ConversionReview", "apiextensions.k8s.io")
     if len(review.request.objects) > MAX_OBJECTS:
         raise InvalidReview(f"more than {MAX_OBJECTS} objects")
-    return ConversionRequest(
-        review.api_version, review.request.uid, review.request.desired, review.request.objects
-    )
+    return review
 
 
-def encode_conversion(request: ConversionRequest, objects: Sequence[Mapping[str, Any]]) -> bytes:
-    return _answer(
-        request.version,
-        "ConversionReview",
-        {"uid": request.uid, "result": {"status": "Success"}, "convertedObjects": objects},
-    )
+def encode_conversion(review: Review[ConversionRequest], objects: Sequence[Mapping[str, Any]]) -> bytes:
+    return _encode(review, {"result": {"status": "Success"}, "convertedObjects": objects})
 
 
-def encode_conversion_failure(request: ConversionRequest, reason: str) -> bytes:
-    result = {"status": "Failure", "message": reason}
-    return _answer(request.version, "ConversionReview", {"uid": request.uid, "result": result})
+def encode_conversion_failure(review: Review[ConversionRequest], reason: str) -> bytes:
+    return _encode(review, {"result": {"status": "Failure", "message": reason}})
 
 
-def _answer(version: str, kind: str, response: Mapping[str, Any]) -> bytes:
-    return msgspec.json.encode({"apiVersion": version, "kind": kind, "response": response})
+def _encode(review: Review[AnyRequest], response: Mapping[str, Any]) -> bytes:
+    answer = {"uid": review.request.uid, **response}
+    return msgspec.json.encode({"apiVersion": review.api_version, "kind": review.kind, "response": answer})
 
 
-def _decode(decoder: msgspec.json.Decoder[Any], body: bytes) -> Any:
+def _decode(
+    decoder: msgspec.json.Decoder[Review[AnyRequest]], body: bytes, kind: str, group: str
+) -> Review[AnyRequest]:
     if len(body) > MAX_BODY:
         raise InvalidReview(f"{len(body)} octets; at most {MAX_BODY} are read")
     try:
-        return decoder.decode(body)
+        review = decoder.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
         raise InvalidReview(str(problem)) from None
     except RecursionError:
         raise InvalidReview("nested too deeply") from None
-
-
-def _check(version: str, kind: str, versions: Sequence[str], expected: str) -> None:
-    if kind != expected or version not in versions:
-        raise InvalidReview(f"{version!r} {kind!r} is not {expected} of {versions[0]}")
-
-
-def _or_nothing(raw: msgspec.Raw) -> bytes:
-    data = bytes(raw)
-    return b"" if data == b"null" else data
+    if review.kind != kind or review.api_version not in (f"{group}/v1", f"{group}/v1beta1"):
+        raise InvalidReview(f"{review.api_version!r} {review.kind!r} is not {kind} of {group}/v1")
+    return review

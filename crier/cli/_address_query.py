@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import fcntl
+import errno
 import socket
-import struct
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address, ip_address
-from pathlib import Path
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import Final
 
 import trio
 
+from bgp_lite.addresses import addresses
 from crier.cli._command import CliError, Exit
-from speaker.dataplane.l2 import arp, ndp
-from speaker.dataplane.l2.ethernet import BROADCAST, BadFrame
+from speaker.dataplane.l2 import arp, bpf, ndp
+from speaker.dataplane.l2.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, MAX_FRAME, BadFrame
+from speaker.dataplane.l2.sockets import open_packet_socket
 
 TIMEOUT: Final = 0.6
 """Seconds to wait for answers about one address.  Two queries are sent in this time."""
-MAX_FRAME: Final = 2048
-_ARP: Final = 0x0806
-_IPV6: Final = 0x86DD
-_SIOCGIFADDR: Final = 0x8915
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,71 +35,108 @@ class Answer:
 def check_interface(interface: str | None) -> None:
     """Check that `interface` can send queries, unless it is None.  Raises CliError if it cannot."""
     if interface:
-        read_mac(interface)
-        open_socket().close()
+        try:
+            hardware_address(interface)
+        except PermissionError:
+            raise CliError(Exit.FORBIDDEN, "--lan: raw sockets need root or CAP_NET_RAW") from None
+        except OSError:
+            raise CliError(Exit.NOT_FOUND, f"--lan: this machine has no interface {interface}") from None
 
 
 async def query_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
     """Ask the LAN for each address in turn.  Raises CliError if the interface cannot send queries."""
-    answers = [await _query(interface, address) for address in addresses]
-    return tuple(answers)
+    check_interface(interface)
+    return tuple([await _query(interface, address) for address in addresses])
 
 
-async def _query(interface: str, text: str) -> Answer:
-    address = ip_address(text)
-    mac = read_mac(interface)
-    try:
-        query, ethertype = encode_query(interface, mac, address)
-    except OSError as problem:
-        return Answer(text, (), f"{interface} has no address of this family: {problem.strerror}")
+async def _query(interface: str, address: str) -> Answer:
     macs: set[str] = set()
-    with trio.socket.from_stdlib_socket(open_socket()) as sock:
-        try:
-            await sock.bind((interface, ethertype))
+    problem = ""
+    try:
+        with closing(AddressQuery(interface, ip_address(address))) as query:
             for _ in range(2):
-                await sock.send(query)
+                query.send()
                 with trio.move_on_after(TIMEOUT / 2):
                     while True:
-                        frame, origin = await sock.recvfrom(MAX_FRAME)
-                        if origin[2] != socket.PACKET_OUTGOING and (owner := decode_owner(frame, address)):
-                            macs.add(owner)
-        except OSError as problem:
-            return Answer(text, tuple(sorted(macs)), problem.strerror or str(problem))
-    return Answer(text, tuple(sorted(macs)))
+                        macs.add(await query.receive())
+    except OSError as error:
+        problem = error.strerror or str(error)
+    return Answer(address, tuple(sorted(macs)), problem)
+
+
+class AddressQuery:
+    """Asks the LAN of one interface for one address.
+
+    The kernel's own ARP would report only one answer, even if several hosts answer.
+    """
+
+    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
+        """Open the socket.  Raises OSError, for example if the interface has no address of this family."""
+        self._address = address
+        self.mac = hardware_address(interface)
+        """Hardware address of this machine."""
+        self.source = own_address(interface, address)
+        index, target = socket.if_nametoindex(interface), address.packed
+        last = int.from_bytes(target[-4:], "big")
+        if isinstance(address, IPv4Address):
+            self._query = arp.unicast_request(self.mac, self.source.packed, target, BROADCAST)
+            self._socket = open_packet_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
+        else:
+            self._query = ndp.solicit(self.mac, self.source.packed, target)
+            answers = bpf.neighbour_discovery(index, ((last, last),))
+            self._socket = open_packet_socket(interface, ETH_P_IPV6, answers)
+
+    def send(self) -> None:
+        self._socket.send(self._query)
+
+    def discard(self) -> None:
+        """Discard late answers to earlier queries."""
+        with suppress(BlockingIOError):
+            while True:
+                self._socket.recv(MAX_FRAME)
+
+    async def receive(self) -> str:
+        """Return the hardware address of the next host that answers."""
+        while True:
+            if mac := decode_owner(await receive(self._socket), self._address):
+                return mac
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+async def receive(sock: socket.socket) -> bytes:
+    """Return the next frame from a packet socket."""
+    while True:
+        try:
+            return sock.recv(MAX_FRAME)
+        except BlockingIOError:
+            await trio.lowlevel.wait_readable(sock)
 
 
 def hardware_address(interface: str) -> bytes:
-    """Return the hardware address of an interface.  Raises OSError or ValueError if it has none."""
-    return bytes.fromhex(Path("/sys/class/net", interface, "address").read_text("ascii").replace(":", ""))
+    """Return the hardware address of an interface of this network namespace.  Raises OSError."""
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+        sock.bind((interface, 0))
+        return bytes(sock.getsockname()[4])
 
 
-def read_mac(interface: str) -> bytes:
-    try:
-        return hardware_address(interface)
-    except (OSError, ValueError):
-        raise CliError(Exit.NOT_FOUND, f"--lan: this machine has no interface {interface}") from None
+def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the address of an interface for packets to `target`.  Raises OSError if it has none.
 
-
-def open_socket() -> socket.socket:
-    """Open a raw socket.  The kernel's own ARP would report only one answer, even if several hosts answer."""
-    try:
-        return socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
-    except PermissionError:
-        raise CliError(Exit.FORBIDDEN, "--lan: raw sockets need root or CAP_NET_RAW") from None
-
-
-def encode_query(interface: str, mac: bytes, address: IPv4Address | IPv6Address) -> tuple[bytes, int]:
-    """Return an ARP or ND query and its EtherType.
-
-    Raises OSError if the interface has no address of the family.
+    The routing table is no help: kube-proxy can give `target` itself to another interface of this machine.
     """
-    if isinstance(address, IPv4Address):
-        request = arp.Arp(
-            BROADCAST, mac, arp.ETHERNET_IPV4, arp.Operation.REQUEST, mac, _ipv4_address(interface), bytes(6),
-            address.packed,
-        )  # fmt: skip
-        return arp.encode(request), _ARP
-    return ndp.solicit(mac, _link_local_address(interface), address.packed), _IPV6
+    index = socket.if_nametoindex(interface)
+    found = [each for each in addresses() if (each.index, each.ip.version) == (index, target.version)]
+    if not found:
+        raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no IPv{target.version} address")
+    best = max(
+        found,
+        key=lambda each: (
+            target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
+        ),
+    )  # fmt: skip
+    return best.ip
 
 
 def decode_owner(frame: bytes, address: IPv4Address | IPv6Address) -> str:
@@ -118,17 +151,3 @@ def decode_owner(frame: bytes, address: IPv4Address | IPv6Address) -> str:
             if isinstance(message, ndp.NeighbourAdvertisement) and message.target == address.packed:
                 return (message.target_link_layer or message.ether_source).hex(":")
     return ""
-
-
-def _ipv4_address(interface: str) -> bytes:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        request = struct.pack("256s", interface.encode()[:15])
-        return fcntl.ioctl(sock, _SIOCGIFADDR, request)[20:24]
-
-
-def _link_local_address(interface: str) -> bytes:
-    for line in Path("/proc/net/if_inet6").read_text("ascii").splitlines():
-        fields = line.split()
-        if len(fields) == 6 and fields[5] == interface and fields[0].startswith("fe80"):
-            return bytes.fromhex(fields[0])
-    raise OSError(99, "no link-local IPv6 address")

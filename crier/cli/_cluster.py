@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Final
+import math
+from collections.abc import Iterable
+from typing import Final, TypeVar
+
+import trio
 
 from crier.cli._command import CliError, Command, Exit
-from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
+from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
+from crier.inspect.pod_client import Unreachable
 
-ALL: Final = ReadOptions()
 FOR_ELECTION: Final = ReadOptions(
     kinds=frozenset(
         {
@@ -17,11 +21,20 @@ FOR_ELECTION: Final = ReadOptions(
     )
 )  # fmt: skip
 """The data that the election of VIP owners needs."""
+SHORT_TIMEOUT: Final = 1.0
+"""Timeout in seconds for a speaker that did not answer an earlier request."""
+
+T = TypeVar("T")
 
 
-async def read_cluster(command: Command, options: ReadOptions = ALL) -> ClusterState:
+async def read_what_is_there(command: Command, options: ReadOptions) -> ClusterState:
+    """Read the state of the cluster.  A missing permission is a gap."""
+    return await ClusterReader(command.api, command.namespace, command.pods).read(options)
+
+
+async def read_cluster(command: Command, options: ReadOptions) -> ClusterState:
     """Read the state of the cluster.  Raises CliError if the user may read neither Services nor pools."""
-    cluster = await ClusterReader(command.api, command.namespace, command.pods).read(options)
+    cluster = await read_what_is_there(command, options)
     if cluster.forbidden and not cluster.services and not cluster.pools:
         raise CliError(Exit.FORBIDDEN, f"no permission: {next(iter(cluster.gaps.values()))}")
     return cluster
@@ -40,3 +53,34 @@ def check_node(cluster: ClusterState, node: str) -> None:
     if node not in cluster.nodes:
         names = ", ".join(sorted(cluster.nodes)) or "none"
         raise CliError(Exit.NOT_FOUND, f"there is no node {node}; existing nodes: {names}")
+
+
+def check_speakers(cluster: ClusterState) -> None:
+    """Check that a speaker can confirm moves.  Raises CliError if none answers."""
+    if not cluster.documents:
+        error = next((speaker.error for speaker in cluster.speakers), "there is no speaker pod")
+        raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
+
+
+async def ask_all(
+    command: Command, speakers: Iterable[Speaker], path: str, form: type[T]
+) -> tuple[dict[str, T], dict[str, str]]:
+    """Fetch a document from all these speakers at the same time.
+
+    Return the documents and the errors, by node.
+    """
+    documents: dict[str, T] = {}
+    errors: dict[str, str] = {}
+
+    async def ask(speaker: Speaker) -> None:
+        # some callers ask again and again, so this must not wait long for a node that is down
+        timeout = SHORT_TIMEOUT if speaker.error else math.inf
+        try:
+            documents[speaker.node] = await command.pods.ask(speaker.pod, path, form, timeout)
+        except Unreachable as problem:
+            errors[speaker.node] = str(problem)
+
+    async with trio.open_nursery() as nursery:
+        for speaker in speakers:
+            nursery.start_soon(ask, speaker)
+    return documents, errors

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
 import trio
@@ -25,6 +25,8 @@ SLOW_AFTER: Final = 2.0
 """Seconds after which `crier`, on a terminal, names the pods that have not answered yet."""
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
+
+T = TypeVar("T")
 
 
 class Exit(IntEnum):
@@ -116,6 +118,13 @@ class Command:
         head = {"apiVersion": VERSION, "kind": kind}
         Output(sys.stdout).document({**head, **msgspec.to_builtins(document)})
 
+    def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
+        """Print the result of the verb: with `show`, or as a JSON document if --json is given."""
+        if self.options.json:
+            self.document(kind, result)
+        else:
+            show(self, result)
+
     def say(self, *parts: str | Styled) -> None:
         self.out.say(*parts)
 
@@ -125,23 +134,10 @@ class Command:
 
 def run_verb(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
     """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
-    text, status = "", Exit.OK
     try:
         return trio.run(_run, options, work)
-    except* CliError as group:
-        error = _first(group)
-        assert isinstance(error, CliError)
-        text, status = str(error), error.status
-    except* NoCluster as group:
-        text, status = str(_first(group)), Exit.NO_CLUSTER
-    except* CannotWrite as group:
-        text, status = str(_first(group)), Exit.WRONG
-    except* ApiError as group:
-        problem = _first(group)
-        assert isinstance(problem, ApiError)
-        text, status = _describe(problem)
-    except* KeyboardInterrupt:
-        status = Exit.INTERRUPTED
+    except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
+        text, status = _describe(_first(group))
     if text:
         Output(sys.stderr).say(f"{prog}: {text}")
     return status
@@ -202,8 +198,14 @@ def _explain_outage(host: str, reason: str) -> str:
     )
 
 
-def _describe(problem: ApiError) -> tuple[str, Exit]:
+def _describe(problem: BaseException) -> tuple[str, Exit]:
     match problem:
+        case KeyboardInterrupt():
+            return "", Exit.INTERRUPTED
+        case CliError():
+            return str(problem), problem.status
+        case NoCluster():
+            return str(problem), Exit.NO_CLUSTER
         case Forbidden(status=401):
             return f"the API server does not accept your credentials: {problem.message}", Exit.FORBIDDEN
         case Forbidden():

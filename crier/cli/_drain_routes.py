@@ -1,27 +1,22 @@
-"""Waits until nodes have announced the changes of `crier drain` and `undrain` to their BGP peers."""
+"""Finds out to which BGP peers the nodes announce addresses, and whether those have noticed a drain."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
+from typing import TypeVar
 
-import trio
-
+from crier.cli._cluster import ask_all
 from crier.cli._command import Command
-from crier.cli._drain_steps import MAX_MISSED_ANSWERS, POLL_INTERVAL, ask_all, no_answer
+from crier.cli._drain_steps import INVISIBLE, Result, no_answer
 from crier.inspect.address_groups import AddressGroup
+from crier.inspect.bgp_routes import ESTABLISHED
 from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import (
-    BgpPlacement,
-    RoutesDocument,
-    SpeakerDocument,
-    SpeakerRoute,
-    WhyDocument,
-)
+from crier.inspect.speaker_documents import RoutesDocument, SpeakerDocument, SpeakerRoute, WhyDocument
 from speaker.controlplane.bgp.routes import NotRouted
 
-INVISIBLE = "FRR runs its BGP sessions, and Crier cannot see their routes"
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +45,11 @@ class Announcements:
 
     def others(self, group: AddressGroup, node: str) -> tuple[str, ...]:
         """Return the other nodes that announce all addresses of the group without GRACEFUL_SHUTDOWN."""
-        names = {name for nodes in self.nodes.values() for name in nodes if name != node}
-        return tuple(
-            sorted(
-                name for name in names if all(self.at(address, name).normal for address in group.addresses)
-            )
-        )
+        announcing = [
+            {name for name, found in self.nodes.get(address, {}).items() if found.normal}
+            for address in group.addresses
+        ]
+        return tuple(sorted(set.intersection(*announcing) - {node}))
 
     def at(self, address: str, node: str) -> Announcement:
         return self.nodes.get(address, {}).get(node, Announcement())
@@ -64,157 +58,90 @@ class Announcements:
 async def read_announcements(
     command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]
 ) -> Announcements:
-    nodes: dict[str, dict[str, Announcement]] = {address: {} for address in addresses}
     documents, errors = await ask_all(command, speakers, "/routes", RoutesDocument)
-    for document in documents:
-        if not document.visible:
-            errors[document.node] = INVISIBLE
-            continue
-        routes = {route.prefix: route for route in document.routes}
-        for address, announcements in nodes.items():
-            announcement = _announcement(address, routes)
-            if announcement.peers:
-                announcements[document.node] = announcement
+    errors |= {node: INVISIBLE for node, document in documents.items() if not document.visible}
+    routes = {
+        node: {route.prefix: route for route in document.routes} for node, document in documents.items()
+    }
+    nodes = {
+        address: {
+            node: found for node, known in routes.items() if (found := _announcement(address, known)).peers
+        }
+        for address in addresses
+    }
     return Announcements(nodes, errors)
 
 
-async def wait_until_last_resort(
-    command: Command, speakers: tuple[Speaker, ...], group: AddressGroup, node: str, *, patience: float
-) -> tuple[Announcements, float, str]:
-    """Wait until another node announces the addresses of the group, and all BGP peers prefer other nodes.
-
-    Return the last announcements, the seconds waited, and the reason if the wait failed, otherwise "".
-    """
-    began = trio.current_time()
-    while True:
-        state = await read_announcements(command, speakers, group.addresses)
-        reason = _not_last_resort(state, group, node)
-        if not reason or state.errors.get(node) == INVISIBLE or trio.current_time() - began >= patience:
-            return state, trio.current_time() - began, reason
-        await trio.sleep(POLL_INTERVAL)
-
-
-async def wait_until_withdrawn(
-    command: Command,
-    speakers: tuple[Speaker, ...],
-    groups: Iterable[AddressGroup],
-    node: str,
-    *,
-    patience: float,
-) -> str:
-    """Wait until the node announces no address of the groups.  Return "", or why the wait failed."""
-    addresses = [address for group in groups for address in group.addresses]
-    here = [speaker for speaker in speakers if speaker.node == node]
-    began = trio.current_time()
-    while True:
-        state = await read_announcements(command, here, addresses)
-        reason = state.errors.get(node, "")
-        announced = [
-            f"{address} to {_join(peers)}"
-            for address in state.nodes
-            if (peers := state.at(address, node).peers)
-        ]
-        if announced and not reason:
-            reason = f"{node} still announces {'; '.join(announced[:3])}"
-        if not reason or reason == INVISIBLE or trio.current_time() - began >= patience:
-            return reason
-        await trio.sleep(POLL_INTERVAL)
-
-
-@dataclass(frozen=True, slots=True)
-class Restored:
-    """The result of waiting until a node announces a group of addresses by BGP again."""
-
-    peers: tuple[str, ...] = ()
-    """Peers to which the node should announce the group.
-
-    Empty if it should not announce the group by BGP.
-    """
-    seconds: float = 0.0
-    reason: str = ""
-    """The reason if the wait failed, otherwise ""."""
-
-
-async def wait_until_announced(
-    command: Command,
-    speakers: tuple[Speaker, ...],
-    group: AddressGroup,
-    node: str,
-    drained: Iterable[str],
-    *,
-    patience: float,
-) -> Restored:
-    """Wait until the node announces the group in all established BGP sessions, without GRACEFUL_SHUTDOWN.
-
-    `drained`: addresses that the node gets back later.  An aggregate route that contains one of them keeps
-    GRACEFUL_SHUTDOWN until then, which is no error.  The wait ends early if the speaker does not answer.
-    """
-    here = [speaker for speaker in speakers if speaker.node == node]
-    still_drained = tuple(drained)
-    began = trio.current_time()
-    missed = 0
-    while True:
-        plans, plan_errors = await ask_all(command, here, "/why", WhyDocument)
-        states, state_errors = await ask_all(command, here, "/status", SpeakerDocument)
-        routes, route_errors = await ask_all(command, here, "/routes", RoutesDocument)
-        peers: set[str] = set()
-        if errors := plan_errors or state_errors or route_errors:
-            reason = no_answer(node, errors[node])
-            missed += 1
-        elif not plans or not states or not routes:
-            return Restored(reason=f"there is no speaker on {node}")
-        else:
-            missed = 0
-            services = plans[0].services
-            placements = [services[key].bgp for key in group.services if key in services]
-            peers = {peer for placement in placements for peer in placement.peers}
-            reason = _not_announced(group, placements, states[0], routes[0], still_drained)
-        seconds = trio.current_time() - began
-        if not reason or reason == INVISIBLE or missed >= MAX_MISSED_ANSWERS or seconds >= patience:
-            return Restored(tuple(sorted(peers)), seconds, reason)
-        await trio.sleep(POLL_INTERVAL)
-
-
-def _not_announced(
-    group: AddressGroup,
-    placements: Iterable[BgpPlacement],
-    state: SpeakerDocument,
-    routes: RoutesDocument,
-    drained: tuple[str, ...],
-) -> str:
-    """Return why the node does not yet announce the group's addresses as before the drain; "" if it does."""
-    peers = {peer for placement in placements for peer in placement.peers}
-    if any(placement.objection == NotRouted.EXCLUDED.text for placement in placements):
-        return f"{state.node} does not know yet that it may announce the address"
-    if not peers:
-        return ""
-    if not routes.visible:
-        return INVISIBLE
-    established = peers & {session.peer for session in state.bgp if session.state == "Established"}
-    if not established:
-        return f"{state.node} has no established session with {_join(peers)}"
-    by_prefix = {route.prefix: route for route in routes.routes}
-    missing = set(established)
-    for address in group.addresses:
-        announcement = _announcement(address, by_prefix, drained)
-        if announcement.graceful_shutdown:
-            return (
-                f"{_join(announcement.graceful_shutdown)} is still asked to prefer other nodes for {address}"
-            )
-        missing -= announcement.peers
-    return f"{', '.join(group.addresses)} is not yet announced to {_join(missing)}" if missing else ""
-
-
-def _not_last_resort(state: Announcements, group: AddressGroup, node: str) -> str:
-    if node in state.errors:
-        return f"{node}: {state.errors[node]}"
+async def check_last_resort(
+    command: Command, speakers: Iterable[Speaker], group: AddressGroup, node: str
+) -> Result:
+    """Check that another node announces the group, and that all BGP peers prefer other nodes to this one."""
+    state = await read_announcements(command, speakers, group.addresses)
+    others = ", ".join(state.others(group, node))
+    if error := state.errors.get(node):
+        return Result(others, error if error == INVISIBLE else f"{node}: {error}")
     for address in group.addresses:
         if normal := state.at(address, node).normal:
-            return f"{_join(normal)} was not yet asked to prefer other nodes for {address}"
-    if not state.others(group, node):
-        unknown = f"; no answer from {_join(state.errors)}" if state.errors else ""
-        return f"no other node announces {', '.join(group.addresses)}{unknown}"
-    return ""
+            return Result(others, f"{_join(normal)} was not yet asked to prefer other nodes for {address}")
+    if others:
+        return Result(others)
+    unknown = f"; no answer from {_join(state.errors)}" if state.errors else ""
+    return Result(fault=f"no other node announces {', '.join(group.addresses)}{unknown}")
+
+
+async def check_withdrawn(
+    command: Command, speakers: Iterable[Speaker], addresses: Iterable[str], node: str
+) -> Result:
+    """Check that the node announces none of these addresses."""
+    here = [speaker for speaker in speakers if speaker.node == node]
+    state = await read_announcements(command, here, addresses)
+    announced = [
+        f"{address} to {_join(peers)}" for address in state.nodes if (peers := state.at(address, node).peers)
+    ]
+    fault = f"{node} still announces {'; '.join(announced[:3])}" if announced else ""
+    return Result(fault=state.errors.get(node, fault))
+
+
+async def check_announced(
+    command: Command, speakers: Iterable[Speaker], group: AddressGroup, node: str, drained: Iterable[str]
+) -> Result:
+    """Check that the node announces the group in all established BGP sessions, without GRACEFUL_SHUTDOWN.
+
+    The result names the peers that should have the routes.  There are none if the group has no BGP routes.
+
+    `drained`: addresses that the node gets back later.  An aggregate route that contains one of them keeps
+    GRACEFUL_SHUTDOWN until then, which is no error.  Raises Unreachable.
+    """
+    here = [speaker for speaker in speakers if speaker.node == node]
+
+    async def ask(path: str, form: type[T]) -> T:
+        documents, errors = await ask_all(command, here, path, form)
+        if node not in documents:
+            raise no_answer(node, errors.get(node, "there is none"))
+        return documents[node]
+
+    services = (await ask("/why", WhyDocument)).services
+    placements = [services[key].bgp for key in group.services if key in services]
+    peers = {peer for placement in placements for peer in placement.peers}
+    if any(placement.objection == NotRouted.EXCLUDED.text for placement in placements):
+        return Result(fault=f"{node} does not know yet that it may announce the address")
+    if not peers:
+        return Result()
+    routes = await ask("/routes", RoutesDocument)
+    if not routes.visible:
+        return Result(_join(peers), INVISIBLE)
+    sessions = (await ask("/status", SpeakerDocument)).bgp
+    missing = peers & {session.peer for session in sessions if session.state == ESTABLISHED}
+    if not missing:
+        return Result(fault=f"{node} has no established session with {_join(peers)}")
+    known = {route.prefix: route for route in routes.routes}
+    for address in group.addresses:
+        found = _announcement(address, known, drained)
+        if asked := found.graceful_shutdown:
+            return Result(fault=f"{_join(asked)} is still asked to prefer other nodes for {address}")
+        missing -= found.peers
+    fault = f"{', '.join(group.addresses)} is not yet announced to {_join(missing)}" if missing else ""
+    return Result(_join(peers), fault)
 
 
 def _announcement(
@@ -226,19 +153,14 @@ def _announcement(
     """
     peers: set[str] = set()
     graceful_shutdown: set[str] = set()
-    for prefix in _prefixes(address):
-        if route := routes.get(prefix):
+    ip = ip_address(address)
+    for length in range(ip.max_prefixlen + 1):  # the route may be an aggregate
+        network = ip_network((ip, length), strict=False)
+        if route := routes.get(str(network)):
             peers.update(route.peers)
-            if not any(ip_address(other) in ip_network(prefix) for other in drained):
+            if not any(ip_address(other) in network for other in drained):
                 graceful_shutdown.update(route.graceful_shutdown)
     return Announcement(frozenset(peers), frozenset(graceful_shutdown))
-
-
-def _prefixes(address: str) -> Iterator[str]:
-    """Yield every prefix that contains the address, because the route may be an aggregate."""
-    ip = ip_address(address)
-    for length in range(ip.max_prefixlen, -1, -1):
-        yield str(ip_network((ip, length), strict=False))
 
 
 def _join(names: Iterable[str]) -> str:

@@ -6,15 +6,14 @@ interrupted at any time: the cluster stays in a valid state, and the next run co
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
 
-import msgspec
 import trio
 
 from crier.cli import _address_query
+from crier.cli._cluster import ask_all
 from crier.cli._command import CliError, Command, Exit, Parser, parse_seconds
 from crier.inspect.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
@@ -23,20 +22,18 @@ from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.errors import Conflict, NotFound
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL, MAX_DRAINED, parse_drain
+from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NODES, SERVICES
 
 OUR_LABEL_VALUE: Final = "crier-drain"
 """Value that `crier drain` gives the label `EXCLUDE_LABEL`.  Labels with another value were set by others."""
 POLL_INTERVAL: Final = 0.2
 """Seconds between two requests to the speakers."""
-SHORT_TIMEOUT: Final = 1.0
-"""Timeout in seconds for a speaker that did not answer the first request."""
 MAX_CONFLICTS: Final = 8
 """Number of attempts to change a Node while other programs change it."""
 MAX_MISSED_ANSWERS: Final = 2
 """A wait ends early after this many requests in a row to which the required speaker did not answer."""
-
-T = TypeVar("T")
+INVISIBLE: Final = "FRR runs its BGP sessions, and Crier cannot see their routes"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +47,10 @@ class Moved:
     seconds: float
     unverified: str = ""
     """Why the move could not be checked; "" if it was checked."""
+
+    @property
+    def how(self) -> str:
+        return f"not verified: {self.unverified}" if self.unverified else f"in {self.seconds:.1f} s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +77,9 @@ class DrainMark:
     def is_complete(self) -> bool:
         return ALL_ADDRESSES in self.drained
 
+    def without(self, group: AddressGroup) -> DrainMark:
+        return replace(self, drained=self.drained - {*group.addresses})
+
 
 async def change_mark(command: Command, node: str, change: Callable[[DrainMark], DrainMark]) -> DrainMark:
     """Apply `change` to the annotation and the label of a Node, and return the result.
@@ -83,9 +87,9 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
     If another program has changed the Node meanwhile, read it and try again.  Raises ApiError and CliError.
     """
     for _ in range(MAX_CONFLICTS):
-        metadata = await _read_metadata(command, node)
-        drained, _ = parse_drain((metadata.get("annotations") or {}).get(DRAIN_ANNOTATION, ""))
-        before = DrainMark(drained, (metadata.get("labels") or {}).get(EXCLUDE_LABEL))
+        metadata = decode_meta(await command.api.get(NODES, node))
+        drained, _ = parse_drain((metadata.annotations or {}).get(DRAIN_ANNOTATION, ""))
+        before = DrainMark(drained, (metadata.labels or {}).get(EXCLUDE_LABEL))
         after = change(before)
         if after == before:
             return after
@@ -93,7 +97,7 @@ async def change_mark(command: Command, node: str, change: Callable[[DrainMark],
             raise CliError(Exit.WRONG, f"the annotation of one node can name at most {MAX_DRAINED} addresses")
         patch = {
             "metadata": {
-                "resourceVersion": metadata.get("resourceVersion"),
+                "resourceVersion": metadata.resource_version,
                 "annotations": {DRAIN_ANNOTATION: ",".join(sorted(after.drained)) or None},
                 "labels": {EXCLUDE_LABEL: after.label},
             }
@@ -124,16 +128,59 @@ async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
     return exists
 
 
-async def _read_metadata(command: Command, node: str) -> dict[str, Any]:
-    try:
-        document = msgspec.json.decode(await command.api.get(NODES, node), type=dict[str, Any])
-    except NotFound:
-        raise CliError(Exit.NOT_FOUND, f"there is no node {node}") from None
-    metadata = document.get("metadata")
-    return metadata if isinstance(metadata, dict) else {}
+# ------------------------------------------------------------------------------------------- the checks
 
 
-# -------------------------------------------------------------------------------------- the speakers
+class Result(NamedTuple):
+    """The result of one check whether addresses have moved, or of the last check in a wait."""
+
+    names: str = ""
+    """The nodes that have the addresses, or the BGP peers that should have their routes."""
+    fault: str = ""
+    """Why the addresses have not moved yet; "" if they have, and `INVISIBLE` if nothing can show it."""
+    seconds: float = 0.0
+    """Duration of the wait."""
+
+    @property
+    def failed(self) -> bool:
+        return self.fault not in ("", INVISIBLE)
+
+
+async def wait(check: Callable[[], Awaitable[Result]], patience: float) -> Result:
+    """Repeat a check until it finds no fault, or until `patience` seconds have passed.
+
+    A check raises Unreachable if it needs a speaker that does not answer.  Then the wait ends early.
+    """
+    began, missed = trio.current_time(), 0
+    while True:
+        try:
+            result, missed = await check(), 0
+        except Unreachable as problem:
+            result, missed = Result(fault=str(problem)), missed + 1
+        seconds = trio.current_time() - began
+        if not result.failed or missed >= MAX_MISSED_ANSWERS or seconds >= patience:
+            return result._replace(seconds=seconds)
+        await trio.sleep(POLL_INTERVAL)
+
+
+async def check_owner(
+    command: Command, speakers: Iterable[Speaker], group: AddressGroup, *, to: str = "", off: str = ""
+) -> Result:
+    """Check that exactly one node answers for the group: `to` if it is given, and not `off`.
+
+    Raises Unreachable if the speaker on the node `to` does not answer.
+    """
+    owners = await read_owners(command, speakers, group.addresses)
+    if to and to in owners.errors:
+        raise no_answer(to, owners.errors[to])
+    node = owners.only_owner(group)
+    if not node or node == off or to not in ("", node):
+        return Result(fault=owners.describe(group))
+    return Result(node, await _query_lan(command, group))
+
+
+def no_answer(node: str, error: str) -> Unreachable:
+    return Unreachable(f"the speaker on {node} does not answer: {error}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,14 +195,10 @@ class VipOwners:
 
     def only_owner(self, group: AddressGroup) -> str:
         """Return the owner of all addresses of the group; "" if other nodes answer for them, too."""
-        first = self.answering.get(group.addresses[0], ())
-        if len(first) != 1:
-            return ""
-        settled = all(
-            self.answering.get(address) == first and self.owners.get(address, frozenset()) == {first[0]}
-            for address in group.addresses
-        )
-        return first[0] if settled else ""
+        found = {(self.answering.get(address, ()), self.owners.get(address)) for address in group.addresses}
+        nodes, owners = found.pop()
+        is_settled = not found and len(nodes) == 1 and owners == frozenset(nodes)
+        return nodes[0] if is_settled else ""
 
     def describe(self, group: AddressGroup) -> str:
         parts = [
@@ -167,81 +210,21 @@ class VipOwners:
         return "; ".join(parts)
 
 
-async def ask_all(
-    command: Command, speakers: Iterable[Speaker], path: str, form: type[T]
-) -> tuple[list[T], dict[str, str]]:
-    """Fetch a document from all speakers at the same time.
-
-    Return the documents, and the error of each node.
-    """
-    documents: list[T] = []
-    errors: dict[str, str] = {}
-
-    async def ask(speaker: Speaker) -> None:
-        # callers poll with this function, so it must not wait long for a node that is down
-        timeout = SHORT_TIMEOUT if speaker.error else math.inf
-        try:
-            documents.append(await command.pods.ask(speaker.pod, path, form, timeout))
-        except Unreachable as problem:
-            errors[speaker.node] = str(problem)
-
-    async with trio.open_nursery() as nursery:
-        for speaker in speakers:
-            nursery.start_soon(ask, speaker)
-    return documents, errors
-
-
 async def read_owners(command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]) -> VipOwners:
     answering: dict[str, list[str]] = {address: [] for address in addresses}
     owners: dict[str, set[str]] = {address: set() for address in answering}
     documents, errors = await ask_all(command, speakers, "/status", SpeakerDocument)
-    for document in documents:
+    for node, document in documents.items():
         for vip in document.vips:
             if vip.address in answering:
                 owners[vip.address].update([vip.owner] if vip.owner else [])
                 if vip.answering:
-                    answering[vip.address].append(document.node)
+                    answering[vip.address].append(node)
     return VipOwners(
         {address: tuple(sorted(nodes)) for address, nodes in answering.items()},
         {address: frozenset(nodes) for address, nodes in owners.items()},
         errors,
     )
-
-
-async def wait_for_owner(
-    command: Command,
-    speakers: tuple[Speaker, ...],
-    group: AddressGroup,
-    accept: Callable[[str], bool],
-    *,
-    patience: float,
-    must_answer: str = "",
-) -> tuple[str, float, str]:
-    """Wait until exactly one node answers for the group, and `accept` returns True for that node.
-
-    Return the node, the seconds waited, and the reason if the wait failed, otherwise "".  The wait ends early
-    if the speaker on the node `must_answer` does not answer.
-    """
-    began = trio.current_time()
-    reason, missed = "", 0
-    while trio.current_time() - began < patience:
-        owners = await read_owners(command, speakers, group.addresses)
-        missed = missed + 1 if must_answer in owners.errors else 0
-        if missed >= MAX_MISSED_ANSWERS:
-            return "", trio.current_time() - began, no_answer(must_answer, owners.errors[must_answer])
-        node = owners.only_owner(group)
-        if node and accept(node):
-            reason = await _query_lan(command, group)
-            if not reason:
-                return node, trio.current_time() - began, ""
-        else:
-            reason = owners.describe(group)
-        await trio.sleep(POLL_INTERVAL)
-    return "", trio.current_time() - began, reason or "no speaker answered"
-
-
-def no_answer(node: str, error: str) -> str:
-    return f"the speaker on {node} does not answer: {error}"
 
 
 async def _query_lan(command: Command, group: AddressGroup) -> str:

@@ -110,13 +110,12 @@ def read_availability(cluster: ClusterState) -> Availability:
     """
     reports, reachable, away, yields = (Counter[str]() for _ in range(4))
     unable = Counter[tuple[str, int]]()
-    for speaker in cluster.speakers:
-        for member in speaker.document.members if speaker.document else ():
-            reports[member.name] += 1
-            reachable[member.name] += member.reachable
-            away[member.name] += member.away
-            yields[member.name] += member.yields
-            unable.update((member.name, restriction) for restriction in member.unable)
+    for _, member in cluster.members:
+        reports[member.name] += 1
+        reachable[member.name] += member.reachable
+        away[member.name] += member.away
+        yields[member.name] += member.yields
+        unable.update((member.name, restriction) for restriction in member.unable)
     if not reports:
         return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
     restrictions: dict[str, set[int]] = {}
@@ -132,9 +131,8 @@ def read_availability(cluster: ClusterState) -> Availability:
 
 def has_metallb_election(cluster: ClusterState) -> bool:
     """Return whether the speakers elect owners as MetalLB does, as at least one of them reports."""
-    documents = [speaker.document for speaker in cluster.speakers if speaker.document]
-    members = [member for document in documents for member in document.members]
-    return bool(documents) and (
+    members = [member for _, member in cluster.members]
+    return bool(cluster.documents) and (
         not members or any(member.metallb_election and member.name in cluster.nodes for member in members)
     )
 

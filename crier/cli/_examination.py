@@ -14,28 +14,18 @@ import trio
 from crier.cli._checks import Check, check_cluster
 from crier.cli._checks.gossip import check_gossip
 from crier.cli._checks.network_policies import NetworkPolicy, check_network_policies
+from crier.cli._cluster import ask_all
 from crier.cli._command import Command
 from crier.inspect.cluster import ClusterState
-from crier.inspect.pod_client import Unreachable
-from crier.inspect.records import ProgramPod
 from crier.inspect.speaker_documents import HostDocument
+from crier.kube import resources
 from crier.kube.errors import ApiError, Forbidden, NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.wire import decode_meta
-from crier.kube.resources import (
-    BFD_PROFILES,
-    BGP_ADVERTISEMENTS,
-    BGP_PEERS,
-    COMMUNITIES,
-    CONFIG_MAPS,
-    IP_ADDRESS_POOLS,
-    L2_ADVERTISEMENTS,
-    NETWORK_POLICIES,
-    Resource,
-)
 
 CONFIGURATION: Final = (
-    IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, BGP_ADVERTISEMENTS, BGP_PEERS, BFD_PROFILES, COMMUNITIES,
+    resources.IP_ADDRESS_POOLS, resources.L2_ADVERTISEMENTS, resources.BGP_ADVERTISEMENTS,
+    resources.BGP_PEERS, resources.BFD_PROFILES, resources.COMMUNITIES,
 )  # fmt: skip
 EXAMINED: Final = frozenset(
     {
@@ -79,17 +69,9 @@ async def examine_cluster(command: Command, cluster: ClusterState) -> list[Check
 
 async def _ask_hosts_again(command: Command, cluster: ClusterState) -> ClusterState:
     """Let the speakers that have answered test their connections to the others again."""
-    found: dict[str, HostDocument] = {}
-
-    async def ask(pod: ProgramPod) -> None:
-        with suppress(Unreachable):
-            found[pod.name] = await command.pods.ask(pod, "/host", HostDocument)
-
-    async with trio.open_nursery() as nursery:
-        for speaker in cluster.speakers:
-            if speaker.host:
-                nursery.start_soon(ask, speaker.pod)
-    speakers = (replace(each, host=found.get(each.pod.name, each.host)) for each in cluster.speakers)
+    asked = [speaker for speaker in cluster.speakers if speaker.host]
+    found, _ = await ask_all(command, asked, "/host", HostDocument)
+    speakers = (replace(each, host=found.get(each.node, each.host)) for each in cluster.speakers)
     return replace(cluster, speakers=tuple(speakers))
 
 
@@ -116,14 +98,18 @@ def find_about(checks: Iterable[Check], names: Iterable[str]) -> Iterator[Check]
 
 async def _check_other_namespaces(command: Command, checks: list[Check]) -> None:
     """Find configuration objects that Crier ignores, because they are not in Crier's namespace."""
+    ours = command.namespace
     ignored: list[Check] = []
     for resource in CONFIGURATION:
         try:
             async for page in command.api.list_pages(resource):
                 for item in page.items:
                     meta = decode_meta(item)
-                    if meta.namespace != command.namespace:
-                        ignored.append(_ignored(command, resource, meta.namespace or "", meta.name or ""))
+                    if meta.namespace != ours:
+                        which = f"{resource.kind} {meta.namespace}/{meta.name}"
+                        text = f"Crier ignores {which}, because it is not in Crier's namespace {ours}"
+                        advice = f"create it in {ours}; or, if Crier runs in {meta.namespace}, use -n"
+                        ignored.append(Check("namespace", "warn", text, advice))
         except Forbidden:
             text = f"you may not list {resource.plural} of all namespaces"
             checks.append(Check("namespace", "skipped", text))
@@ -133,19 +119,10 @@ async def _check_other_namespaces(command: Command, checks: list[Check]) -> None
     checks += ignored or [Check("namespace", "ok", "all configuration is in Crier's namespace")]
 
 
-def _ignored(command: Command, resource: Resource, namespace: str, name: str) -> Check:
-    return Check(
-        "namespace", "warn",
-        f"Crier ignores {resource.kind} {namespace}/{name}, because it is not in Crier's namespace "
-        f"{command.namespace}",
-        f"create it in {command.namespace}; or, if Crier runs in {namespace}, use -n",
-    )  # fmt: skip
-
-
 async def _examine_network_policies(command: Command, cluster: ClusterState, checks: list[Check]) -> None:
     policies: list[NetworkPolicy] = []
     try:
-        async for page in command.api.list_pages(NETWORK_POLICIES):
+        async for page in command.api.list_pages(resources.NETWORK_POLICIES):
             for item in page.items:
                 with suppress(DecodeError):  # no problem of Crier's
                     policies.append(NetworkPolicy.decode(bytes(item)))
@@ -162,7 +139,7 @@ async def _examine_network_policies(command: Command, cluster: ClusterState, che
 async def _read_kube_proxy(command: Command) -> str:
     """Return kube-proxy's configuration file as kubeadm stores it; "" if it cannot be read."""
     try:
-        data = await command.api.get(CONFIG_MAPS, "kube-proxy", namespace="kube-system")
+        data = await command.api.get(resources.CONFIG_MAPS, "kube-proxy", namespace="kube-system")
     except ApiError:
         return ""
     files = msgspec.json.decode(data, type=dict[str, Any]).get("data")

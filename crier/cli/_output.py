@@ -10,7 +10,8 @@ import io
 import json
 import os
 import sys
-from collections.abc import Mapping
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
 
@@ -53,10 +54,10 @@ class Table:
     On a terminal that is too narrow for that, each row becomes a paragraph.
     """
 
-    def __init__(self, *columns: str, title: str = "") -> None:
+    def __init__(self, *columns: str, title: str = "", rows: Iterable[Iterable[str | Styled]] = ()) -> None:
         self.columns = columns
         self.title = title
-        self.rows: list[list[Text]] = []
+        self.rows = [[_text(cell) for cell in row] for row in rows]
 
     def add_row(self, *cells: str | Styled) -> None:
         self.rows.append([_text(cell) for cell in cells])
@@ -69,14 +70,12 @@ class Table:
         available -= GAP * (len(cells) - 1)
         if sum(least) > available:
             return None
-        low, high = 0, max(widest, default=0)
-        while low < high:  # find the largest width to which columns may grow
-            limit = (low + high + 1) // 2
-            if sum(map(max, least, (min(limit, width) for width in widest))) <= available:
-                low = limit
-            else:
-                high = limit - 1
-        return [max(word, min(low, width)) for word, width in zip(least, widest, strict=True)]
+
+        def grow(limit: int) -> list[int]:
+            return [max(word, min(limit, width)) for word, width in zip(least, widest, strict=True)]
+
+        limits = range(max(widest, default=0) + 1)
+        return grow(bisect_right(limits, available, key=lambda limit: sum(grow(limit))) - 1)
 
 
 class Output:

@@ -9,11 +9,10 @@ from typing import Final
 from urllib.parse import urlencode
 
 import msgspec
-import trio
 
+from crier.cli._cluster import ask_all
 from crier.cli._command import Command
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import WhyDocument
 from crier.inspect.vips import VipLine, vip_lines
 from crier.kube.model.service import Service
@@ -28,7 +27,8 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
     """Return the cluster with what speakers have just found out about a Service."""
     for _ in range(ATTEMPTS if any(service.ingress_ips) else 0):
         vips = _find_vips(cluster, service)
-        results = await _ask(command, choose_speakers(cluster, vips), service)
+        path = f"/why?{urlencode({'service': service.key})}"
+        results, _ = await ask_all(command, choose_speakers(cluster, vips), path, WhyDocument)
         cluster = replace(
             cluster,
             at=time.time(),
@@ -58,20 +58,3 @@ def add_result(speaker: Speaker, result: WhyDocument | None) -> Speaker:
         return speaker
     why = msgspec.structs.replace(speaker.why, vips=result.vips, connections=result.connections)
     return replace(speaker, why=why)
-
-
-async def _ask(command: Command, speakers: list[Speaker], service: Service) -> dict[str, WhyDocument]:
-    """Return the results by node.  A speaker that does not answer has none."""
-    results: dict[str, WhyDocument] = {}
-
-    async def ask(speaker: Speaker) -> None:
-        path = f"/why?{urlencode({'service': service.key})}"
-        try:
-            results[speaker.node] = await command.pods.ask(speaker.pod, path, WhyDocument)
-        except Unreachable:
-            return
-
-    async with trio.open_nursery() as nursery:
-        for speaker in speakers:
-            nursery.start_soon(ask, speaker)
-    return results

@@ -12,26 +12,20 @@ import trio
 
 from crier.cli import _tables as tables
 from crier.cli._checks import Check, State
-from crier.cli._cluster import is_partial
+from crier.cli._cluster import is_partial, read_what_is_there
 from crier.cli._command import Command, Exit, run_verb, verb_parser
 from crier.cli._examination import examine_cluster
 from crier.cli._output import Table
-from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
+from crier.inspect.cluster import SOURCES, ClusterState, ReadOptions
 from crier.inspect.pod_client import VIEWER
+from crier.kube import resources
 from crier.kube.errors import ApiError
-from crier.kube.resources import (
-    SELF_SUBJECT_ACCESS_REVIEWS,
-)
 
 SUMMARY = "check for common mistakes, and say how to correct them"
 EPILOG: Final = """\
 Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
 """
 ORDER: Final[tuple[State, ...]] = ("fail", "warn", "skipped", "ok")
-CRIER_KINDS: Final = (
-    "ipaddresspools", "l2advertisements", "bgpadvertisements", "bgppeers", "servicel2statuses",
-    "servicebgpstatuses", "configurationstates",
-)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,28 +33,26 @@ class Permission:
     """A permission that a verb of `crier` needs."""
 
     verb: str
-    group: str
-    resource: str
+    resource: resources.Resource
     ours: bool
     """True if it is needed only in Crier's namespace; False if it is needed in the whole cluster."""
     needed_by: str
+    subresource: str = ""
     name: str = ""
 
     def __str__(self) -> str:
-        return f"{self.verb} {self.resource}"
+        return f"{self.verb} {self.resource.plural}" + (f"/{self.subresource}" if self.subresource else "")
 
 
 PERMISSIONS: Final = (
-    *(Permission("list", "", kind, False, "every verb") for kind in ("services", "nodes", "events")),
-    Permission("list", "discovery.k8s.io", "endpointslices", False, "why, simulate, drain"),
-    Permission("list", "networking.k8s.io", "networkpolicies", False, "doctor"),
-    *(Permission("list", "metallb.io", kind, True, "every verb") for kind in CRIER_KINDS),
-    Permission("list", "", "pods", True, "every verb that asks speakers"),
-    Permission("get", "", "pods/proxy", True, "every verb that asks speakers"),
-    Permission("create", "", "serviceaccounts/token", True, "every verb that asks speakers", VIEWER),
-    Permission("get", "", "pods/log", True, "support-bundle"),
-    Permission("patch", "", "nodes", False, "drain, undrain"),
-    Permission("patch", "", "services/status", False, "rebalance"),
+    *(Permission("list", each.resource, each.ours, "every verb") for each in SOURCES if not each.optional),
+    Permission("list", resources.NETWORK_POLICIES, False, "doctor"),
+    Permission("list", resources.PODS, True, "every verb that asks speakers"),
+    Permission("get", resources.PODS, True, "every verb that asks speakers", "proxy"),
+    Permission("create", resources.SERVICE_ACCOUNTS, True, "every verb that asks speakers", "token", VIEWER),
+    Permission("get", resources.PODS, True, "support-bundle", "log"),
+    Permission("patch", resources.NODES, False, "drain, undrain"),
+    Permission("patch", resources.SERVICES, False, "rebalance", "status"),
 )
 
 
@@ -79,24 +71,19 @@ def main(argv: list[str]) -> int:
 
 
 async def show(command: Command) -> Exit:
-    reader = ClusterReader(command.api, command.namespace, command.pods)
-    cluster = await reader.read(ReadOptions(host=True, ask_lan=True))
+    cluster = await read_what_is_there(command, ReadOptions(host=True, ask_lan=True))
     report = await examine(command, cluster)
-    if command.options.json:
-        command.document("Doctor", report)
-    else:
-        print_checks(command, report.checks)
+    command.report("Doctor", report, print_checks)
     if report.counts["fail"]:
         return Exit.WRONG
     return Exit.PARTIAL if is_partial(cluster) else Exit.OK
 
 
-def print_checks(command: Command, checks: Iterable[Check]) -> None:
+def print_checks(command: Command, report: Report) -> None:
     """Print what is wrong with its remedy, then the other checks, and how many there are in each state."""
-    ordered = sorted(checks, key=lambda check: ORDER.index(check.state))
     findings: dict[tuple[State, str, str], list[str]] = {}
     table = Table("", "CHECK", "FINDING")
-    for check in ordered:
+    for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
         if check.state in ("fail", "warn"):
             findings.setdefault((check.state, check.text, check.advice), []).append(check.name)
         else:
@@ -107,22 +94,21 @@ def print_checks(command: Command, checks: Iterable[Check]) -> None:
         command.say()
     if table.rows:
         command.table(table)
-    command.say(
-        ", ".join(f"{count} {state}" for state, count in Counter(check.state for check in ordered).items())
-    )
+    command.say(", ".join(f"{count} {state}" for state, count in report.counts.items() if count))
 
 
 async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
-    checks: list[Check] = []
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(check_permissions, command, checks)
-    checks += await examine_cluster(command, cluster)
+    checks = (*await check_permissions(command), *await examine_cluster(command, cluster))
+    return Report(checks, count_states(checks))
+
+
+def count_states(checks: Iterable[Check]) -> dict[str, int]:
     counts = Counter(check.state for check in checks)
-    return Report(tuple(checks), {state: counts[state] for state in ORDER})
+    return {state: counts[state] for state in ORDER}
 
 
-async def check_permissions(command: Command, checks: list[Check]) -> None:
+async def check_permissions(command: Command) -> list[Check]:
     """Check that the user has all `PERMISSIONS`, with one SelfSubjectAccessReview for each."""
     allowed: dict[Permission, bool] = {}
     errors: list[str] = []
@@ -140,20 +126,16 @@ async def check_permissions(command: Command, checks: list[Check]) -> None:
             nursery.start_soon(review, permission)
     missing = sorted((permission for permission, granted in allowed.items() if not granted), key=str)
     if errors:
-        checks.append(Check("permissions", "skipped", f"the API server does not review them: {errors[0]}"))
-    elif not missing:
-        checks.append(Check("permissions", "ok", "you have every permission that crier needs"))
-    else:
-        advice = "bind the roles crier-viewer or crier-operator (docs/cli.md)"
-        checks += [
-            Check("permissions", "warn", f"you may not {right}, which {right.needed_by} needs", advice)
-            for right in missing
-        ]
+        return [Check("permissions", "skipped", f"the API server does not review them: {errors[0]}")]
+    advice = "bind the roles crier-viewer or crier-operator (docs/cli.md)"
+    return [
+        Check("permissions", "warn", f"you may not {right}, which {right.needed_by} needs", advice)
+        for right in missing
+    ] or [Check("permissions", "ok", "you have every permission that crier needs")]
 
 
 async def _is_allowed(command: Command, permission: Permission) -> bool:
-    resource, _, subresource = permission.resource.partition("/")
-    kind = SELF_SUBJECT_ACCESS_REVIEWS
+    kind = resources.SELF_SUBJECT_ACCESS_REVIEWS
     body = {
         "apiVersion": kind.api_version,
         "kind": kind.kind,
@@ -161,9 +143,9 @@ async def _is_allowed(command: Command, permission: Permission) -> bool:
         "spec": {
             "resourceAttributes": {
                 "verb": permission.verb,
-                "group": permission.group,
-                "resource": resource,
-                "subresource": subresource,
+                "group": permission.resource.group,
+                "resource": permission.resource.plural,
+                "subresource": permission.subresource,
                 "namespace": command.namespace if permission.ours else "",
                 "name": permission.name,
             }

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from crier.cli import _drain_routes as routes
 from crier.cli import _drain_steps as steps
 from crier.cli._address_query import check_interface
-from crier.cli._cluster import FOR_ELECTION, check_node, read_cluster
-from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
-from crier.cli._drain_steps import DrainMark, Moved, Stuck
-from crier.cli.simulate import Shift, Simulation, simulate
+from crier.cli._cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
+from crier.cli._command import Command, Exit, run_verb, verb_parser
+from crier.cli._drain_steps import DrainMark, Moved, Result, Stuck
+from crier.cli.simulate import Shift, simulate
 from crier.inspect.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState
 from crier.kube.errors import Forbidden
@@ -54,9 +56,8 @@ async def run(command: Command) -> Exit:
     check_interface(command.options.lan)  # before anything changes
     cluster = await read_cluster(command, FOR_ELECTION)
     check_node(cluster, node)
-    if not any(speaker.document for speaker in cluster.speakers) and not command.options.force:
-        error = next((speaker.error for speaker in cluster.speakers), "there is no speaker pod")
-        raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
+    if not command.options.force:
+        check_speakers(cluster)
     result = await _Drain(command, cluster, node).run()
     if command.options.json:
         command.document("Drain", result)
@@ -72,17 +73,16 @@ async def run(command: Command) -> Exit:
 
 class _Drain:
     def __init__(self, command: Command, cluster: ClusterState, node: str) -> None:
-        self._command = command
-        self._cluster = cluster
-        self._node = node
-        self._plan = simulate(cluster, "drain", node)
+        self._command, self._cluster, self._node = command, cluster, node
+        self._speakers = cluster.speakers
+        self._plan = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
         self._force = bool(command.options.force)
         self._patience: float = command.options.move_timeout
 
     async def run(self) -> Drained:
         """Move the addresses off the node, one group after the other.  Raises ApiError and CliError."""
         groups = address_groups(self._cluster)
-        owners = await steps.read_owners(self._command, self._cluster.speakers, self._cluster.vips)
+        owners = await steps.read_owners(self._command, self._speakers, self._cluster.vips)
         moved: list[Moved] = []
         stuck: list[Stuck] = []
         for group in groups:
@@ -109,75 +109,56 @@ class _Drain:
 
     async def _move(self, group: AddressGroup) -> Moved | Stuck:
         if self._is_routed(group) and not self._force:
-            state = await routes.read_announcements(self._command, self._cluster.speakers, group.addresses)
+            state = await routes.read_announcements(self._command, self._speakers, group.addresses)
             if not state.errors and not state.others(group, self._node):
                 reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
                 return self._stuck(group, f"stays: {reason}", reason)
         await self._hand_over(group)
-        after, seconds, reason, unverified = await self._confirm(group)
-        if not reason:
-            how = f"not verified: {unverified}" if unverified else f"in {seconds:.1f} s"
+        after, fault, seconds = result = await steps.wait(partial(self._check, group), self._patience)
+        if not result.failed:
+            move = Moved(group.addresses, group.services, self._node, after, round(seconds, 2), fault)
             if self._is_in_layer2(group):
                 # The controller does this, too, after a few seconds.  `crier undrain` may run before.
                 with suppress(Forbidden):
                     await steps.place(self._command, group.services, after)
-                self._command.say(f"{group}: {self._node} -> {after} {how}")
+                self._command.say(f"{group}: {self._node} -> {after} {move.how}")
             else:
-                self._command.say(f"{group}: BGP peers now prefer {after or 'other nodes'}, {how}")
-            return Moved(group.addresses, group.services, self._node, after, round(seconds, 2), unverified)
+                self._command.say(f"{group}: BGP peers now prefer {after or 'other nodes'}, {move.how}")
+            return move
         if self._force:
-            return self._stuck(group, f"not verified: {reason}", reason)
-        await steps.change_mark(
-            self._command, self._node,
-            lambda mark: replace(mark, drained=mark.drained - frozenset(group.addresses)),
-        )  # fmt: skip
-        return self._stuck(group, f"moved back, because within {self._patience:g} s {reason}", reason)
+            return self._stuck(group, f"not verified: {fault}", fault)
+        await steps.change_mark(self._command, self._node, lambda mark: mark.without(group))
+        return self._stuck(group, f"moved back, because within {self._patience:g} s {fault}", fault)
 
-    async def _confirm(self, group: AddressGroup) -> tuple[str, float, str, str]:
-        """Wait until the group has moved.
-
-        Return the new owner, the seconds waited, the reason if the move failed, and the reason if it could
-        not be checked.
-        """
-        speakers = self._cluster.speakers
-        after, seconds, reason, unverified = "", 0.0, "", ""
+    async def _check(self, group: AddressGroup) -> Result:
+        """Check that one other node answers for the group, and that BGP peers prefer other nodes."""
+        owner = Result()
         if self._is_in_layer2(group):
-            after, seconds, reason = await steps.wait_for_owner(
-                self._command, speakers, group, lambda name: name != self._node, patience=self._patience
-            )
-        if self._is_routed(group) and not reason:
-            state, longer, reason = await routes.wait_until_last_resort(
-                self._command, speakers, group, self._node, patience=self._patience - seconds
-            )
-            seconds += longer
-            after = after or ", ".join(state.others(group, self._node))
-            if state.errors.get(self._node) == routes.INVISIBLE:
-                reason, unverified = "", routes.INVISIBLE
-        return after, seconds, reason, unverified
+            owner = await steps.check_owner(self._command, self._speakers, group, off=self._node)
+        if owner.fault or not self._is_routed(group):
+            return owner
+        result = await routes.check_last_resort(self._command, self._speakers, group, self._node)
+        return result._replace(names=owner.names or result.names)
 
     async def _hand_over(self, group: AddressGroup) -> None:
         def add(mark: DrainMark) -> DrainMark:
-            if mark.is_complete:
-                return mark
-            return replace(mark, drained=mark.drained | frozenset(group.addresses))
+            return mark if mark.is_complete else replace(mark, drained=mark.drained | {*group.addresses})
 
         await steps.change_mark(self._command, self._node, add)
 
-    async def _wait_for_withdrawal(self, groups: list[AddressGroup]) -> list[Stuck]:
+    async def _wait_for_withdrawal(self, groups: Sequence[AddressGroup]) -> list[Stuck]:
         """Wait until the node has withdrawn its BGP routes, because it now has the label `EXCLUDE_LABEL`."""
-        if not groups:
+        addresses = tuple(address for group in groups for address in group.addresses)
+        if not addresses:
             return []
-        reason = await routes.wait_until_withdrawn(
-            self._command, self._cluster.speakers, groups, self._node, patience=self._patience
-        )
-        if not reason:
+        check = partial(routes.check_withdrawn, self._command, self._speakers, addresses, self._node)
+        result = await steps.wait(check, self._patience)
+        if not result.fault:
             self._command.say(f"{self._node} has withdrawn its BGP routes")
             return []
-        self._command.say(f"{self._node} should withdraw its BGP routes; not verified: {reason}")
-        if reason == routes.INVISIBLE:
-            return []
-        addresses = tuple(address for group in groups for address in group.addresses)
-        return [Stuck(addresses, tuple(service for group in groups for service in group.services), reason)]
+        self._command.say(f"{self._node} should withdraw its BGP routes; not verified: {result.fault}")
+        services = tuple(service for group in groups for service in group.services)
+        return [Stuck(addresses, services, result.fault)] if result.failed else []
 
     def _stuck(self, group: AddressGroup, text: str, reason: str) -> Stuck:
         self._command.say(f"{group} {text}")
@@ -189,27 +170,25 @@ class _Drain:
             self._node in owners.answering.get(address, ()) or self._node in owners.owners.get(address, ())
             for address in group.addresses
         ) or any(
-            self._node == shift.before or self._node in shift.bgp_before
-            for shift in _shifts(self._plan, group)
+            self._node == shift.before or self._node in shift.bgp_before for shift in self._shifts(group)
         )
 
     def _obstacle(self, group: AddressGroup) -> str:
         """Return why no other node can announce the group; "" if one can."""
         return "; ".join(
             f"{shift.service}: {shift.why or 'no other node announces it by BGP'}"
-            for shift in _shifts(self._plan, group)
+            for shift in self._shifts(group)
             if shift.outcome == "lost"
         )
 
     def _is_routed(self, group: AddressGroup) -> bool:
-        return any(self._node in shift.bgp_before for shift in _shifts(self._plan, group))
+        return any(self._node in shift.bgp_before for shift in self._shifts(group))
 
     def _is_in_layer2(self, group: AddressGroup) -> bool:
-        return any(shift.after or shift.before for shift in _shifts(self._plan, group))
+        return any(shift.after or shift.before for shift in self._shifts(group))
 
-
-def _shifts(plan: Simulation, group: AddressGroup) -> list[Shift]:
-    return [shift for shift in plan.shifts if shift.service in group.services]
+    def _shifts(self, group: AddressGroup) -> list[Shift]:
+        return [self._plan[service] for service in group.services if service in self._plan]
 
 
 def _drain_all(mark: DrainMark) -> DrainMark:

@@ -36,7 +36,7 @@ async def show(command: Command) -> Exit:
     about: str | None = command.options.about
     events = [
         event
-        for event in sorted(cluster.events, key=lambda event: event.last)
+        for event in cluster.events
         if (about is None or about in (event.about, event.about.partition("/")[2]))
         and (not command.options.warnings or event.type == "Warning")
     ]

@@ -7,10 +7,9 @@ imported, so a verb may need packages that another installation does not have.
 from __future__ import annotations
 
 import importlib
-import pkgutil
 import sys
 from collections.abc import Mapping
-from pathlib import Path
+from itertools import chain
 from typing import Any, Final
 
 from crier import __version__
@@ -29,12 +28,7 @@ GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
 
 def verbs() -> list[str]:
     """Return the names of all verbs, sorted."""
-    modules = pkgutil.iter_modules([str(Path(__file__).parent)])
-    return sorted(
-        module.name.replace("_", "-")
-        for module in modules
-        if module.name != "main" and not module.name.startswith("_")
-    )
+    return sorted(chain.from_iterable(GROUPS.values()))
 
 
 def main(argv: list[str] | None = None) -> int:

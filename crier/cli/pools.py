@@ -9,7 +9,8 @@ from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._output import Table
 from crier.inspect.cluster import ReadOptions
-from crier.inspect.overview import pool_lines, vip_lines
+from crier.inspect.overview import pool_lines
+from crier.inspect.vips import vip_lines
 
 SUMMARY = "show how full the address pools are"
 OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services"}), speakers=False)
@@ -39,10 +40,8 @@ async def show(command: Command) -> Exit:
     else:
         command.table(tables.pools_table(pools))
         if name is not None:
-            table = Table("ADDRESS", "SERVICE")
-            for vip in vips:
-                table.add_row(vip.address, tables.listed(vip.services))
-            command.table(table)
+            rows = ((vip.address, tables.listed(vip.services)) for vip in vips)
+            command.table(Table("ADDRESS", "SERVICE", rows=rows))
         for plural, reason in cluster.gaps.items():
             command.say(f"cannot read {plural}: {reason}")
     return Exit.PARTIAL if cluster.gaps else Exit.OK

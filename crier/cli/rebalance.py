@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import trio
 
 from crier.cli import _drain_steps as steps
 from crier.cli._address_query import check_interface
-from crier.cli._cluster import FOR_ELECTION, read_cluster
+from crier.cli._cluster import FOR_ELECTION, check_speakers, read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._drain_steps import Moved, Stuck
 from crier.cli._election import has_metallb_election
 from crier.cli._output import Table
 from crier.inspect.balance import Relocation
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import node_lines, uneven_vips, vip_lines
+from crier.inspect.overview import node_lines
+from crier.inspect.problems import uneven_vips
+from crier.inspect.vips import vip_lines
 
 SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
 EPILOG: Final = """\
@@ -55,10 +58,7 @@ def main(argv: list[str]) -> int:
 async def run(command: Command) -> Exit:
     check_interface(command.options.lan)  # before anything changes
     cluster = await _read_settled_cluster(command)
-    errors = [speaker.error for speaker in cluster.speakers if speaker.error]
-    if len(errors) == len(cluster.speakers):
-        error = next(iter(errors), "there is no speaker pod")
-        raise CliError(Exit.PARTIAL, f"nothing was changed, because no speaker can confirm a move: {error}")
+    check_speakers(cluster)
     if has_metallb_election(cluster):
         text = "nothing to do: the speakers choose the node of each VIP by hash, as MetalLB does"
         raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
@@ -78,8 +78,7 @@ async def _read_settled_cluster(command: Command) -> ClusterState:
     deadline = trio.current_time() + command.options.move_timeout
     while True:
         cluster = await read_cluster(command, FOR_ELECTION)
-        documents = [speaker.document for speaker in cluster.speakers if speaker.document]
-        yielding = {member.name for document in documents for member in document.members if member.yields}
+        yielding = {member.name for _, member in cluster.members if member.yields}
         if not yielding or command.options.dry_run:
             return cluster
         if trio.current_time() > deadline:
@@ -101,10 +100,8 @@ async def rebalance(
     if not moves:
         command.say("The VIPs are spread evenly.")
     elif dry_run:
-        table = Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves")
-        for plan in planned:
-            table.add_row(", ".join(plan.addresses), ", ".join(plan.services), plan.before, plan.after)
-        command.table(table)
+        rows = ((", ".join(p.addresses), ", ".join(p.services), p.before, p.after) for p in planned)
+        command.table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
     for move in moves if not dry_run else ():
         outcome = await _move(command, cluster, move)
         if isinstance(outcome, Stuck):
@@ -122,17 +119,12 @@ async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Mo
     if not await steps.place(command, group.services, move.after):
         command.say(f"{group}: deleted meanwhile")
         return None
-    _, seconds, reason = await steps.wait_for_owner(
-        command,
-        cluster.speakers,
-        group,
-        lambda node: node == move.after,
-        patience=patience,
-        must_answer=move.after,
-    )
-    if reason:
+    check = partial(steps.check_owner, command, cluster.speakers, group, to=move.after)
+    result = await steps.wait(check, patience)
+    if result.fault:
         await steps.place(command, group.services, move.before)
-        command.say(f"{group} stays on {move.before}, because within {patience:g} s {reason}")
-        return Stuck(group.addresses, group.services, reason)
-    command.say(f"{group}: {move.before} -> {move.after} in {seconds:.1f} s")
-    return Moved(group.addresses, group.services, move.before, move.after, round(seconds, 2))
+        command.say(f"{group} stays on {move.before}, because within {patience:g} s {result.fault}")
+        return Stuck(group.addresses, group.services, result.fault)
+    moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
+    command.say(f"{group}: {move.before} -> {move.after} {moved.how}")
+    return moved

@@ -11,6 +11,7 @@ from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._election import Election, drained, elect, without
 from crier.cli._output import Styled, Table
 from crier.election.candidates import ServiceDecision
+from crier.inspect.bgp_routes import planned_peers
 from crier.inspect.cluster import ClusterState
 
 SUMMARY = "show what would move where if a node was drained or failed"
@@ -72,10 +73,7 @@ async def show(command: Command) -> Exit:
         if plural in cluster.gaps:
             raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.gaps[plural]}")
     simulation = simulate(cluster, command.options.action, node)
-    if command.options.json:
-        command.document("Simulation", simulation)
-    else:
-        render(command, simulation)
+    command.report("Simulation", simulation, render)
     return Exit.WRONG if simulation.lost else Exit.OK
 
 
@@ -83,17 +81,14 @@ def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
     """Compare the election of VIP owners now and after the node was drained or failed.  Does no I/O."""
     before = elect(cluster)
     after = without(before, node) if action == "fail" else drained(before, node)
-    announcing: dict[str, set[str]] = {}
-    for status in cluster.bgp_statuses:
-        if status.peers:
-            announcing.setdefault(status.status_service_key, set()).add(status.node)
+    announcing = planned_peers(cluster.bgp_statuses)
     shifts = tuple(
         _shift(decision, before, after, node, tuple(sorted(announcing.get(key, ()))))
         for key, decision in sorted(before.plan.decisions.items())
         if decision.addresses
     )
     assumptions = [f"configuration: {fault}" for fault in before.faults]
-    if not any(speaker.document for speaker in cluster.speakers):
+    if not cluster.documents:
         assumptions.append("no speaker answered; speakers whose pods are ready count as reachable")
     if action == "drain":
         assumptions.append("pods stay on the node; `kubectl drain` would move them, too")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from crier.cli import _tables as tables
@@ -13,7 +14,7 @@ from crier.cli._command import Command, Exit, run_verb, verb_parser
 from crier.cli._examination import examine_cluster, find_problems, names_any
 from crier.cli._output import Styled
 from crier.inspect.cluster import ReadOptions
-from crier.inspect.health import DUPLICATES, GOSSIP
+from crier.inspect.health import GOSSIP
 from crier.inspect.obstacles import ADVERTISE, ROUTE
 from crier.inspect.overview import Overview, overview
 from crier.inspect.problems import MAX_NAMES, Problem, Severity, rank
@@ -35,12 +36,9 @@ def main(argv: list[str]) -> int:
 async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, ReadOptions(host=True, ask_lan=True))
     summary = overview(cluster)
-    if any(speaker.host for speaker in cluster.speakers):
+    if cluster.hosts:
         summary = add_findings(summary, await examine_cluster(command, cluster))
-    if command.options.json:
-        command.document("Status", summary)
-    else:
-        render(command, summary, everything=command.options.all)
+    command.report("Status", summary, partial(render, everything=command.options.all))
     if not summary.healthy:
         return Exit.WRONG
     return Exit.PARTIAL if is_partial(cluster) else Exit.OK
@@ -52,7 +50,7 @@ def add_findings(summary: Overview, checks: Iterable[Check]) -> Overview:
     It replaces the problems that are only its effects.
     """
     checks = list(checks)
-    problems = [_name_host(problem, checks) for problem in summary.problems]
+    problems = list(summary.problems)
     down = {node.name for node in summary.nodes if not node.responding and not node.away}
     causes: list[Problem] = []
     for check in find_problems(checks):
@@ -98,16 +96,6 @@ def _explain_advertisement(problems: list[Problem], check: Check) -> bool:
     return is_found
 
 
-def _name_host(problem: Problem, checks: Iterable[Check]) -> Problem:
-    """Say which host has the address of a Service, too, if `crier doctor` knows it, for example a router."""
-    if problem.check == DUPLICATES:
-        for check in checks:
-            known = (check.name, check.state) == (DUPLICATES, "fail")
-            if known and names_any(check.text, problem.addresses[:MAX_NAMES]):
-                return replace(problem, text=check.text, remedy=check.advice)
-    return problem
-
-
 def render(command: Command, summary: Overview, *, everything: bool = False) -> None:
     if not summary.controllers and not any(node.speaker for node in summary.nodes):
         command.say(f"Crier has no pods in namespace {summary.namespace}; -n selects another namespace.")
@@ -123,7 +111,7 @@ def render(command: Command, summary: Overview, *, everything: bool = False) -> 
     hidden = [f"{len(summary.problems) - most} more problems"] if len(summary.problems) > most else []
     nodes = summary.nodes
     if len(nodes) > MAX_NODES and not everything:
-        nodes = tuple(filter(tables.is_unusual, nodes))[:MAX_NODES]
+        nodes = tuple(node for node in nodes if node.is_unusual)[:MAX_NODES]
         hidden.append(f"{len(summary.nodes) - len(nodes)} nodes")
     if nodes:
         command.table(tables.nodes_table(nodes, details=everything))

@@ -7,6 +7,7 @@ import json
 import re
 import tarfile
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -14,16 +15,17 @@ from typing import Any, Final
 import msgspec
 import trio
 
+from crier.cli._cluster import read_what_is_there
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli.doctor import examine
-from crier.inspect.cluster import POD_SELECTORS, ClusterReader, ReadOptions
+from crier.inspect.cluster import POD_SELECTORS, SOURCES, ReadOptions
 from crier.inspect.overview import overview
 from crier.inspect.records import ProgramPod
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import Resource
-from crier.ops.logs import JWT
+from crier.ops.logs import SECRET_TEXT
 from crier.ops.text import printable
 
 SUMMARY = "write one file for a support request, without secrets"
@@ -33,34 +35,17 @@ REMOVED: Final = "(removed)"
 _SECRET_KEY: Final = re.compile(
     r"password|passwd|secret|token|credential|private|auth|apikey|api_key", re.IGNORECASE
 )
-_SECRET_TEXT: Final = (
-    re.compile(r"(?i)(bearer\s+)[A-Za-z0-9._~+/=-]{8,}"),
-    re.compile(r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"),
-    re.compile(r"(://[^/\s:@]*:)[^/\s@]+(?=@)"),  # as in HTTPS_PROXY
-    re.compile(f"(){JWT}"),
-    re.compile(r"()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL),
+_ASSIGNMENT: Final = re.compile(
+    r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
 )
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
-RESOURCES: Final[tuple[tuple[Resource, bool], ...]] = (
-    (resources.NODES, False),
-    (resources.SERVICES, False),
-    (resources.ENDPOINT_SLICES, False),
-    (resources.IP_ADDRESS_POOLS, True),
-    (resources.L2_ADVERTISEMENTS, True),
-    (resources.BGP_ADVERTISEMENTS, True),
-    (resources.BGP_PEERS, True),
-    (resources.BFD_PROFILES, True),
-    (resources.COMMUNITIES, True),
-    (resources.SERVICE_L2_STATUSES, True),
-    (resources.SERVICE_BGP_STATUSES, True),
-    (resources.CONFIGURATION_STATES, True),
-    (resources.LEASES, True),
-    (resources.PODS, True),
-    (resources.DAEMON_SETS, True),
-    (resources.DEPLOYMENTS, True),
-)
-"""The kinds of API objects in the bundle.  The second value is True if only objects in Crier's namespace
-are included.  Secrets and ConfigMaps are never read."""
+RESOURCES: Final[Mapping[Resource, bool]] = {
+    **{source.resource: source.ours for source in SOURCES if source.resource is not resources.EVENTS},
+    **dict.fromkeys((resources.BFD_PROFILES, resources.COMMUNITIES, resources.PODS), True),
+    **dict.fromkeys((resources.DAEMON_SETS, resources.DEPLOYMENTS), True),
+}
+"""The kinds of API objects in the bundle.  The value is True if only objects in Crier's namespace are
+included.  Secrets and ConfigMaps are never read."""
 
 
 def main(argv: list[str]) -> int:
@@ -104,8 +89,7 @@ class Bundle:
 
     async def collect(self) -> None:
         command = self._command
-        reader = ClusterReader(command.api, command.namespace, command.pods)
-        cluster = await reader.read(ReadOptions(why=True, host=True))
+        cluster = await read_what_is_there(command, ReadOptions(why=True, host=True))
         self.files["status.json"] = _encode(overview(cluster))
         self.files["doctor.json"] = _encode(await examine(command, cluster))
         self.files["events.json"] = _encode(cluster.events)
@@ -117,7 +101,7 @@ class Bundle:
                 {"status": speaker.document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
             )
         async with trio.open_nursery() as nursery:
-            for resource, ours in RESOURCES:
+            for resource, ours in RESOURCES.items():
                 nursery.start_soon(self._add_objects, resource, ours)
             for pod in (*(s.pod for s in cluster.speakers), *(c.pod for c in cluster.controllers)):
                 for log in logs_of(pod):
@@ -197,9 +181,7 @@ def redact(value: Any) -> Any:
 
 def redact_text(text: str) -> str:
     """Replace passwords, tokens and keys in a text."""
-    for pattern in _SECRET_TEXT:
-        text = pattern.sub(rf"\g<1>{REMOVED}", text)
-    return text
+    return _ASSIGNMENT.sub(rf"\g<1>{REMOVED}", SECRET_TEXT.sub(REMOVED, text))
 
 
 def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:

@@ -6,7 +6,7 @@ Most addresses stay on their new nodes.  Those that belong to the node, for exam
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -15,10 +15,10 @@ from crier.cli import _drain_steps as steps
 from crier.cli._address_query import check_interface
 from crier.cli._cluster import FOR_ELECTION, check_node, read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
-from crier.cli._drain_steps import DrainMark, Moved, Stuck
+from crier.cli._drain_steps import DrainMark, Moved, Result, Stuck
 from crier.cli._election import elect
 from crier.inspect.address_groups import AddressGroup, address_groups
-from crier.inspect.cluster import ClusterState
+from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 
 SUMMARY = "let a drained node have addresses again"
@@ -81,7 +81,7 @@ def _speaker_error(cluster: ClusterState, node: str) -> str:
         return f"there is no speaker pod on {node}"
     if any(speaker.document for speaker in speakers):
         return ""
-    return steps.no_answer(node, speakers[0].error)
+    return str(steps.no_answer(node, speakers[0].error))
 
 
 async def undrain(command: Command, cluster: ClusterState, node: str, *, verify: bool) -> Undrained:
@@ -110,12 +110,16 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
     stuck: list[Stuck] = []
     if mark.label is None and verify:
         cluster = await read_cluster(command, FOR_ELECTION)
+        own = _find_own_services(cluster, node)
         remaining = set(mark.drained)
         for group in groups:
             if not set(group.addresses) & mark.drained:
                 continue
             remaining -= set(group.addresses)
-            outcome = await _restore(command, cluster, node, group, remaining)
+            becomes_owner = not own.isdisjoint(group.services)
+            outcome = await _restore(
+                command, cluster.speakers, node, group, remaining, becomes_owner=becomes_owner
+            )
             if isinstance(outcome, Moved):
                 moved.append(outcome)
             elif outcome is not None:
@@ -127,51 +131,50 @@ async def undrain(command: Command, cluster: ClusterState, node: str, *, verify:
 
 
 async def _restore(
-    command: Command, cluster: ClusterState, node: str, group: AddressGroup, remaining: Collection[str]
+    command: Command,
+    speakers: Sequence[Speaker],
+    node: str,
+    group: AddressGroup,
+    remaining: Collection[str],
+    *,
+    becomes_owner: bool,
 ) -> Moved | Stuck | None:
     """Make the node a candidate for the group again.  `remaining`: addresses that it gets back later.
 
     Return None if nothing moves, because another node stays the owner.
     """
-    speakers, patience = cluster.speakers, command.options.move_timeout
     owners_before = await steps.read_owners(command, speakers, group.addresses)
     routes_before = await routes.read_announcements(command, speakers, group.addresses)
-    becomes_owner = _becomes_owner(cluster, node, group)
-    await steps.change_mark(
-        command, node, lambda mark: replace(mark, drained=mark.drained - frozenset(group.addresses))
-    )
-    seconds, reason = 0.0, ""
-    if becomes_owner:
-        _, seconds, reason = await steps.wait_for_owner(
-            command, speakers, group, lambda name: name == node, patience=patience, must_answer=node
-        )
-    if reason:
-        return Stuck(group.addresses, group.services, reason)
-    restored = await routes.wait_until_announced(
-        command, speakers, group, node, remaining, patience=patience - seconds
-    )
-    unverified = restored.reason if restored.reason == routes.INVISIBLE else ""
-    if restored.reason and not unverified:
-        return Stuck(group.addresses, group.services, restored.reason)
-    if not becomes_owner and not restored.peers:
+    await steps.change_mark(command, node, lambda mark: mark.without(group))
+
+    async def check() -> Result:
+        if becomes_owner:
+            owner = await steps.check_owner(command, speakers, group, to=node)
+            if owner.fault:
+                return owner
+        return await routes.check_announced(command, speakers, group, node, remaining)
+
+    peers, fault, seconds = result = await steps.wait(check, command.options.move_timeout)
+    if result.failed:
+        return Stuck(group.addresses, group.services, fault)
+    if not becomes_owner and not peers:
         return None
-    seconds = round(seconds + restored.seconds, 2)
-    how = f"not verified: {unverified}" if unverified else f"in {seconds:.1f} s"
     if becomes_owner:
         before, after = ", ".join(owners_before.answering.get(group.addresses[0], ())) or "no node", node
-        command.say(f"{group}: {before} -> {node} {how}")
+        text = f"{before} -> {node}"
     else:
         others = routes_before.others(group, node)
         before, after = ", ".join(others) or "no node", ", ".join(sorted({node, *others}))
-        command.say(f"{group}: {node} announces it to {', '.join(restored.peers)} again, {how}")
-    return Moved(group.addresses, group.services, before, after, seconds, unverified)
+        text = f"{node} announces it to {peers} again,"
+    move = Moved(group.addresses, group.services, before, after, round(seconds, 2), fault)
+    command.say(f"{group}: {text} {move.how}")
+    return move
 
 
-def _becomes_owner(cluster: ClusterState, node: str, group: AddressGroup) -> bool:
-    """Return True if the node will own the group when it is no longer drained."""
+def _find_own_services(cluster: ClusterState, node: str) -> set[str]:
+    """Return the Services whose addresses belong to the node when it is no longer drained."""
     drained = cluster.nodes[node]
     labels = {name: value for name, value in drained.labels.items() if name != EXCLUDE_LABEL}
     nodes = {**cluster.nodes, node: replace(drained, drained=NONE, labels=labels)}
     election = elect(replace(cluster, nodes=nodes))
-    decisions = [election.plan.decisions.get(service) for service in group.services]
-    return any(decision is not None and election.owner(decision) == node for decision in decisions)
+    return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}

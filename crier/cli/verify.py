@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import signal
-from collections import Counter
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -12,15 +10,16 @@ import trio
 
 from crier.cli._checks import Check
 from crier.cli._cluster import read_cluster
-from crier.cli._command import Command, Exit, run_verb, verb_parser
+from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._drain_routes import read_announcements
 from crier.cli._verify import failover, findings, objects
 from crier.cli._verify.findings import CheckedVip
-from crier.cli._verify.stage import Stage, forbidden
-from crier.cli.doctor import ORDER, print_checks
-from crier.cli.why import Explanation, explain
-from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.cli._verify.stage import Stage
+from crier.cli.doctor import Report, count_states, print_checks
+from crier.cli.why import explain
+from crier.inspect.cluster import ReadOptions
 from crier.kube.errors import Forbidden
+from crier.ops.lifecycle import stop_on_signal
 
 SUMMARY = "create a Service for each pool, and check from every node that it works"
 EPILOG: Final = """\
@@ -31,14 +30,13 @@ ADDRESS_TIMEOUT: Final = 5.0
 CHECK_TIMEOUT: Final = 20.0
 """Seconds from the start of the pods until all checks must have succeeded."""
 CHECK_INTERVAL: Final = 0.5
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass(frozen=True, slots=True)
-class Verification:
+class Verification(Report):
     """The result of `crier verify`."""
 
-    checks: tuple[Check, ...]
-    counts: dict[str, int]
     seconds: float
 
 
@@ -60,29 +58,17 @@ def main(argv: list[str]) -> int:
 async def run(command: Command) -> Exit:
     began = trio.current_time()
     verifier = Verifier(command)
-    with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM, signal.SIGHUP) as signals:
-        async with trio.open_nursery() as nursery:
-
-            async def stop_on_signal() -> None:
-                async for _ in signals:
-                    verifier.scope.cancel()  # `Verifier.run` cleans up; further signals have no effect
-
-            nursery.start_soon(stop_on_signal)
-            await verifier.run()
-            nursery.cancel_scope.cancel()
+    async with trio.open_nursery() as nursery:
+        # `Verifier.run` cleans up after the first signal; further ones have no effect
+        await nursery.start(stop_on_signal, lambda _: verifier.scope.cancel(), SIGNALS)
+        await verifier.run()
+        nursery.cancel_scope.cancel()
     if verifier.scope.cancelled_caught:
         return Exit.INTERRUPTED
-    return _report(command, verifier.checks, trio.current_time() - began)
-
-
-def _report(command: Command, checks: Iterable[Check], seconds: float) -> Exit:
-    counts = Counter(check.state for check in checks)
-    result = Verification(tuple(checks), {state: counts[state] for state in ORDER}, round(seconds, 1))
-    if command.options.json:
-        command.document("Verification", result)
-    else:
-        print_checks(command, result.checks)
-    return Exit.WRONG if counts["fail"] else Exit.OK
+    checks, seconds = tuple(verifier.checks), round(trio.current_time() - began, 1)
+    result = Verification(checks, count_states(checks), seconds)
+    command.report("Verification", result, print_checks)
+    return Exit.WRONG if result.counts["fail"] else Exit.OK
 
 
 @dataclass(slots=True)
@@ -101,7 +87,8 @@ class Verifier:
             try:
                 await self._run(stage)
             except Forbidden as problem:
-                raise forbidden(problem) from None
+                text = "`crier verify` creates a namespace with Services and pods (docs/cli.md)"
+                raise CliError(Exit.FORBIDDEN, f"{problem.message}; {text}") from None
             finally:
                 await stage.remove()
 
@@ -156,7 +143,8 @@ class Verifier:
             return checks  # the pods are still starting, or they never will
         cluster = await read_cluster(self.command, ReadOptions(why=True))
         for vip in vips:
-            explanation = _explain(cluster, stage, vip)
+            service = cluster.services.get(f"{stage.name}/{vip.target.name}")
+            explanation = explain(cluster, service) if service else None
             checks.append(findings.check_allocation(vip, explanation))
             if not vip.address or explanation is None:
                 continue
@@ -169,8 +157,3 @@ class Verifier:
                 routes = await read_announcements(self.command, cluster.speakers, [vip.address])
                 checks.append(findings.check_bgp(vip, cluster, routes))
         return checks
-
-
-def _explain(cluster: ClusterState, stage: Stage, vip: CheckedVip) -> Explanation | None:
-    service = cluster.services.get(f"{stage.name}/{vip.target.name}")
-    return explain(cluster, service) if service else None

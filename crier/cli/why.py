@@ -25,10 +25,9 @@ from crier.inspect.corrections import explain_waiting
 from crier.inspect.health import EXPLANATIONS, kube_proxy_cause, kube_proxy_problem, split_remedy
 from crier.inspect.history import moves
 from crier.inspect.obstacles import add_command, explain_endpoints, find_cause
-from crier.inspect.overview import VipLine, pool_index, vip_lines
 from crier.inspect.overwritten import REMEDY as OVERWRITTEN_REMEDY
 from crier.inspect.overwritten import find_overwritten
-from crier.inspect.vips import read_kube_proxies
+from crier.inspect.vips import VipLine, pool_index, read_kube_proxies, vip_lines
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.service import Service
 from crier.ops.remedies import edit, edit_service
@@ -128,16 +127,13 @@ async def show(command: Command) -> Exit:
     if reason := cluster.gaps.get("services"):
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)
-    checks = await examine_cluster(command, cluster) if any(each.host for each in cluster.speakers) else []
+    checks = await examine_cluster(command, cluster) if cluster.hosts else []
     cluster = await check_service(command, cluster, service)
     answers: tuple[Answer, ...] = ()
     if command.options.lan:
         answers = await query_all(command.options.lan, [ip for ip in service.ingress_ips if ip])
     explanation = explain(cluster, service, answers, checks)
-    if command.options.json:
-        command.document("Why", explanation)
-    else:
-        render(command, explanation)
+    command.report("Why", explanation, render)
     if not explanation.healthy:
         return Exit.WRONG
     return Exit.PARTIAL if cluster.gaps or any(speaker.error for speaker in cluster.speakers) else Exit.OK
@@ -179,14 +175,8 @@ def explain(
             steps.append(Step("allocation", "fail", overwritten, OVERWRITTEN_REMEDY))
         else:
             steps.append(_explain_allocation(cluster, service, vips))
-    steps += [
-        Step(
-            "configuration",
-            "warn",
-            f"{fault} (Crier uses the last valid version of the object, if it has one)",
-        )
-        for fault in election.faults
-    ]
+    still = "(Crier uses the last valid version of the object, if it has one)"
+    steps += [Step("configuration", "warn", f"{fault} {still}") for fault in election.faults]
     nodes: tuple[NodeRole, ...] = ()
     doubts: tuple[Step, ...] = ()
     if addresses:
@@ -204,10 +194,7 @@ def explain(
         found = find_about(checks, (service.key, *addresses, *serving))
         doubts = tuple(Step(check.name, "warn", check.text, check.advice) for check in found)
         steps += doubts
-    events = sorted(
-        (event for event in cluster.events if (event.about_kind, event.about) == ("Service", service.key)),
-        key=lambda event: event.last,
-    )
+    events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     conclusion, remedy = _conclude(service, steps, vips, doubts)
     return Explanation(
         service=service.key,
@@ -311,8 +298,8 @@ def _explain_routes(
         if received := sorted(planned.keys() - problems.keys()):
             yield Step("bgp", "ok", f"{address}: announced to BGP peers by {', '.join(received)}")
         state: State = "warn" if received or has_other_way else "fail"
-        for node, why in sorted(problems.items()):
-            finding, remedy = split_remedy(why, cluster.namespace)
+        for node, (peer, why) in sorted(problems.items()):
+            finding, remedy = split_remedy(why, cluster.namespace, peer)
             text = f"{address}: no router has its route from {node}: {finding}"
             yield Step("bgp", state, text, remedy)
 
@@ -378,11 +365,7 @@ def _node_roles(
     peers = planned_peers(cluster.bgp_statuses).get(service.key, {})
     receivers = RouteReceivers(cluster.speakers)
     addresses = [ip for ip in service.ingress_ips if ip]
-    reports = {
-        speaker.node: speaker.why.services[service.key]
-        for speaker in cluster.speakers
-        if speaker.why is not None and service.key in speaker.why.services
-    }
+    reports = cluster.placements(service.key)
     shares = next((report.shares for report in reports.values() if report.shares), {})
     names = [*decision.candidates, *sorted(decision.excluded)]
     names += sorted({*cluster.nodes, *answering, *peers} - set(names))
@@ -536,10 +519,8 @@ def _conclude(
 def render(command: Command, explanation: Explanation) -> None:
     addresses = tables.listed(explanation.addresses, "no address")
     command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
-    table = Table("", "STEP", "RESULT")
-    for step in explanation.steps:
-        table.add_row(tables.mark(step.state), step.step, step.text)
-    command.table(table)
+    rows = ((tables.mark(step.state), step.step, step.text) for step in explanation.steps)
+    command.table(Table("", "STEP", "RESULT", rows=rows))
     if explanation.nodes:
         is_shared = any(node.share for node in explanation.nodes)
         share = ("SHARE",) if is_shared else ()

@@ -39,13 +39,13 @@ def find_moves(
     `owners`: the node of each healthy VIP.  A VIP moves only to a node that `preferredNodeSelectors` prefers
     as much as the present one.  If the speakers ignore the annotation `crier.dev/node`, no VIP moves.
     """
-    documents = [speaker.document for speaker in cluster.speakers if speaker.document]
-    reports = {report.address: report for document in documents for report in document.vips}
+    reports: dict[str, SpeakerVip] = {}
     failed: dict[str, set[str]] = defaultdict(set)
-    for document in documents:
+    for node, document in cluster.documents.items():
         for report in document.vips:
+            reports[report.address] = report
             if not report.has_interface:
-                failed[report.address].add(document.node)
+                failed[report.address].add(node)
     movable: dict[AddressGroup, tuple[str, Kind]] = {}
     fixed = Counter(owners.values())
     for group in address_groups(cluster):

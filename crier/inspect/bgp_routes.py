@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from crier.inspect.cluster import Speaker
+from crier.inspect.health import RouteFault
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus
 
@@ -60,13 +61,13 @@ class RouteReceivers:
             if speaker.document is not None
         }
 
-    def problems(self, peers: Peers, address: str) -> dict[str, str]:
-        """Return the nodes whose route to this address has reached no peer, each with the reason."""
-        problems: dict[str, str] = {}
+    def problems(self, peers: Peers, address: str) -> dict[str, RouteFault]:
+        """Return the nodes whose route to this address has reached no peer, each with the first reason."""
+        problems: dict[str, RouteFault] = {}
         for node, names in peers.items():
-            reasons = [self.problem(node, name, address) for name in names]
-            if reasons and all(reasons):
-                problems[node] = reasons[0]
+            faults = [RouteFault(name, self.problem(node, name, address)) for name in names]
+            if faults and all(fault.text for fault in faults):
+                problems[node] = faults[0]
         return problems
 
     def problem(self, node: str, peer: str, address: str) -> str:

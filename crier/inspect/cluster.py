@@ -17,7 +17,14 @@ import trio
 
 from crier.inspect.pod_client import PodClient, Unreachable
 from crier.inspect.records import Event, ProgramPod
-from crier.inspect.speaker_documents import ControllerDocument, HostDocument, SpeakerDocument, WhyDocument
+from crier.inspect.speaker_documents import (
+    ControllerDocument,
+    HostDocument,
+    ServicePlacement,
+    SpeakerDocument,
+    SpeakerMember,
+    WhyDocument,
+)
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
@@ -101,6 +108,7 @@ class ClusterState:
     leases: tuple[NodeRecord, ...] = ()
     """The Leases of the speakers."""
     events: tuple[Event, ...] = ()
+    """The Events of controller and speakers, the newest last."""
     speakers: tuple[Speaker, ...] = ()
     controllers: tuple[Controller, ...] = ()
     gaps: Mapping[str, str] = field(default_factory=dict)
@@ -109,6 +117,26 @@ class ClusterState:
     """Invalid objects: `Kind namespace/name` and reason."""
     forbidden: bool = False
     """True if at least one gap is a missing permission."""
+
+    @property
+    def documents(self) -> dict[str, SpeakerDocument]:
+        """The `/status` documents of the speakers that answered, by node."""
+        return {speaker.node: speaker.document for speaker in self.speakers if speaker.document}
+
+    @property
+    def hosts(self) -> dict[str, HostDocument]:
+        """The `/host` documents by node."""
+        return {speaker.node: speaker.host for speaker in self.speakers if speaker.host}
+
+    @property
+    def members(self) -> list[tuple[str, SpeakerMember]]:
+        """The members of the gossip cluster, each with the node whose speaker reports it."""
+        return [(node, member) for node, document in self.documents.items() for member in document.members]
+
+    def placements(self, service: str) -> dict[str, ServicePlacement]:
+        """Return what each speaker plans for a Service, by node.  `service`: `namespace/name`."""
+        plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}
+        return {node: services[service] for node, services in plans.items() if service in services}
 
     @property
     def node_records(self) -> tuple[NodeRecord, ...]:
@@ -126,7 +154,7 @@ class ClusterState:
         """The Services that get no address: why, and the remedy."""
         found = {  # MetalLB's controller and older ones say it only in Events
             event.about: (event.message, f"crier events {event.about}")
-            for event in sorted(self.events, key=lambda event: event.last)
+            for event in self.events
             if event.reason == "AllocationFailed"
         }
         for controller in self.controllers:
@@ -159,14 +187,14 @@ class ReadOptions:
     """Fetch `/host` from the speakers, too."""
     ask_lan: bool = False
     """Let some speakers ask the LAN again before they answer."""
-    about_services: bool = False
-    """Read only the Events about Services."""
     summary: bool = False
-    """Read no more of each Service than `overview` needs."""
+    """Read no more of Services and Events than `overview` needs."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class Source:
+    """A kind of API object, and how to read it."""
+
     resource: Resource
     decode: Callable[[bytes], Any]
     ours: bool = True
@@ -177,19 +205,19 @@ class _Source:
     """True if a missing permission is no gap, because roles for older versions do not contain it."""
 
 
-_SOURCES: Final = (
-    _Source(resources.SERVICES, Service.decode, ours=False),
-    _Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, ours=False),
-    _Source(resources.NODES, Node.decode, ours=False),
-    _Source(resources.EVENTS, Event.decode, ours=False),
-    _Source(resources.IP_ADDRESS_POOLS, PoolObject.decode),
-    _Source(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
-    _Source(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
-    _Source(resources.BGP_PEERS, BgpPeerObject.decode),
-    _Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
-    _Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
-    _Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
-    _Source(resources.LEASES, NodeRecord.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
+SOURCES: Final = (
+    Source(resources.SERVICES, Service.decode, ours=False),
+    Source(resources.ENDPOINT_SLICES, EndpointSlice.decode, ours=False),
+    Source(resources.NODES, Node.decode, ours=False),
+    Source(resources.EVENTS, Event.decode, ours=False),
+    Source(resources.IP_ADDRESS_POOLS, PoolObject.decode),
+    Source(resources.L2_ADVERTISEMENTS, L2AdvertisementObject.decode),
+    Source(resources.BGP_ADVERTISEMENTS, BgpAdvertisementObject.decode),
+    Source(resources.BGP_PEERS, BgpPeerObject.decode),
+    Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
+    Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
+    Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
+    Source(resources.LEASES, NodeRecord.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
 )
 
 
@@ -213,7 +241,7 @@ class ClusterReader:
         Raises Unavailable if the API server does not answer.  Other errors become gaps.
         """
         async with trio.open_nursery() as nursery:
-            for source in _SOURCES:
+            for source in SOURCES:
                 if options.kinds and source.resource.plural not in options.kinds:
                     continue
                 if source.resource is resources.EVENTS:
@@ -239,7 +267,11 @@ class ClusterReader:
             bgp_statuses=objects.get("servicebgpstatuses", ()),
             states=objects.get("configurationstates", ()),
             leases=objects.get("leases", ()),
-            events=tuple(event for event in objects.get("events", ()) if event.component in EVENT_SOURCES),
+            events=tuple(
+                event
+                for event in sorted(objects.get("events", ()), key=lambda event: event.last)
+                if event.component in EVENT_SOURCES
+            ),
             speakers=tuple(sorted(self._speakers, key=lambda speaker: (speaker.node, speaker.pod.name))),
             controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
             gaps=dict(sorted(self._gaps.items())),
@@ -247,16 +279,15 @@ class ClusterReader:
             forbidden=self._forbidden,
         )
 
-    async def _list_events(self, source: _Source, options: ReadOptions) -> None:
-        about = ",involvedObject.kind=Service" if options.about_services else ""
+    async def _list_events(self, source: Source, options: ReadOptions) -> None:
+        about = ",involvedObject.kind=Service" if options.summary else ""
+        patience = EVENTS_PATIENCE if options.summary else math.inf
         for name in EVENT_SOURCES:
-            patience = EVENTS_PATIENCE if options.about_services else math.inf
             await self._list(source, fields=f"source={name}{about}", max_size=MAX_EVENTS, patience=patience)
 
     async def _list(
         self,
-        source: _Source,
-        labels: str = "",
+        source: Source,
         fields: str = "",
         max_size: float = math.inf,
         patience: float = math.inf,
@@ -267,7 +298,7 @@ class ClusterReader:
         pages = self._api.list_pages(
             kind,
             namespace=self._namespace if source.ours else None,
-            label_selector=labels or source.labels,
+            label_selector=source.labels,
             field_selector=fields,
         )
         try:
@@ -299,7 +330,7 @@ class ClusterReader:
 
     async def _read_pods(self, options: ReadOptions) -> None:
         for labels in POD_SELECTORS:
-            await self._list(_Source(resources.PODS, ProgramPod.decode), labels)
+            await self._list(Source(resources.PODS, ProgramPod.decode, labels=labels))
         pods = {pod.name: pod for pod in self._objects["pods"] if pod.phase not in ("Succeeded", "Failed")}
         quiet = replace(options, ask_lan=False)
         asking = 0

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from crier.inspect.speaker_documents import Connection, KubeProxyStatus, SpeakerVip
 from crier.kube.model.node_addresses import NodeAddress
@@ -39,7 +39,6 @@ FRESH: Final = 180.0
 """Seconds for which the answer to a query counts.  Speakers ask once a minute for each VIP."""
 QUERIES: Final = 5.0
 """Number of VIPs for which a speaker asks in a second, if there are many."""
-_SESSION: Final = re.compile(r"\bsession with (\S+)")
 KUBE_PROXY_FRESH: Final = 60.0
 """Seconds for which the state of a kube-proxy counts.  Speakers ask every few seconds."""
 
@@ -73,6 +72,13 @@ class Verdict:
     """The observation that shows the health, with its age."""
 
 
+class RouteFault(NamedTuple):
+    """Why a BGP peer has no route to an address."""
+
+    peer: str
+    text: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observations:
     """The observations of one address."""
@@ -80,6 +86,8 @@ class Observations:
     address: str
     services: Sequence[str] = ()
     """The Services with this address, as `namespace/name`."""
+    pool: str = ""
+    """The IPAddressPool that contains the address; "" if none does."""
     now: float
     """Unix time of the judgement."""
     reports: Mapping[str, SpeakerVip] = field(default_factory=dict)
@@ -88,9 +96,11 @@ class Observations:
     """The nodes whose speakers have sent a report, also without this address."""
     holder: NodeAddress | None = None
     """The node that has the address itself."""
+    routers: Mapping[str, str] = field(default_factory=dict)
+    """The addresses of the nodes' routers, by hardware address."""
     announced_by: Sequence[str] = ()
     """Nodes whose route to the address a BGP peer has received."""
-    unreceived: Mapping[str, str] = field(default_factory=dict)
+    unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
     """Nodes whose route to the address has reached no BGP peer although it should, each with the reason."""
     obstacle: Cause | None = None
     """Why no node may announce the address; None if one may."""
@@ -175,34 +185,25 @@ def free_address(address: str, holder: NodeAddress, namespace: str) -> str:
     )
 
 
-def split_remedy(why: str, namespace: str, peer: str = "") -> tuple[str, str]:
-    """Divide a speaker's text about a BGP session or its routes into finding and remedy.
+def split_remedy(why: str, namespace: str, peer: str) -> tuple[str, str]:
+    """Divide a speaker's text about a BGP session into finding and remedy.
 
-    `peer`: the BGPPeer, if the text does not name it.
+    The remedy is that of `bgp_lite`, which says "here" for this end.  If the BGPPeer `peer` can be wrong, the
+    command that opens it is added.
     """
     finding, _, remedy = why.partition(". Remedy: ")
-    return finding, _correct_session(remedy, peer or _find_peer(why), namespace)
-
-
-def _correct_session(remedy: str, peer: str, namespace: str) -> str:
-    """Return the remedy for a BGP session, with the command if the BGPPeer can be wrong.
-
-    `remedy`: that of `bgp_lite`, which says "here" for this end; "" if it has none.
-    """
     remedy = remedy or "compare the BGPPeer with the router's configuration"
     is_ours = "BGPPeer" in remedy or re.search(r"\b(here|address)\b", remedy)
-    return f"{remedy}: {edit('bgppeers', namespace, peer)}" if is_ours else remedy
-
-
-def _find_peer(why: str) -> str:
-    """Return the BGPPeer that the reason names, as `bgp_routes` writes it; "" if there is none."""
-    found = _SESSION.search(why)
-    return found[1] if found else ""
+    return finding, f"{remedy}: {edit('bgppeers', namespace, peer)}" if is_ours else remedy
 
 
 def since(seconds: float) -> str:
     """Format an age."""
-    return f"{seconds:.0f} s ago" if seconds < 120 else f"{seconds / 60:.0f} min ago"
+    if seconds < 120:
+        return f"{seconds:.0f} s ago"
+    if seconds < 7200:
+        return f"{seconds / 60:.0f} min ago"
+    return f"{seconds / 3600:.0f} h ago" if seconds < 172800 else f"{seconds / 86400:.0f} days ago"
 
 
 # ---------------------------------------------------------------------------------- the way to the node
@@ -244,14 +245,22 @@ def _find_conflict(seen: Observations) -> Verdict | None:
         )
     for node, report in seen.reports.items():
         if mac := report.claimed_by:
-            cause = _other_host(mac)
-            return Verdict("conflict", f"{mac} uses it, too, as {node} reports", cause)
+            cause = _other_host(seen, mac)
+            note = f"{cause.about.removeprefix('host ')} uses it, too, as {node} reports"
+            return Verdict("conflict", note, cause)
     return None
 
 
-def _other_host(mac: str) -> Cause:
+def _other_host(seen: Observations, mac: str) -> Cause:
+    if router := seen.routers.get(mac):
+        remedy = (
+            "turn off proxy ARP on its interface to the nodes "
+            "(Linux: sysctl net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
+        )
+        return Cause(f"router {router} ({mac})", "it answers for addresses of Services", remedy, DUPLICATES)
     remedy = (
-        "find it in the MAC table of the switch and change its address; if it is a router, turn off proxy ARP"
+        "find it in the MAC table of the switch and change its address; if it is a router, turn off proxy "
+        "ARP; if it is another load balancer or cluster, give it other addresses"
     )
     return Cause(f"host {mac}", "it uses addresses of Services", remedy, DUPLICATES)
 
@@ -260,10 +269,10 @@ def _judge_routes(seen: Observations) -> Verdict:
     """Judge an address that is announced by BGP only."""
     if seen.announced_by:
         return Verdict("ok", seen=f"routers have its route from {', '.join(seen.announced_by)}")
-    node, why = min(seen.unreceived.items())
-    finding, remedy = split_remedy(why, seen.namespace)
+    node, (peer, why) = min(seen.unreceived.items())
+    finding, remedy = split_remedy(why, seen.namespace, peer)
     text = f"no router has its route; {node}: {finding}"
-    return Verdict("unanswered", text, Cause("", text, remedy))
+    return Verdict("unanswered", text, Cause(f"BGPPeer {peer}", text, remedy))
 
 
 def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
@@ -316,7 +325,7 @@ def _explain_faults(
     if hosts:
         note = f"{hosts[0]} answers, too, as {askers} reports"
         if ":" in hosts[0]:
-            return Verdict("anomaly", note, _other_host(hosts[0]))
+            return Verdict("anomaly", note, _other_host(seen, hosts[0]))
         remedy = (
             "find the interface that has it; if this is kube-ipvs0, set strictARP of kube-proxy; on "
             f"{hosts[0]}: ip address show to {seen.address}"

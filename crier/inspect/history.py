@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass, replace
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final
 
 from crier.inspect.records import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY, Announcement
@@ -42,17 +42,6 @@ class Outage:
     why: str
 
 
-class _Start(NamedTuple):
-    """The start of an announcement, as an Event reports it."""
-
-    at: str
-    revision: int
-    service: str
-    node: str
-    protocol: str
-    why: str
-
-
 def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})) -> tuple[Move, ...]:
     """Return the moves, the newest first.
 
@@ -63,7 +52,8 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
             several nodes started in the same last second, the current owner was the last.  In other cases,
             the Events of the same second are sorted by resource version.
     """
-    starts: list[_Start] = []
+    starts: list[tuple[int, Move]] = []
+    """The moves, each with the resource version of its Event."""
     last_second: dict[str, str] = {}
     for event in events:
         found = Announcement.read(event.facts, event.message) if event.reason == BEGAN else None
@@ -72,42 +62,39 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
         last_second[event.about] = max(last_second.get(event.about, ""), event.first, event.last)
         for at in {event.first, event.last} - {""}:
             revision = event.revision if at == event.last else 0
-            starts.append(_Start(at, revision, event.about, found.node, found.protocol, found.why))
+            starts.append((revision, Move(at, event.about, found.node, found.protocol, "", found.why)))
 
-    def order(start: _Start) -> tuple[object, ...]:
-        is_owner = start.at == last_second[start.service] and owners.get(start.service) == start.node
-        return start.at, is_owner, start
+    def order(start: tuple[int, Move]) -> tuple[object, ...]:
+        revision, move = start
+        is_owner = move.at == last_second[move.service] and owners.get(move.service) == move.node
+        return move.at, is_owner, revision, astuple(move)
 
     history: list[Move] = []
     announcing: dict[str, str] = {}
-    for start in sorted(starts, key=order):
+    for _, move in sorted(starts, key=order):
         before = ""
-        if start.protocol == "layer2":  # several nodes announce a Service by BGP at the same time
-            before = announcing.get(start.service, "")
-            announcing[start.service] = start.node
-        if before != start.node:  # if equal, the speaker restarted or the Event was repeated
-            history.append(Move(start.at, start.service, start.node, start.protocol, before, start.why))
+        if move.protocol == "layer2":  # several nodes announce a Service by BGP at the same time
+            before = announcing.get(move.service, "")
+            announcing[move.service] = move.node
+        if before != move.node:  # if equal, the speaker restarted or the Event was repeated
+            history.append(replace(move, before=before))
     history.reverse()
     return tuple(history)
 
 
 def outages(events: Iterable[Event]) -> tuple[Outage, ...]:
     """Return the times in which no node served a Service, in the order of their begin."""
-    signals: dict[str, list[tuple[str, int, Event]]] = {}
-    for event in events:
-        if event.reason in UNANSWERED | ANSWERED:
-            for at in {event.first, event.last} - {""}:
-                signals.setdefault(event.about, []).append((at, event.revision, event))
+    signals = sorted(
+        (at, event.revision, event.about, event.reason in ANSWERED, event.facts.get(WHY, ""))
+        for event in events
+        if event.reason in UNANSWERED | ANSWERED
+        for at in {event.first, event.last} - {""}
+    )
+    lasting: dict[str, Outage] = {}
     found = []
-    for service, all_signals in signals.items():
-        begin: Event | None = None
-        began_at = ""
-        for at, _, event in sorted(all_signals, key=lambda signal: signal[:2]):
-            if event.reason in UNANSWERED and begin is None:
-                begin, began_at = event, at
-            elif event.reason in ANSWERED and begin is not None:
-                found.append(Outage(service, began_at, at, begin.facts.get(WHY, "")))
-                begin = None
-        if begin is not None:
-            found.append(Outage(service, began_at, "", begin.facts.get(WHY, "")))
-    return tuple(sorted(found, key=lambda outage: (outage.begin, outage.service)))
+    for at, _, service, is_end, why in signals:
+        if not is_end:
+            lasting.setdefault(service, Outage(service, at, "", why))
+        elif service in lasting:
+            found.append(replace(lasting.pop(service), end=at))
+    return tuple(sorted([*found, *lasting.values()], key=lambda outage: (outage.begin, outage.service)))

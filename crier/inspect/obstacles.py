@@ -7,13 +7,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from itertools import chain
-from typing import Final
+from typing import Final, NamedTuple
 
 from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
 from crier.election.reasons import Limit, NotAnnounceable, UsedByNode
 from crier.election.subnets import OutsideSubnet
 from crier.inspect.health import Cause
-from crier.inspect.node_faults import find_fault, find_pressures
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node import EXCLUDE_LABEL, Node
 from crier.kube.model.service import Service
@@ -21,6 +20,12 @@ from crier.ops.remedies import edit, edit_service
 
 _SELECTOR: Final = re.compile(r"[\w./=,-]*", re.ASCII)
 """Selectors that a shell passes on unchanged.  The API server allows no others."""
+
+_LACKS: Final[Mapping[str, tuple[str, str]]] = {
+    "DiskPressure": ("disk space", "delete old logs and unused images; on {}: crictl rmi --prune"),
+    "MemoryPressure": ("memory", "give the pods on {} memory limits, or move some to another node"),
+    "PIDPressure": ("process ids", "find the pod on {} that starts too many processes"),
+}
 
 ADVERTISE: Final = "create an L2Advertisement"
 ROUTE: Final = "create a BGPAdvertisement"
@@ -38,19 +43,15 @@ REMEDIES: Final[Mapping[object, str]] = {
     L2Objection.NO_ADVERTISEMENT: ADVERTISE,
     L2Objection.NO_ENDPOINT: START_PODS,
 }
-NODE_REMEDIES: Final[Mapping[object, Callable[[str], str]]] = {
-    NodeExclusion.NOT_SELECTED: lambda _: SELECT_NODES,
-    NodeExclusion.NETWORK_UNAVAILABLE: lambda node: f"repair the pod network (CNI) on {node}",
-    NodeExclusion.EXCLUDED: lambda node: f"remove the label: kubectl label node {node} {EXCLUDE_LABEL}-",
-    NodeExclusion.DRAINED: lambda node: f"end the drain: crier undrain {node}",
-    NodeExclusion.NO_LOCAL_ENDPOINT: lambda _: "start its pods, or set externalTrafficPolicy to Cluster",
-    WithoutSpeaker: lambda node: (
-        "let the speakers' DaemonSet tolerate its taints and select it, or remove the taint: "
-        f"kubectl edit node {node}"
-    ),
-    OutsideSubnet: lambda _: (
-        "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
-    ),
+NODE_REMEDIES: Final[Mapping[object, str]] = {
+    NodeExclusion.NOT_SELECTED: SELECT_NODES,
+    NodeExclusion.NETWORK_UNAVAILABLE: "repair the pod network (CNI) on {node}",
+    NodeExclusion.EXCLUDED: f"remove the label: kubectl label node {{node}} {EXCLUDE_LABEL}-",
+    NodeExclusion.DRAINED: "end the drain: crier undrain {node}",
+    NodeExclusion.NO_LOCAL_ENDPOINT: "start its pods, or set externalTrafficPolicy to Cluster",
+    WithoutSpeaker: "let the speakers' DaemonSet tolerate its taints and select it, or remove the taint: "
+    "kubectl edit node {node}",
+    OutsideSubnet: "use addresses of the nodes' subnet, or give a node an address in that of the VIP",
 }
 
 
@@ -97,7 +98,7 @@ def add_command(
         SELECT_NODES: lambda: edit("l2advertisements", namespace),
         ADD_TO_POOL: lambda: edit("ipaddresspools", namespace),
         REMEDIES[NotAnnounceable.NOT_LOAD_BALANCER]: lambda: edit_service(service.key),
-        NODE_REMEDIES[NodeExclusion.NO_LOCAL_ENDPOINT](""): lambda: edit_service(service.key),
+        NODE_REMEDIES[NodeExclusion.NO_LOCAL_ENDPOINT]: lambda: edit_service(service.key),
     }
     if cause.remedy == START_PODS and slices is not None and service.selector:
         detail, remedy = explain_endpoints(service, slices, nodes)
@@ -151,11 +152,35 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> Cause:
     able = [names for names in nodes.values() if excluded[names[0]] is not local]
     most = max(able or nodes.values(), key=len)
     exclusion = excluded[most[0]]
-    remedy = NODE_REMEDIES.get(exclusion) or NODE_REMEDIES.get(type(exclusion))
+    remedy = NODE_REMEDIES.get(exclusion) or NODE_REMEDIES.get(type(exclusion), "")
     reasons = "; ".join(f"{_some(names)}: {text}" for text, names in nodes.items())
-    return Cause("", f"no node may announce it ({reasons})", remedy(most[0]) if remedy else "")
+    return Cause("", f"no node may announce it ({reasons})", remedy.format(node=most[0]))
 
 
 def _some(names: Iterable[str]) -> str:
     first, *others = names
     return f"{first} and {len(others)} more" if len(others) > 1 else " and ".join((first, *others))
+
+
+class NodeFault(NamedTuple):
+    text: str
+    remedy: str
+
+
+def find_pressures(node: Node) -> Iterable[NodeFault]:
+    """Yield what the node lacks, so that its kubelet ends pods."""
+    for kind in node.pressures:
+        what, remedy = _LACKS[kind]
+        text = f"{node.name} has no free {what} ({kind}): its kubelet ends pods and starts no new ones"
+        yield NodeFault(text, remedy.format(node.name))
+
+
+def find_fault(nodes: Iterable[Node]) -> NodeFault | None:
+    """Return the first fault of these nodes for which their pods are not ready."""
+    for node in nodes:
+        for fault in find_pressures(node):
+            return fault
+        if not node.ready:
+            remedy = f"check its power, network and kubelet: kubectl describe node {node.name}"
+            return NodeFault(f"{node.name} is not ready", remedy)
+    return None

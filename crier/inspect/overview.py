@@ -7,28 +7,30 @@ removed or get another meaning.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from crier.inspect.bgp_routes import session_problem
+from crier.inspect.bgp_routes import ESTABLISHED, session_problem
 from crier.inspect.cluster import ClusterState, Controller, Speaker
-from crier.inspect.health import EXPLANATIONS, Health
 from crier.inspect.history import Move, Outage, moves, outages
-from crier.inspect.problems import Problem, Severity, find_problems, uneven_vips
+from crier.inspect.problems import Problem, find_problems, some
 from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerMember
-from crier.inspect.versions import VersionLine, count_versions
-from crier.inspect.vips import VipLine, pool_index, try_parse, vip_lines
+from crier.inspect.vips import VipLine, vip_lines
 from crier.kube.model.node import Node
-from crier.kube.model.pool import Counters
+from crier.kube.model.pool import Counters, PoolObject
 from crier.kube.model.timestamps import format_time
+from crier.version import sort_key
 
-__all__ = [
-    "EXPLANATIONS", "ControllerLine", "FamilyLine", "Health", "NodeLine", "Overview", "PoolLine", "Problem",
-    "SessionLine", "Severity", "VipLine", "node_lines", "overview", "pool_index", "pool_lines", "try_parse",
-    "uneven_vips", "vip_lines",
-]  # fmt: skip
-
+TONES: Final[Mapping[str, str]] = {
+    **dict.fromkeys(("ok", "alive", "yes"), "good"),
+    **dict.fromkeys(("moving", "unknown", "suspect", "away", "warning", "warn"), "warn"),
+    **dict.fromkeys(("unanswered", "several", "conflict", "anomaly", "unserved"), "bad"),
+    **dict.fromkeys(("dead", "error", "fail"), "bad"),
+    **dict.fromkeys(("left", "skipped", "no"), "plain"),
+    "info": "info",
+}
+"""How good or bad a state is, so that it gets a colour."""
 MAX_MOVES: Final = 200
 MAX_INT64: Final = 2**63 - 1
 
@@ -75,6 +77,28 @@ class NodeLine:
     away: bool = False
     """True if the speaker does not run, for example during an update, but the node keeps its VIPs."""
 
+    @property
+    def is_unusual(self) -> bool:
+        """True if there is something to say about the node."""
+        sessions = all(session.state == ESTABLISHED for session in self.bgp)
+        is_well = self.responding and self.reachable_for == self.asked and sessions
+        return not is_well or bool(self.draining or self.excluded or self.error)
+
+    @property
+    def note(self) -> str:
+        """The state of the node, for people."""
+        notes = []
+        if self.draining:
+            notes.append("drained" if "*" in self.draining else f"draining {some(self.draining)}")
+        if self.excluded:
+            notes.append("excluded from load balancers")
+        if self.bgp:
+            up = sum(session.state == ESTABLISHED for session in self.bgp)
+            notes.append(f"BGP {up}/{len(self.bgp)} up")
+        if self.away or self.error:
+            notes.append("its speaker is away; the node serves" if self.away else self.error)
+        return "; ".join(notes)
+
 
 @dataclass(frozen=True, slots=True)
 class FamilyLine:
@@ -107,6 +131,14 @@ class ControllerLine:
     leading: bool
     error: str
     version: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class VersionLine:
+    version: str
+    """ "" for pods that did not answer, or that are MetalLB's."""
+    speakers: int
+    controllers: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,9 +180,7 @@ def overview(cluster: ClusterState) -> Overview:
         moves=moves(cluster.events, owners)[:MAX_MOVES],
         outages=outages(cluster.events)[-MAX_MOVES:],
         problems=find_problems(cluster, nodes, pools, vips),
-        versions=count_versions(
-            (node.version for node in nodes if node.speaker), (each.version for each in controllers)
-        ),
+        versions=_count_versions(nodes, controllers),
     )
 
 
@@ -162,16 +192,15 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     # during an update, a node can have an old and a new pod
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
-    gossiping = {node for node, each in speakers.items() if each.document and each.document.members}
+    gossiping = {node for node, _ in cluster.members}
     reports: dict[str, list[SpeakerMember]] = {}
-    for speaker in cluster.speakers:
-        for member in speaker.document.members if speaker.document else ():
-            if member.name != speaker.node:
-                reports.setdefault(member.name, []).append(member)
+    for node, member in cluster.members:
+        if member.name != node:
+            reports.setdefault(member.name, []).append(member)
     answered = Counter(node for vip in vips for node in vip.answering)
     timeouts: dict[str, float] = {}
-    for speaker in cluster.speakers:
-        for name, seconds in speaker.document.dataplane.failure_timeouts.items() if speaker.document else ():
+    for document in cluster.documents.values():
+        for name, seconds in document.dataplane.failure_timeouts.items():
             timeouts[name] = max(seconds, timeouts.get(name, 0.0))
     return tuple(
         _node_line(
@@ -234,25 +263,32 @@ def _session_line(session: SpeakerBgpSession) -> SessionLine:
 # ------------------------------------------------------------------------------------------------ pools
 
 
+def count_text(count: int) -> str:
+    """Format large numbers like 1.8e+19, the size of an IPv6 /64."""
+    return f"{count:.1e}" if count >= 10**9 else str(count)
+
+
 def pool_lines(cluster: ClusterState) -> tuple[PoolLine, ...]:
-    lines = []
-    for name, pool in sorted(cluster.pools.items()):
-        counters = pool.counters
-        assigned = counters.assigned_ipv4 + counters.assigned_ipv6 if counters else 0
-        available = counters.available_ipv4 + counters.available_ipv6 if counters else 0
-        total = assigned + available
-        lines.append(
-            PoolLine(
-                name=name,
-                addresses=pool.spec.addresses or (),
-                assigned=assigned,
-                available=min(MAX_INT64, available),
-                used_percent=round(100 * assigned / total, 1) if total else 0.0,
-                auto_assign=pool.spec.auto_assign is not False,
-                families=tuple(_family_lines(pool.spec.addresses or (), counters)) if counters else (),
-            )
-        )
-    return tuple(lines)
+    return tuple(_pool_line(name, pool) for name, pool in sorted(cluster.pools.items()))
+
+
+def _pool_line(name: str, pool: PoolObject) -> PoolLine:
+    families = tuple(_family_lines(pool.spec.addresses or (), pool.counters)) if pool.counters else ()
+    assigned = sum(family.assigned for family in families)
+    available = sum(family.available for family in families)
+    return PoolLine(
+        name=name,
+        addresses=pool.spec.addresses or (),
+        assigned=assigned,
+        available=min(MAX_INT64, available),
+        used_percent=_percent(assigned, available),
+        auto_assign=pool.spec.auto_assign is not False,
+        families=families,
+    )
+
+
+def _percent(assigned: int, available: int) -> float:
+    return round(100 * assigned / (assigned + available), 1) if assigned else 0.0
 
 
 def _family_lines(addresses: Iterable[str], counters: Counters) -> Iterator[FamilyLine]:
@@ -263,12 +299,22 @@ def _family_lines(addresses: Iterable[str], counters: Counters) -> Iterator[Fami
     }
     for name, (assigned, available) in numbers.items():
         entries = tuple(entry for entry in addresses if (":" in entry) == (name == "IPv6"))
-        if total := assigned + available:
-            used = round(100 * assigned / total, 1)
+        if assigned or available:
+            used = _percent(assigned, available)
             yield FamilyLine(name, entries, assigned, min(MAX_INT64, available), used)
 
 
 # ------------------------------------------------------------------------------------------- controllers
+
+
+def _count_versions(
+    nodes: Iterable[NodeLine], controllers: Iterable[ControllerLine]
+) -> tuple[VersionLine, ...]:
+    """Return a line for each version, the newest first, which shows how far an update is."""
+    speakers = Counter(node.version for node in nodes if node.speaker)
+    others = Counter(controller.version for controller in controllers)
+    versions = sorted(speakers.keys() | others.keys(), key=sort_key, reverse=True)
+    return tuple(VersionLine(each, speakers[each], others[each]) for each in versions)
 
 
 def _controller_line(controller: Controller) -> ControllerLine:

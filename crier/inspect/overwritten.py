@@ -25,7 +25,7 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
     """Return these Services, by `namespace/name`, with what the controller says about it."""
     since, just = (format_time(cluster.at - seconds) for seconds in (RECENT, FIGHT))
     found: dict[str, str] = {}
-    for event in sorted(cluster.events, key=lambda event: event.last):
+    for event in cluster.events:
         service = cluster.services.get(event.about)
         if service is None or event.reason not in REASONS or event.last < since:
             continue

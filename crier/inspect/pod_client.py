@@ -72,7 +72,7 @@ class PodClient:
         self._api = api
         self._namespace = namespace
         self._via = via
-        self._patience = patience
+        self.patience = patience
         self._token = ""
         self._token_error = ""
         self._token_until = -math.inf
@@ -87,10 +87,6 @@ class PodClient:
     def close(self) -> None:
         self._pool.clear()
 
-    @property
-    def patience(self) -> float:
-        return self._patience
-
     def awaited(self, since: float) -> set[str]:
         """Return the pods that have not answered a request sent before `since` (trio's clock)."""
         return {name for name, asked_at in self._awaited.values() if asked_at <= since}
@@ -100,7 +96,7 @@ class PodClient:
 
         `patience` can shorten the usual timeout.
         """
-        patience = min(patience, self._patience)
+        patience = min(patience, self.patience)
         port = port_of(pod)
         token = await self._get_token()
         fetch = self._through_proxy if self._via is Via.PROXY else self._directly
@@ -113,7 +109,10 @@ class PodClient:
         except trio.TooSlowError:
             raise Unreachable(f"no answer within {patience:g} s") from None
         except ApiError as problem:
-            raise Unreachable(self._explain(problem, pod, path)) from None
+            reason = f"through the API server's proxy: {problem.message}"
+            if isinstance(problem, NotFound):
+                reason = f"pod {pod.name} does not serve {path}: it is gone, or it is not Crier's"
+            raise Unreachable(reason) from None
         except BadAnswer as problem:
             raise Unreachable(str(problem)) from None
         finally:
@@ -184,11 +183,6 @@ class PodClient:
             text = problem.message if isinstance(problem, Forbidden) else problem
             reason = f"cannot get a token of ServiceAccount {VIEWER}: {text}"
         raise Unreachable(reason)
-
-    def _explain(self, problem: ApiError, pod: ProgramPod, path: str) -> str:
-        if isinstance(problem, NotFound):
-            return f"pod {pod.name} does not serve {path}: it is gone, or it is not Crier's"
-        return f"through the API server's proxy: {problem.message}"
 
 
 def port_of(pod: ProgramPod) -> int:

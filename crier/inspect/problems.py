@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
@@ -45,8 +45,6 @@ UNEVEN_SHARE: Final = 10
 MAX_NAMES: Final = 3
 _OWN: Final = "\0"
 """Stands for a node's own address while equal problems of several nodes are joined."""
-_LACKING: Final = re.compile(r"no router has its route; .*?the session with (\S+) ")
-"""Finds the BGPPeer in the text about an address whose route no router has."""
 MAX_GOSSIP_CAUSES: Final = 10
 """Largest number of causes for missing gossip.  If all nodes are cut off, the others say nothing new."""
 JOIN_TIME: Final = 30.0
@@ -71,34 +69,28 @@ class Problem:
         return self.text if self.about == self.check else f"{self.about}: {self.text}"
 
 
-@dataclass(slots=True)
-class _Finding:
-    """A cause that may affect VIPs.  `check`: see `Problem`."""
-
-    severity: Severity
-    check: str = ""
-    vips: list[VipLine] = field(default_factory=list)
-
-
 def find_problems(
     cluster: ClusterState, nodes: Sequence[NodeLine], pools: Iterable[PoolLine], vips: Sequence[VipLine]
 ) -> tuple[Problem, ...]:
     """Return the problems, each with a remedy."""
+    pending = [*pending_services(cluster)]
     found = [
-        *_blame_sessions(_address_problems(cluster, nodes, vips), _session_problems(cluster, nodes)),
+        *_blame_sessions(_address_problems(cluster, vips), _session_problems(cluster, nodes)),
         *_configuration_problems(cluster),
-        *_pending_services(cluster),
+        *pending,
         *_node_problems(cluster, nodes),
-        *_controller_problems(cluster),
+        *_controller_problems(cluster, pending),
         *_uneven(cluster, vips, nodes),
     ]
+    return rank([*found, *find_full_pools(cluster, pools)])
+
+
+def find_full_pools(cluster: ClusterState, pools: Iterable[PoolLine]) -> Iterator[Problem]:
     for pool in pools:
-        full = [family.name for family in pool.families if not family.available]
-        if full:
+        if full := [family.name for family in pool.families if not family.available]:
             what = "address" if len(full) == len(pool.families) else f"{full[0]} address"
             remedy = f"add addresses to it: {edit('ipaddresspool', cluster.namespace, pool.name)}"
-            found.append(Problem("warning", f"IPAddressPool {pool.name}", f"has no free {what}", remedy))
-    return rank(found)
+            yield Problem("warning", f"IPAddressPool {pool.name}", f"has no free {what}", remedy)
 
 
 def rank(problems: Iterable[Problem]) -> tuple[Problem, ...]:
@@ -116,20 +108,18 @@ def some(names: Iterable[str], most: int = MAX_NAMES) -> str:
 # -------------------------------------------------------------------------------------------- addresses
 
 
-def _address_problems(
-    cluster: ClusterState, nodes: Sequence[NodeLine], vips: Iterable[VipLine]
-) -> Iterator[Problem]:
+def _address_problems(cluster: ClusterState, vips: Iterable[VipLine]) -> Iterator[tuple[Cause, Problem]]:
     """Yield a problem for each cause for which addresses do not work, or may not work."""
-    found: dict[Cause, _Finding] = {}
+    found: dict[Cause, list[VipLine]] = {}
     blamed: dict[str, Cause] = {}
     """Nodes without gossip, for each of which several nodes can answer for a VIP."""
-    for names, cause in _find_gossip_causes(cluster, nodes):
-        found[cause] = _Finding("error", GOSSIP)
+    for names, cause in find_gossip_causes(cluster):
+        found[cause] = []
         blamed.update(dict.fromkeys(names, cause))
     kube_proxies = read_kube_proxies(cluster)
     for node in sorted(kube_proxies):
         if problem := kube_proxy_problem(kube_proxies, node, cluster.at):
-            found[kube_proxy_cause(node, problem)] = _Finding("error")
+            found[kube_proxy_cause(node, problem)] = []
     for vip in vips:
         if vip.health == "ok" or vip.cause is None:
             continue
@@ -137,63 +127,47 @@ def _address_problems(
         if vip.health in ("several", "moving", "anomaly"):
             involved = sorted({vip.owner, *vip.answering, *vip.answered_by} & blamed.keys())
             cause = blamed[involved[0]] if involved else cause
-        if cause in found:
-            found[cause].vips.append(vip)
-        elif vip.health != "unknown":
-            severity: Severity = "warning" if vip.health == "moving" else "error"
-            found[cause] = _Finding(severity, cause.check, [vip])
-    for cause, finding in found.items():
-        yield _describe(cause, finding)
+        if cause in found or vip.health != "unknown":
+            found.setdefault(cause, []).append(vip)
+    for cause, affected in found.items():
+        yield cause, _describe(cause, affected)
 
 
-def _describe(cause: Cause, finding: _Finding) -> Problem:
-    vips = finding.vips
-    addresses = tuple(vip.address for vip in vips)
+def _describe(cause: Cause, vips: Sequence[VipLine]) -> Problem:
+    """Return the problem of a cause.  `vips`: those that it affects."""
     if not vips:
-        return Problem(finding.severity, cause.about, cause.text, cause.remedy, check=finding.check)
+        return Problem("error", cause.about, cause.text, cause.remedy, check=cause.check)
     first = vips[0]
     if len(vips) == 1:
-        about, text = (
-            f"{first.address} ({', '.join(first.services)})",
-            first.note or EXPLANATIONS[first.health],
-        )
+        about = f"{first.address} ({', '.join(first.services)})"
+        text = first.note or EXPLANATIONS[first.health]
         if cause != first.cause:  # it is an effect of what is wrong with a node
             text += f"; {cause.about}: {cause.text}"
     else:
         pools = {vip.pool for vip in vips}
         where = f" of pool {first.pool}" if len(pools) == 1 and first.pool else ""
         about = cause.about or f"{len(vips)} addresses{where}"
-        effect = "" if cause.about == "" else f"; it affects {len(vips)} addresses{where}"
-        text = cause.text + effect
-    return Problem(finding.severity, about, text, cause.remedy, addresses, finding.check)
+        text = cause.text + (f"; it affects {len(vips)} addresses{where}" if cause.about else "")
+    severity: Severity = "warning" if (first.health, first.cause) == ("moving", cause) else "error"
+    return Problem(severity, about, text, cause.remedy, tuple(vip.address for vip in vips), cause.check)
 
 
-def _find_gossip_causes(
-    cluster: ClusterState, nodes: Iterable[NodeLine]
-) -> Iterator[tuple[tuple[str, ...], Cause]]:
+def find_gossip_causes(cluster: ClusterState) -> Iterator[tuple[tuple[str, ...], Cause]]:
     """Yield the nodes whose speakers run but do not reach others by gossip, and why.
 
     A node that reaches no other one is one cause, although all others miss it, too.
     """
     starting = {
-        speaker.node
-        for speaker in cluster.speakers
-        if speaker.document and 0 < speaker.document.dataplane.uptime < JOIN_TIME
+        node for node, document in cluster.documents.items() if 0 < document.dataplane.uptime < JOIN_TIME
     }
-    responding = {node.name for node in nodes if node.responding} - starting
+    responding = cluster.documents.keys() - starting
     missing = {
-        frozenset((speaker.node, member.name))
-        for speaker in cluster.speakers
-        for member in (speaker.document.members if speaker.document else ())
-        if not member.reachable and {member.name, speaker.node} <= responding and member.name != speaker.node
+        frozenset((node, member.name))
+        for node, member in cluster.members
+        if not member.reachable and {member.name, node} <= responding and member.name != node
     }
     pods = {speaker.node: speaker.pod for speaker in cluster.speakers}
-    ports = {
-        member.name: member.port
-        for speaker in cluster.speakers
-        for member in (speaker.document.members if speaker.document else ())
-        if member.port
-    }
+    ports = {member.name: member.port for _, member in cluster.members if member.port}
     for _ in range(MAX_GOSSIP_CAUSES):
         if not missing:
             return
@@ -203,14 +177,14 @@ def _find_gossip_causes(
         if count > 1:
             text = f"it answers on port {port_of(pods[worst])}, but other nodes do not reach its port {port}"
             remedy = f"open port {port}, TCP and UDP, on {worst}; if it is open, find out more: crier doctor"
-            yield (worst,), Cause(worst, text, remedy)
+            yield (worst,), Cause(worst, text, remedy, GOSSIP)
             missing = {pair for pair in missing if worst not in pair}
             continue
         pair = min(missing, key=sorted)
         names = " and ".join(sorted(pair))
         text = f"their speakers do not reach each other on port {port}"
         remedy = f"open port {port}, TCP and UDP, between them; if it is open, find out more: crier doctor"
-        yield tuple(sorted(pair)), Cause(names, text, remedy)
+        yield tuple(sorted(pair)), Cause(names, text, remedy, GOSSIP)
         missing.discard(pair)
 
 
@@ -226,9 +200,9 @@ def _configuration_problems(cluster: ClusterState) -> Iterator[Problem]:
         yield Problem("error", "configuration", without_prefix(text), correct_mistake(text, cluster))
 
 
-def _pending_services(cluster: ClusterState) -> Iterator[Problem]:
+def pending_services(cluster: ClusterState) -> Iterator[Problem]:
     """Yield a problem for each reason for which Services have no address."""
-    refusals, fault = cluster.refusals, find_controller_fault(cluster)
+    refusals = cluster.refusals
     waiting: dict[tuple[str, str], list[str]] = {}
     for key, service in sorted(cluster.services.items()):
         if service.is_load_balancer and not service.load_balancer_class and not any(service.ingress_ips):
@@ -236,8 +210,6 @@ def _pending_services(cluster: ClusterState) -> Iterator[Problem]:
     for (why, remedy), keys in waiting.items():
         have = "has" if len(keys) == 1 else "have"
         yield Problem("error", some(keys), f"{have} no address: {why}", remedy)
-    if fault is not None and fault not in waiting and cluster.speakers:
-        yield Problem("error", "controller", f"{fault[0]}, so new Services get no address", fault[1])
 
 
 # ------------------------------------------------------------------------------------- nodes, controllers
@@ -280,8 +252,8 @@ def _node_problems(cluster: ClusterState, nodes: Sequence[NodeLine]) -> Iterator
         yield Problem("warning", name, text, remedy)
 
 
-def _session_problems(cluster: ClusterState, nodes: Iterable[NodeLine]) -> Iterator[Problem]:
-    """Yield a problem for each fault of BGP sessions, with all nodes that have it.
+def _session_problems(cluster: ClusterState, nodes: Iterable[NodeLine]) -> Iterator[tuple[str, Problem]]:
+    """Yield a problem for each fault of BGP sessions, with the BGPPeer and all nodes that have it.
 
     The text can contain the node's own address.  Then the problem names those of all nodes.
     """
@@ -302,16 +274,16 @@ def _session_problems(cluster: ClusterState, nodes: Iterable[NodeLine]) -> Itera
             found.setdefault((session.peer, text), {})[node.name] = used[0] if used else ""
     for (peer, text), addresses in found.items():
         full = text.replace(_OWN, some(addresses.values()))
-        yield Problem("warning", some(addresses), *split_remedy(full, cluster.namespace, peer))
+        finding, remedy = split_remedy(full, cluster.namespace, peer)
+        yield f"BGPPeer {peer}", Problem("warning", some(addresses), finding, remedy)
 
 
 def _find_node_addresses(cluster: ClusterState) -> dict[str, re.Pattern[str]]:
     """Return for each node an expression that finds its own addresses in a text."""
     known = {name: {*node.internal_ips} for name, node in cluster.nodes.items()}
-    for speaker in cluster.speakers:
-        for member in speaker.document.members if speaker.document else ():
-            if member.address:
-                known.setdefault(member.name, set()).add(member.address)
+    for _, member in cluster.members:
+        if member.address:
+            known.setdefault(member.name, set()).add(member.address)
     return {
         name: re.compile(rf"(?<![\w.:])(?:{'|'.join(map(re.escape, sorted(addresses)))})(?![\w:]|\.\d)")
         for name, addresses in known.items()
@@ -319,19 +291,23 @@ def _find_node_addresses(cluster: ClusterState) -> dict[str, re.Pattern[str]]:
     }
 
 
-def _blame_sessions(problems: Iterable[Problem], sessions: Iterable[Problem]) -> list[Problem]:
-    """Join the addresses whose routes a BGP session does not carry with the problem of this session."""
-    causes, others = list(sessions), []
-    for problem in problems:
-        peer = _LACKING.search(problem.text)
-        start = f"BGP session with {peer[1]}" if peer else ""
-        place = next((n for n, each in enumerate(causes) if start and each.text.startswith(start)), None)
+def _blame_sessions(
+    problems: Iterable[tuple[Cause, Problem]], sessions: Iterable[tuple[str, Problem]]
+) -> list[Problem]:
+    """Join the addresses whose routes a BGP session does not carry with the problem of this session.
+
+    `sessions`: the problems, each with the BGPPeer, as in `Cause.about`.
+    """
+    others, found = [], list(sessions)
+    for cause, problem in problems:
+        place = next((n for n, (peer, _) in enumerate(found) if peer == cause.about), None)
         if place is None:
             others.append(problem)
             continue
-        addresses = (*causes[place].addresses, *problem.addresses)
-        causes[place] = replace(causes[place], severity="error", addresses=addresses)
-    return [*others, *(_name_addresses(cause) for cause in causes)]
+        peer, session = found[place]
+        addresses = (*session.addresses, *problem.addresses)
+        found[place] = peer, replace(session, severity="error", addresses=addresses)
+    return [*others, *(_name_addresses(session) for _, session in found)]
 
 
 def _name_addresses(problem: Problem) -> Problem:
@@ -340,7 +316,11 @@ def _name_addresses(problem: Problem) -> Problem:
     return replace(problem, text=f"{problem.text}; no router has a route to {some(problem.addresses)}")
 
 
-def _controller_problems(cluster: ClusterState) -> Iterator[Problem]:
+def _controller_problems(cluster: ClusterState, pending: Iterable[Problem]) -> Iterator[Problem]:
+    """`pending`: the problems of Services without an address, which can have the same cause."""
+    fault = find_controller_fault(cluster)
+    if fault is not None and cluster.speakers and not any(each.remedy == fault[1] for each in pending):
+        yield Problem("error", "controller", f"{fault[0]}, so new Services get no address", fault[1])
     documents = [controller.document for controller in cluster.controllers if controller.document]
     for text in sorted({document.pod_failover for document in documents} - {""}):
         yield Problem("error", "--pod-failover", text, "docs/installation.md describes the component")

@@ -100,7 +100,6 @@ class _ConditionWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
 
 class _EnvWire(msgspec.Struct, frozen=True, gc=False):
     name: str = ""
-    value: str | None = None
 
 
 class _ContainerWire(msgspec.Struct, frozen=True):
@@ -152,7 +151,6 @@ class ProgramPod:
     restarts: int
     arguments: tuple[str, ...]
     """The command lines of all containers."""
-    environment: tuple[tuple[str, str], ...]
     containers: tuple[str, ...] = ()
     """Names of the containers."""
     image: str = ""
@@ -161,9 +159,9 @@ class ProgramPod:
     changed: str = ""
     """Time at which the pod became ready or unready, or of its creation (RFC 3339)."""
 
-    def flag(self, name: str, variable: str = "") -> str:
-        """Return the value of a flag, or else of the environment variable; "" if neither is set."""
-        return flag_of(self.arguments, name) or dict(self.environment).get(variable, "")
+    def flag(self, name: str) -> str:
+        """Return the value of a flag; "" if it is not set."""
+        return flag_of(self.arguments, name)
 
     @classmethod
     def decode(cls, data: bytes) -> ProgramPod:
@@ -172,8 +170,8 @@ class ProgramPod:
         meta = wire.named(pod.metadata, namespaced=True)
         spec, status = pod.spec or _PodSpecWire(), pod.status or _PodStatusWire()
         containers = spec.containers or ()
-        variables = [variable for container in containers for variable in container.env or ()]
-        component = _component(meta.labels or {}, [variable.name for variable in variables])
+        variables = [variable.name for container in containers for variable in container.env or ()]
+        component = _component(meta.labels or {}, variables)
         readiness = [condition for condition in status.conditions or () if condition.type == "Ready"]
         changes = (condition.last_transition_time for condition in readiness)
         return cls(
@@ -189,7 +187,6 @@ class ProgramPod:
                 for container in containers
                 for text in (*(container.command or ()), *(container.args or ()))
             ),
-            environment=tuple((variable.name, variable.value or "") for variable in variables),
             containers=tuple(container.name for container in containers),
             image=next(
                 (container.image or "" for container in containers if container.name == component), ""

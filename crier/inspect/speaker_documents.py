@@ -73,9 +73,17 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """A BGP session."""
 
     peer: str
+    """The name of the BGPPeer."""
     address: str = ""
-    state: str = ""
+    """The router's address, or the interface of an unnumbered peer."""
+    port: int = 179
+    vrf: str = ""
+    state: str = "Idle"
+    """Idle, Connect, Active, OpenSent, OpenConfirm or Established (RFC 4271)."""
+    since: float = 0.0
+    """Unix time of the last change of state."""
     last_error: str = ""
+    """Why the session last failed, or why some routes are not sent to the router; "" if neither applies."""
     wanted: int = 0
     """Number of prefixes that the speaker should announce to the peer."""
     sent: int = 0
@@ -83,10 +91,14 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     withheld: tuple[int, ...] = ()
     """IP versions, 4 or 6, whose routes the peer does not get although the session is up."""
     bfd: str = ""
+    """Up, Down, Init or AdminDown (RFC 5880); "" without BFD."""
     bfd_error: str = ""
     """Why BFD is not up; "" if it is, or if the reason is unknown."""
     held: str = ""
     """Why the session still has its old settings although the BGPPeer was changed."""
+    counters: dict[str, int] = {}
+    """Messages since the start of the process.  The keys are the last parts of MetalLB's metric names, such
+    as `updates_total`."""
 
 
 class DataPlaneStatus(msgspec.Struct, frozen=True):

@@ -57,12 +57,11 @@ class VipLine:
 
 def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     """Return a line for each address of a Service, sorted."""
-    index, announcing = pool_index(cluster), _announcing_nodes(cluster.l2_statuses)
+    announcing = _announcing_nodes(cluster.l2_statuses)
     lines = []
     for seen in observe(cluster):
-        pool = _find_pool(cluster, index, try_parse(seen.address), seen.services)
         layer2 = {node for service in seen.services for node in announcing.get(service, ())}
-        lines.append(_vip_line(seen, pool, sorted(layer2), judge(seen)))
+        lines.append(_vip_line(seen, sorted(layer2), judge(seen)))
     return tuple(lines)
 
 
@@ -75,8 +74,8 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
     obstacles: dict[str, Cause] = {}
     slices = group_by_service(cluster.slices)
     index, has_slices = pool_index(cluster), "endpointslices" not in cluster.gaps and bool(cluster.slices)
-    hosts = [speaker.host for speaker in cluster.speakers if speaker.host]
-    macs = {interface.mac for host in hosts for interface in host.interfaces if interface.mac}
+    macs = {each.mac for host in cluster.hosts.values() for each in host.interfaces if each.mac}
+    routers = {route.gateway_mac: route.gateway for host in cluster.hosts.values() for route in host.routes}
     for speaker in cluster.speakers:
         if speaker.document is None:
             continue
@@ -98,29 +97,28 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
         address = try_parse(text)
         if overwritten.keys() >= {*services} and (address is None or index.containing(address) is None):
             continue  # the address is that of another load balancer
-        holder = holders.get(address) if address else None
         peers = merge_peers(planned[service] for service in services if service in planned)
         unreceived = receivers.problems(peers, text) if peers else {}
         hindered = next((service for service in services if service in obstacles), "")
+        pool = _find_pool(cluster, index, address, services)
+        obstacle = None
+        if hindered:
+            service, ends = cluster.services[hindered], slices.get(hindered, ()) if has_slices else None
+            obstacle = add_command(
+                obstacles[hindered], service, ends, cluster.nodes, pool=pool, namespace=cluster.namespace
+            )
         yield Observations(
             address=text,
             services=tuple(services),
+            pool=pool,
             now=cluster.at,
             reports=reports.get(text, {}),
             responding=kube_proxies.keys(),
-            holder=holder,
+            holder=holders.get(address) if address else None,
+            routers=routers,
             announced_by=tuple(sorted(peers.keys() - unreceived.keys())),
             unreceived=unreceived,
-            obstacle=add_command(
-                obstacles[hindered],
-                cluster.services[hindered],
-                slices.get(hindered, ()) if has_slices else None,
-                cluster.nodes,
-                pool=_find_pool(cluster, index, address, services),
-                namespace=cluster.namespace,
-            )
-            if hindered
-            else None,
+            obstacle=obstacle,
             kube_proxies=kube_proxies,
             connections=connections if text in tested else {},
             vips=len(vips),
@@ -130,12 +128,11 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
 
 def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     """Return the state of each node's kube-proxy, with its time by the reader's clock."""
-    documents = [speaker.document for speaker in cluster.speakers if speaker.document]
     return {
-        each.node: msgspec.structs.replace(
+        node: msgspec.structs.replace(
             each.kube_proxy, at=each.kube_proxy.at + (cluster.at - each.time if each.time else 0.0)
         )
-        for each in documents
+        for node, each in cluster.documents.items()
     }
 
 
@@ -159,7 +156,7 @@ def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
     return nodes
 
 
-def _vip_line(seen: Observations, pool: str, layer2: Sequence[str], verdict: Verdict) -> VipLine:
+def _vip_line(seen: Observations, layer2: Sequence[str], verdict: Verdict) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
     reports = seen.reports.values()
     owners = Counter(report.owner for report in reports if report.owner)
@@ -169,7 +166,7 @@ def _vip_line(seen: Observations, pool: str, layer2: Sequence[str], verdict: Ver
     return VipLine(
         address=seen.address,
         services=tuple(seen.services),
-        pool=pool,
+        pool=seen.pool,
         protocols=(*(("layer2",) if candidates or layer2 else ()), *(("bgp",) if is_routed else ())),
         owner=owner,
         answering=seen.answering,
@@ -191,8 +188,8 @@ def _explain_routes(seen: Observations) -> str:
     """Return why no BGP peer has a route to the VIP; "" if one has it, or needs none."""
     if seen.announced_by or not seen.unreceived:
         return ""
-    node, why = min(seen.unreceived.items())
-    return f"no router has its route; {node}: {why}"
+    node, fault = min(seen.unreceived.items())
+    return f"no router has its route; {node}: {fault.text}"
 
 
 def pool_index(cluster: ClusterState) -> PoolIndex:

@@ -12,40 +12,10 @@ import msgspec
 import trio
 
 from crier.kube.access import AnonymousAccess
-from crier.kube.errors import (
-    AlreadyExists,
-    ApiError,
-    Conflict,
-    Forbidden,
-    Gone,
-    Invalid,
-    NotFound,
-    TooLarge,
-    TooManyRequests,
-    Unavailable,
-    unavailable,
-)
-from crier.kube.pages import PAGE, Page, Pager, decode_page
+from crier.kube.errors import unavailable
+from crier.kube.pages import PAGE, Page, Pager
 from crier.kube.resources import Resource
-from crier.kube.transport import NoCluster, Transport, find_access
-
-__all__ = [
-    "AlreadyExists",
-    "Api",
-    "ApiError",
-    "Conflict",
-    "Forbidden",
-    "Gone",
-    "Invalid",
-    "NoCluster",
-    "NotFound",
-    "Page",
-    "PatchType",
-    "TooLarge",
-    "TooManyRequests",
-    "Unavailable",
-    "decode_page",
-]
+from crier.kube.transport import Transport, find_access
 
 T = TypeVar("T")
 
@@ -75,6 +45,11 @@ def decode_document(data: bytes) -> dict[str, Any]:
         return _DOCUMENT.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise unavailable(f"not an object: {problem}") from None
+
+
+def _with_kind(resource: Resource, body: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Return an object with its apiVersion and kind, so that no caller needs to write them."""
+    return {"apiVersion": resource.api_version, "kind": resource.kind, **body}
 
 
 class Api:
@@ -134,17 +109,14 @@ class Api:
         """Close all connections that are not in use.  Later requests open new ones."""
         self.transport.close()
 
-    async def get(
-        self, resource: Resource, name: str, *, namespace: str | None = None, subresource: str = ""
-    ) -> bytes:
-        return await self._request("GET", resource.path(namespace, name, subresource))
+    async def get(self, resource: Resource, name: str, *, namespace: str | None = None) -> bytes:
+        return await self._request("GET", resource.path(namespace, name))
 
     async def fetch(self, path: str, *, headers: Mapping[str, str], timeout: float | None = None) -> bytes:
         """Send a GET request for any path, with additional headers. `timeout` is in seconds."""
-        call = functools.partial(
-            self.transport.fetch, path, headers=headers, timeout=self._timeout if timeout is None else timeout
-        )
-        return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=self._limiter)
+        seconds = self._timeout if timeout is None else timeout
+        call = functools.partial(self.transport.request, "GET", path, headers=headers, timeout=seconds)
+        return await self.in_thread(call)
 
     async def list_pages(
         self,
@@ -182,6 +154,7 @@ class Api:
         subresource: str = "",
     ) -> bytes:
         """Send a POST request. `name` is needed only together with `subresource`."""
+        body = body if subresource else _with_kind(resource, body)
         return await self._request("POST", resource.path(namespace, name, subresource), body=body)
 
     async def replace(
@@ -197,7 +170,8 @@ class Api:
 
         If the body has a `metadata.resourceVersion` and the object has changed since, this raises `Conflict`.
         """
-        return await self._request("PUT", resource.path(namespace, name, subresource), body=body)
+        path = resource.path(namespace, name, subresource)
+        return await self._request("PUT", path, body=_with_kind(resource, body))
 
     async def patch(
         self,
@@ -209,20 +183,26 @@ class Api:
         subresource: str = "",
         kind: PatchType = PatchType.MERGE,
         field_manager: str = "",
-        force: bool = False,
     ) -> bytes:
-        """Send a PATCH request.
-
-        `PatchType.APPLY` needs a `field_manager`. `force` also changes fields that belong to another field
-        manager.
-        """
-        query = {}
-        if field_manager:
-            query["fieldManager"] = field_manager
-        if force:
-            query["force"] = "true"
+        """Send a PATCH request."""
+        query = {"fieldManager": field_manager} if field_manager else {}
         path = resource.path(namespace, name, subresource)
         return await self._request("PATCH", path, query=query, body=body, content_type=kind.value)
+
+    async def apply(
+        self,
+        resource: Resource,
+        body: Mapping[str, Any],
+        *,
+        namespace: str | None = None,
+        subresource: str = "",
+        field_manager: str,
+    ) -> bytes:
+        """Create or change an object by server-side apply, also fields of other field managers."""
+        path = resource.path(namespace, body["metadata"]["name"], subresource)
+        query, kind = {"fieldManager": field_manager, "force": "true"}, PatchType.APPLY.value
+        body = _with_kind(resource, body)
+        return await self._request("PATCH", path, query=query, body=body, content_type=kind)
 
     async def delete(
         self,
@@ -271,14 +251,5 @@ class Api:
             max_size=max_size,
         )
 
-    async def _request(
-        self,
-        method: str,
-        path: str,
-        *,
-        query: Mapping[str, str] | None = None,
-        body: Any = None,
-        content_type: str = "application/json",
-    ) -> bytes:
-        call = functools.partial(self.call, method, path, query=query, body=body, content_type=content_type)
-        return await self.in_thread(call)
+    async def _request(self, method: str, path: str, **options: Any) -> bytes:
+        return await self.in_thread(functools.partial(self.call, method, path, **options))

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import itertools
 import logging
-import random
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, Literal, TypeAlias
@@ -43,7 +43,6 @@ MAX_MESSAGE: Final = 1024
 
 BATCH: Final = 16
 """Number of events that are sent in one call of a worker thread."""
-_MERGE: Final = PatchType.MERGE.value
 
 EventType: TypeAlias = Literal["Normal", "Warning"]
 
@@ -57,7 +56,6 @@ class Reference:
     namespace: str
     name: str
     uid: str
-    resource_version: str = ""
 
     @property
     def event_namespace(self) -> str:
@@ -66,8 +64,8 @@ class Reference:
 
 
 @dataclass(frozen=True, slots=True)
-class Create:
-    """A request that creates an event."""
+class Event:
+    """An event to send."""
 
     name: str
     about: Reference
@@ -76,25 +74,8 @@ class Create:
     message: str
     at: float
     annotations: Mapping[str, str] = field(default_factory=dict)
-
-
-@dataclass(frozen=True, slots=True)
-class CountUp:
-    """A request that increases the count of an existing event."""
-
-    name: str
-    namespace: str
-    count: int
-    at: float
-    otherwise: Create
-    """The request to send instead if the API has deleted the event already."""
-
-
-@dataclass(slots=True)
-class _Known:
-    name: str
-    count: int
-    at: float
+    count: int = 1
+    """Number of times that it has happened.  From the second time on, this only changes the first event."""
 
 
 _Same: TypeAlias = tuple[Reference, str, str, str]
@@ -107,7 +88,7 @@ class Aggregator:
     """
 
     def __init__(self) -> None:
-        self._known: OrderedDict[_Same, _Known] = OrderedDict()
+        self._known: OrderedDict[_Same, Event] = OrderedDict()
         self._limit = RateLimit(BURST, REFILL, MAX_REMEMBERED)
         self._serial = 0
 
@@ -119,32 +100,28 @@ class Aggregator:
         message: str,
         now: float,
         annotations: Mapping[str, str] = MappingProxyType({}),
-    ) -> Create | CountUp | None:
-        """Return the request for a new event, or None if there are too many about this object.
+    ) -> Event | None:
+        """Return the event to send, or None if there are too many about this object.
 
         `now` is the Unix time in seconds.
         """
-        about = Reference(about.api_version, about.kind, about.namespace, about.name, about.uid)
         if not self._limit.take(about, now):
             return None
         message = message if len(message) <= MAX_MESSAGE else message[: MAX_MESSAGE - 3] + "..."
         same = (about, kind, reason, message)
-        known = self._known.get(same)
-        if known is not None and now - known.at < FORGET_AFTER:
-            known.count += 1
-            known.at = now
-            self._known.move_to_end(same)
-            again = Create(known.name, about, kind, reason, message, now, annotations)
-            return CountUp(known.name, about.event_namespace, known.count, now, again)
-        self._serial += 1
-        # The serial number makes the name unique in this process, and the time makes it unique among all
-        # processes.
-        name = f"{about.name[:200]}.{int(now * 1e6):x}{self._serial:x}"
-        self._known[same] = _Known(name, 1, now)
-        self._known.move_to_end(same)
+        event = self._known.pop(same, None)
+        if event is not None and now - event.at < FORGET_AFTER:
+            event = replace(event, at=now, count=event.count + 1)
+        else:
+            self._serial += 1
+            # The serial number makes the name unique in this process, and the time makes it unique among all
+            # processes.
+            name = f"{about.name[:200]}.{int(now * 1e6):x}{self._serial:x}"
+            event = Event(name, about, kind, reason, message, now, annotations)
+        self._known[same] = event
         if len(self._known) > MAX_REMEMBERED:
             self._known.popitem(last=False)
-        return Create(name, about, kind, reason, message, now, annotations)
+        return event
 
 
 class Recorder:
@@ -159,9 +136,8 @@ class Recorder:
         self._component = component
         self._host = host
         self._clock = clock
-        self._rng = random.Random()
         self._aggregator = Aggregator()
-        self._queue: deque[Create | CountUp] = deque()
+        self._queue: deque[Event] = deque()
         self._wakeup = Wakeup()
 
     def record(
@@ -177,14 +153,14 @@ class Recorder:
         Events with the same text must have the same annotations.
         Returns False if there are too many events about this object.
         """
-        send = self._aggregator.offer(about, kind, reason, message, self._clock(), annotations)
-        if send is None:
+        event = self._aggregator.offer(about, kind, reason, message, self._clock(), annotations)
+        if event is None:
             self.dropped += 1
             return False
         if len(self._queue) >= MAX_QUEUED:
             self._queue.popleft()
             self.dropped += 1
-        self._queue.append(send)
+        self._queue.append(event)
         self._wakeup.set()
         return True
 
@@ -195,52 +171,46 @@ class Recorder:
             if not self._queue:
                 await self._wakeup.wait()
                 continue
-            effects = list(itertools.islice(self._queue, BATCH))
-            done, problem = await self._api.in_thread(partial(self._send_all, effects))
-            for effect in effects[:done]:
-                if self._queue and self._queue[0] is effect:  # otherwise `record` has dropped it
+            events = list(itertools.islice(self._queue, BATCH))
+            done, problem = await self._api.in_thread(partial(self._send_all, events))
+            for event in events[:done]:
+                if self._queue and self._queue[0] is event:  # otherwise `record` has dropped it
                     self._queue.popleft()
             if problem is None:
                 failures = 0
                 continue
             failures = 1 if done else failures + 1
             wait = problem.retry_after if isinstance(problem, TooManyRequests) else 0.0
-            await trio.sleep(max(wait, backoff(failures, self._rng)))
+            await trio.sleep(max(wait, backoff(failures)))
 
-    def _send_all(self, effects: Sequence[Create | CountUp]) -> tuple[int, ApiError | None]:
+    def _send_all(self, events: Sequence[Event]) -> tuple[int, ApiError | None]:
         """Send events. Return how many were sent, and the error that stopped the others."""
-        for done, effect in enumerate(effects):
+        for done, event in enumerate(events):
             try:
-                self._send(effect)
+                self._send(event)
             except (Unavailable, TooManyRequests) as problem:
                 return done, problem
             except ApiError as problem:
                 self.dropped += 1
-                log.warning("event_refused", extra={"object": _about(effect).name, "error": str(problem)})
-        return len(effects), None
+                log.warning("event_refused", extra={"object": event.about.name, "error": str(problem)})
+        return len(events), None
 
-    def _send(self, effect: Create | CountUp) -> None:
-        if isinstance(effect, CountUp):
-            body = {"count": effect.count, "lastTimestamp": format_time(effect.at)}
-            try:
-                self._api.call(
-                    "PATCH", EVENTS.path(effect.namespace, effect.name), body=body, content_type=_MERGE
-                )
-            except NotFound:
-                self._create(effect.otherwise)
-            return
-        self._create(effect)
-
-    def _create(self, effect: Create) -> None:
-        about, when = effect.about, format_time(effect.at)
+    def _send(self, event: Event) -> None:
+        if event.count > 1:
+            path, kind = EVENTS.path(event.about.event_namespace, event.name), PatchType.MERGE.value
+            with suppress(NotFound):  # the API has deleted the event already: create it again
+                change = {"count": event.count, "lastTimestamp": format_time(event.at)}
+                self._api.call("PATCH", path, body=change, content_type=kind)
+                return
+        about, when = event.about, format_time(event.at)
         namespace = about.event_namespace
         body: dict[str, Any] = {
             "apiVersion": "v1",
             "kind": "Event",
             "metadata": {
-                "name": effect.name,
+                "name": event.name,
                 "namespace": namespace,
-                **({"annotations": dict(effect.annotations)} if effect.annotations else {}),
+                **({"annotations": dict(event.annotations)} if event.annotations else {}),
             },
             "involvedObject": {
                 "apiVersion": about.api_version,
@@ -249,9 +219,9 @@ class Recorder:
                 "name": about.name,
                 "uid": about.uid,
             },
-            "type": effect.type,
-            "reason": effect.reason,
-            "message": effect.message,
+            "type": event.type,
+            "reason": event.reason,
+            "message": event.message,
             "source": {"component": self._component, **({"host": self._host} if self._host else {})},
             "reportingComponent": self._component,
             "reportingInstance": self._host,
@@ -260,7 +230,3 @@ class Recorder:
             "count": 1,
         }
         self._api.call("POST", EVENTS.path(namespace), body=body)
-
-
-def _about(effect: Create | CountUp) -> Reference:
-    return effect.about if isinstance(effect, Create) else effect.otherwise.about

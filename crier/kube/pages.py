@@ -66,23 +66,24 @@ class Pager:
         limit: int = PAGE,
     ) -> None:
         """`limit`: the largest number of objects in a page."""
-        self._transport = transport
-        self._path = path
-        self._timeout = timeout
-        self._query = {
+        self.path = path
+        self.selection = {
             **({"labelSelector": label_selector} if label_selector else {}),
             **({"fieldSelector": field_selector} if field_selector else {}),
         }
+        """The query parameters that select the objects."""
+        self._transport = transport
+        self._timeout = timeout
         self._limit = self._count = limit
 
     def fetch(self, token: str = "") -> Page:
         """Fetch the page with this `continue` token, or the first one. Blocks the thread. Raises ApiError."""
         while True:
-            query = {"limit": str(self._count), **({"continue": token} if token else {}), **self._query}
+            query = {"limit": str(self._count), **({"continue": token} if token else {}), **self.selection}
             try:
                 data = self._transport.request(
                     "GET",
-                    self._path,
+                    self.path,
                     query=query,
                     timeout=self._timeout,
                     max_size=MAX_PAGE * (self._count > 1),

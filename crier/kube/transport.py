@@ -6,7 +6,8 @@ import contextlib
 import os
 import socket
 from collections.abc import Iterator, Mapping
-from typing import Final
+from contextlib import AbstractContextManager
+from typing import Any, Final
 from urllib.parse import urlencode
 
 import urllib3
@@ -24,7 +25,7 @@ from crier.kube.access import (
 )
 from crier.kube.errors import TooLarge, api_error, unavailable
 
-__all__ = ["NoCluster", "Stream", "Transport", "find_access"]
+__all__ = ["NoCluster", "Stream", "Transport", "WrappedTransport", "find_access"]
 
 MAX_RESPONSE: Final = 128 * 1024 * 1024
 """Limit for the size of one response, in octets. `crier.kube.pages` requests lists in smaller pieces."""
@@ -105,17 +106,17 @@ class Transport:
         content_type: str = "application/json",
         timeout: float,
         max_size: int = 0,
+        headers: Mapping[str, str] | None = None,
     ) -> bytes:
         """Send a request and return the body of the response.
 
         After `timeout` seconds without data, the request fails. Raises a subclass of ApiError: `TooLarge` if
         the body has more than `max_size` octets (0: `MAX_RESPONSE`).
-        """
-        response = self._send(method, path, query, body, content_type, timeout)
-        return self._read(method, path, response, max_size or MAX_RESPONSE)
 
-    @staticmethod
-    def _read(method: str, path: str, response: urllib3.response.BaseHTTPResponse, max_size: int) -> bytes:
+        `headers`: additional ones, which pods behind the API's proxy may need.
+        """
+        max_size = max_size or MAX_RESPONSE
+        response = self._send(method, path, query, body, content_type, timeout, headers)
         try:
             data = response.read(max_size + 1)
         except urllib3.exceptions.HTTPError as problem:
@@ -128,14 +129,6 @@ class Transport:
         if response.status >= 300:
             raise api_error(response.status, data, response.headers.get("Retry-After"))
         return data
-
-    def fetch(self, path: str, *, headers: Mapping[str, str], timeout: float) -> bytes:
-        """Send a GET request with additional headers. Pods behind the API's proxy may need them.
-
-        Raises a subclass of ApiError.
-        """
-        response = self._send("GET", path, None, None, "", timeout, headers)
-        return self._read("GET", path, response, MAX_RESPONSE)
 
     def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
         """Start a watch. It ends after `timeout` seconds without data. Raises a subclass of ApiError."""
@@ -185,6 +178,29 @@ class Transport:
             raise unavailable(f"{method} {path}: {problem}") from problem
         except NoCredentials as problem:  # the token file is missing for a moment
             raise unavailable(f"{method} {path}: credentials: {problem}") from problem
+
+
+class WrappedTransport(Transport):
+    """Base class of transports that do something around each request, which another transport sends."""
+
+    def __init__(self, inner: Transport) -> None:
+        self.host = inner.host
+        self._inner = inner
+
+    def around(self, method: str, /) -> AbstractContextManager[None]:
+        """Return the context in which a request is sent. `method`: such as `PUT`; `GET` also for a watch."""
+        raise NotImplementedError
+
+    def request(self, method: str, path: str, **options: Any) -> bytes:
+        with self.around(method):
+            return self._inner.request(method, path, **options)
+
+    def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
+        with self.around("GET"):
+            return self._inner.stream(path, query=query, timeout=timeout)
+
+    def close(self) -> None:
+        self._inner.close()
 
 
 class Stream:

@@ -15,7 +15,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, Generic, TypeVar
 
@@ -23,12 +22,11 @@ import msgspec
 import trio
 
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, Forbidden, Gone, StatusWire, TooManyRequests, status_error
-from crier.kube.model.errors import DecodeError
-from crier.kube.model.wire import decode, object_key
+from crier.kube.errors import ApiError, Forbidden, Gone, TooManyRequests
 from crier.kube.pages import Pager
 from crier.kube.resources import Resource
 from crier.kube.transport import Stream
+from crier.kube.watch_events import Change, EventDecoder
 from crier.ops.backoff import backoff
 
 log = logging.getLogger(__name__)
@@ -49,19 +47,6 @@ _SHORT_WATCH: Final = 1.0
 after a pause, so that this program cannot flood the API."""
 MAX_DELETED: Final = 4096
 """Limit for the deleted objects whose version is remembered. It shows that a late event about them is old."""
-
-
-@dataclass(frozen=True, slots=True)
-class Change(Generic[T]):
-    """The new state of one object."""
-
-    key: str
-    object: T | None
-    """None if the object was deleted, or if it could not be decoded."""
-    error: str = ""
-    """The reason why the object could not be decoded."""
-    version: int = 0
-    """The object's resourceVersion as a number, or 0 if it is unknown."""
 
 
 class Mirror(Generic[T]):
@@ -158,6 +143,14 @@ class Mirror(Generic[T]):
             self._changes.setdefault(change.key, received_at)
         return True
 
+    def record_answer(self, answer: bytes) -> None:
+        """Apply the object that the API has returned for a write of this program.
+
+        So the program decides nothing on older versions of it while the watch has not reported the write.
+        """
+        if change := EventDecoder(self.decode).decode_object(msgspec.Raw(answer)):
+            self.apply(change, received_at=time.monotonic())
+
     def _accept_version(self, change: Change[T], *, listed: bool) -> bool:
         """Store the object's version. Return False if a newer one is known."""
         known = self._versions.get(change.key, 0)
@@ -190,15 +183,6 @@ class Mirror(Generic[T]):
         return any(removed)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Scope:
-    """Selects the objects to watch."""
-
-    namespace: str | None = None
-    label_selector: str = ""
-    field_selector: str = ""
-
-
 async def watch(
     api: Api,
     resource: Resource,
@@ -208,7 +192,6 @@ async def watch(
     namespace: str | None = None,
     label_selector: str = "",
     field_selector: str = "",
-    rng: random.Random | None = None,
     max_silence: float = MAX_SILENCE,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
@@ -217,8 +200,14 @@ async def watch(
     `nursery.start` waits until the first list is complete. Failures are logged, and the next attempt follows
     after a pause (see `backoff`).
     """
-    scope = Scope(namespace=namespace, label_selector=label_selector, field_selector=field_selector)
-    watcher = _Watcher(api, resource, scope, mirror, changed, rng or random.Random(), max_silence)
+    pager = Pager(
+        api.transport,
+        resource.path(namespace),
+        timeout=LIST_TIMEOUT,
+        label_selector=label_selector,
+        field_selector=field_selector,
+    )
+    watcher = _Watcher(api, resource, pager, mirror, changed, max_silence)
     failures = 0
     started = False
     while True:
@@ -237,7 +226,7 @@ async def watch(
             failures = await watcher.handle(problem, failures)
         mirror.connected = False
         if failures:
-            await trio.sleep(backoff(failures, watcher.rng))
+            await trio.sleep(backoff(failures))
 
 
 class _Watcher(Generic[T]):
@@ -245,26 +234,17 @@ class _Watcher(Generic[T]):
         self,
         api: Api,
         resource: Resource,
-        scope: Scope,
+        pager: Pager,
         mirror: Mirror[T],
         changed: Callable[[], None],
-        rng: random.Random,
         max_silence: float,
     ) -> None:
-        self.rng = rng
         self.worked = False
         """True if the last list was complete, or if the last watch has received an event or was open for a
         while."""
         self._transport = api.transport
         self._resource = resource
-        self._scope = scope
-        self._pager = Pager(
-            api.transport,
-            resource.path(scope.namespace),
-            timeout=LIST_TIMEOUT,
-            label_selector=scope.label_selector,
-            field_selector=scope.field_selector,
-        )
+        self._pager = pager
         self._mirror = mirror
         self._changed = changed
         self._max_silence = max_silence
@@ -349,14 +329,10 @@ class _Watcher(Generic[T]):
             "watch": "true",
             "allowWatchBookmarks": "true",
             "resourceVersion": self._mirror.resource_version,
-            "timeoutSeconds": str(self.rng.randint(*WATCH_SECONDS)),
+            "timeoutSeconds": str(random.randint(*WATCH_SECONDS)),
+            **self._pager.selection,
         }
-        if self._scope.label_selector:
-            query["labelSelector"] = self._scope.label_selector
-        if self._scope.field_selector:
-            query["fieldSelector"] = self._scope.field_selector
-        path = self._resource.path(self._scope.namespace)
-        stream = self._transport.stream(path, query=query, timeout=self._max_silence)
+        stream = self._transport.stream(self._pager.path, query=query, timeout=self._max_silence)
         try:
             if not handle.attach(stream):
                 return
@@ -410,106 +386,3 @@ class _StreamHandle:
             self._aborted = True
             if self._stream is not None:
                 self._stream.abort()
-
-
-class _IdentityWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
-    name: str = ""
-    namespace: str | None = None
-    resource_version: str | None = None
-
-
-class _ObjectWire(msgspec.Struct, frozen=True, gc=False):
-    metadata: _IdentityWire
-
-
-class _EventWire(msgspec.Struct, frozen=True):
-    type: str
-    object: msgspec.Raw
-
-
-_EVENT: Final = msgspec.json.Decoder(_EventWire)
-_STATUS: Final = msgspec.json.Decoder(StatusWire)
-_OBJECT: Final = msgspec.json.Decoder(_ObjectWire)
-
-
-class EventDecoder(Generic[T]):
-    """Converts watch events and objects of a list to changes. Logs and skips invalid ones."""
-
-    def __init__(self, decode: Callable[[bytes], T]) -> None:
-        self._decode = decode
-
-    def decode_events(self, lines: list[bytes]) -> tuple[list[Change[T]], str, ApiError | None]:
-        """Return the changes, the newest resourceVersion or "", and the error that ends the watch or None."""
-        changes: list[Change[T]] = []
-        version = ""
-        for line in lines:
-            try:
-                event = _EVENT.decode(line)
-                if event.type == "ERROR":
-                    return changes, version, status_error(_STATUS.decode(event.object))
-                if event.type == "BOOKMARK":
-                    version = _bookmark(event.object) or version
-                    continue
-                meta = _identify(event.object)
-            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, DecodeError) as problem:
-                log.warning("event_not_decoded", extra={"error": str(problem)})
-                continue
-            version = meta.resource_version or version
-            if event.type == "DELETED":
-                key = object_key(meta.namespace, meta.name)
-                changes.append(Change(key, None, version=version_number(meta.resource_version)))
-            elif event.type in ("ADDED", "MODIFIED"):
-                changes.append(self._decode_named(event.object, meta))
-        return changes, version, None
-
-    def decode_object(self, raw: msgspec.Raw) -> Change[T] | None:
-        """Decode an object of a list. Return None if it has no name."""
-        try:
-            meta = _identify(raw)
-        except DecodeError as problem:
-            log.warning("object_without_name", extra={"error": str(problem)})
-            return None
-        return self._decode_named(raw, meta)
-
-    def _decode_named(self, raw: msgspec.Raw, meta: _IdentityWire) -> Change[T]:
-        key = object_key(meta.namespace, meta.name)
-        version = version_number(meta.resource_version)
-        try:
-            return Change(key, self._decode(bytes(raw)), version=version)
-        except DecodeError as problem:
-            return Change(key, None, str(problem), version)
-
-
-def _identify(raw: msgspec.Raw) -> _IdentityWire:
-    """Decode only the name and the version, because labels and annotations can be large.
-
-    Raises DecodeError if the object is invalid or has no name.
-    """
-    meta = decode(_OBJECT, raw).metadata
-    if not meta.name:
-        raise DecodeError("metadata.name is missing")
-    return meta
-
-
-def version_number(text: str | None) -> int:
-    """Convert a resourceVersion to a number. Return 0 if it is not a number.
-
-    The number grows with each change. Kubernetes guarantees this since version 1.35, but earlier ones do it,
-    too.
-    """
-    return int(text) if text and len(text) < 20 and text.isascii() and text.isdigit() else 0
-
-
-class _BookmarkMetaWire(msgspec.Struct, frozen=True, rename="camel"):
-    resource_version: str | None = None
-
-
-class _BookmarkWire(msgspec.Struct, frozen=True):
-    metadata: _BookmarkMetaWire
-
-
-_BOOKMARK: Final = msgspec.json.Decoder(_BookmarkWire)
-
-
-def _bookmark(raw: msgspec.Raw) -> str:
-    return _BOOKMARK.decode(raw).metadata.resource_version or ""

@@ -9,7 +9,6 @@ these ports. So if there are too many connections, the client that has the most 
 
 from __future__ import annotations
 
-import random
 import ssl
 import time
 from collections import Counter
@@ -85,8 +84,8 @@ class Response:
         return cls(status, text.encode(), headers=headers)
 
     @classmethod
-    def json(cls, document: object, status: int = 200) -> Response:
-        return cls(status, msgspec.json.encode(document), "application/json")
+    def json(cls, document: object) -> Response:
+        return cls(200, msgspec.json.encode(document), "application/json")
 
 
 Answer: TypeAlias = Callable[[Request], Awaitable[Response]]
@@ -160,7 +159,7 @@ async def serve_when_free(
         except OSError as problem:
             failures += 1
             log.warning("port_not_served", port=port, error=problem)
-        await trio.sleep(backoff(failures, random.Random()))
+        await trio.sleep(backoff(failures))
 
 
 class _Page:

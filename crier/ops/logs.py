@@ -14,18 +14,17 @@ from __future__ import annotations
 import logging
 import os
 import re
-import select
-import socket
-import stat
 import sys
 import traceback
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
+
+from crier.ops.log_sinks import BlockingSink, NonBlockingSink, Sink
 
 LEVELS: Final[Mapping[str, int]] = {
     "all": 1,
@@ -58,7 +57,7 @@ JWT: Final = (
     r"[\w-]*?eyJ[\w-]{8,}+\.[\w-]++\.[\w-]*+"
 )
 """Regular expression for a JSON web token, and letters directly before it."""
-_SECRET_TEXT: Final = re.compile(
+SECRET_TEXT: Final = re.compile(
     r"(?i:bearer|basic)\s+[\w.~+/=-]{8,}"  # an Authorization header
     rf"|{JWT}"
     r"|-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\S]*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)"
@@ -84,15 +83,10 @@ _ADDRESSES: Final = (IPv4Address, IPv6Address, IPv4Network, IPv6Network, IPv4Int
 class Logger:
     """Logs events. Keyword arguments become fields of the log line."""
 
-    __slots__ = ("_bound", "_logger")
+    __slots__ = ("_logger",)
 
-    def __init__(self, logger: logging.Logger, bound: Mapping[str, object] | None = None) -> None:
+    def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
-        self._bound = dict(bound or {})
-
-    def bind(self, **fields: object) -> Logger:
-        """Return a logger that adds these fields to each line."""
-        return Logger(self._logger, {**self._bound, **fields})
 
     def debug(self, event: str, /, **fields: object) -> None:
         self._log(logging.DEBUG, event, fields)
@@ -109,8 +103,7 @@ class Logger:
 
     def _log(self, level: int, event: str, fields: Mapping[str, object]) -> None:
         if self._logger.isEnabledFor(level):
-            extra = {_FIELDS: {**self._bound, **fields}}
-            self._logger.log(level, event, extra=extra, stacklevel=3)
+            self._logger.log(level, event, extra={_FIELDS: fields}, stacklevel=3)
 
 
 def get(name: str) -> Logger:
@@ -196,7 +189,7 @@ def to_json(value: object, depth: int = 0) -> object:
 
 def _text(text: str) -> str:
     # Hide secrets before the text is cut. Afterwards, a part of a token would not be recognised.
-    clean = _SECRET_TEXT.sub(HIDDEN, text[: 16 * MAX_TEXT])
+    clean = SECRET_TEXT.sub(HIDDEN, text[: 16 * MAX_TEXT])
     clean = clean.encode("utf-8", "replace").decode("utf-8")  # JSON has no lone surrogates
     return clean if len(clean) <= MAX_TEXT else clean[:MAX_TEXT] + "..."
 
@@ -222,95 +215,6 @@ def _stack(problem: BaseException) -> str:
     if isinstance(problem, BaseExceptionGroup):
         where += [f"[{to_json(cause)} at {_stack(cause)}]" for cause in problem.exceptions[:4]]
     return _text(" < ".join(where))
-
-
-# ------------------------------------------------------------------------------------------- a sink
-
-
-class Sink(Protocol):
-    """Writes log lines to a file descriptor."""
-
-    dropped: int
-    """Number of lines that were lost."""
-
-    def write(self, line: bytes) -> None: ...
-
-    def close(self) -> None:
-        """Close the sink. The file descriptor that was passed to it stays open."""
-
-
-class BlockingSink:
-    """Writes every line. If the pipe is full, it waits until the reader has read something."""
-
-    def __init__(self, fd: int) -> None:
-        self._fd = fd
-        self.dropped = 0
-
-    def write(self, line: bytes) -> None:
-        rest = memoryview(line)
-        try:
-            while rest:
-                rest = rest[os.write(self._fd, rest) :]
-        except OSError:  # the pipe has no reader, or another process has made it non-blocking
-            self.dropped += 1
-
-    def close(self) -> None:
-        pass
-
-
-class NonBlockingSink:
-    """Writes a line if this is possible without waiting. Otherwise drops the line and counts it.
-
-    O_NONBLOCK on stdout would also change the parent's and children's stdout, because they share it. So a
-    pipe is opened a second time, and a socket gets the flag with each write.
-    """
-
-    def __init__(self, fd: int) -> None:
-        self.dropped = 0
-        self._fd = fd
-        self._own = False
-        self._socket: socket.socket | None = None
-        self._rest = b""
-        self._poll_first = False
-        kind = os.fstat(fd).st_mode
-        if stat.S_ISFIFO(kind) or os.isatty(fd):
-            try:
-                self._fd = os.open(
-                    f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-                )
-                self._own = True
-            except OSError:
-                # There is no /proc, or the pipe belongs to another user. Then check before each line if the
-                # pipe is writable. If it is, it has room for a whole line (pipe(7), PIPE_BUF).
-                self._poll_first = True
-        elif stat.S_ISSOCK(kind):
-            self._socket = socket.socket(fileno=os.dup(fd))
-
-    def write(self, line: bytes) -> None:
-        try:
-            if self._rest:  # the end of a line that was sent only in part
-                self._rest = self._rest[self._put(self._rest) :]
-            if self._rest:
-                raise BlockingIOError
-            self._rest = line[self._put(line) :]
-        except OSError:
-            self.dropped += 1
-
-    def close(self) -> None:
-        if self._own:
-            os.close(self._fd)
-        if self._socket is not None:
-            self._socket.close()
-
-    def _put(self, data: bytes) -> int:
-        if self._socket is not None:
-            return self._socket.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-        if self._poll_first:
-            poll = select.poll()
-            poll.register(self._fd, select.POLLOUT)
-            if not poll.poll(0):
-                raise BlockingIOError
-        return os.write(self._fd, data)
 
 
 class _Handler(logging.Handler):

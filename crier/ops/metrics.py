@@ -1,4 +1,4 @@
-"""Counters and gauges, and their output in Prometheus's text format.
+"""Counters and other metrics, and their output in Prometheus's text format.
 
     UPDATES = Counter("metallb_k8s_client_updates_total", "...")
     registry = Registry(UPDATES, ...)
@@ -13,7 +13,7 @@ https://prometheus.io/docs/instrumenting/exposition_formats/ (text, version 0.0.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Literal, Protocol, TypeAlias
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
@@ -39,8 +39,10 @@ class Family(Protocol):
     def samples(self) -> Iterable[tuple[Labels, float]]: ...
 
 
-class _Metric:
-    kind: Kind
+class Counter:
+    """A metric that only grows."""
+
+    kind: Kind = "counter"
 
     def __init__(self, name: str, help: str, labels: Labels = ()) -> None:  # noqa: A002 - Prometheus's word
         if not _NAME.fullmatch(name):
@@ -53,10 +55,6 @@ class _Metric:
         self.labels = labels
         self._values: dict[Labels, float] = {} if labels else {(): 0.0}
 
-    def _check(self, labels: Labels) -> None:
-        if len(labels) != len(self.labels):
-            raise ValueError(f"{self.name} has labels {self.labels}, given {labels}")
-
     def value(self, *labels: str) -> float:
         """Return the value of the series with these labels, or 0 if it does not exist."""
         return self._values.get(labels, 0.0)
@@ -64,39 +62,13 @@ class _Metric:
     def samples(self) -> Iterator[tuple[Labels, float]]:
         yield from self._values.items()
 
-
-class Counter(_Metric):
-    """A metric that only grows."""
-
-    kind: Kind = "counter"
-
     def add(self, *labels: str, amount: float = 1.0) -> None:
-        self._check(labels)
+        if len(labels) != len(self.labels):
+            raise ValueError(f"{self.name} has labels {self.labels}, given {labels}")
         if amount < 0:
             raise ValueError(f"{self.name} cannot shrink by {amount}")
         if labels in self._values or len(self._values) < MAX_SERIES:
             self._values[labels] = self._values.get(labels, 0.0) + amount
-
-
-class Gauge(_Metric):
-    """A metric that can grow and shrink."""
-
-    kind: Kind = "gauge"
-
-    def set(self, *labels: str, to: float) -> None:
-        self._check(labels)
-        if labels in self._values or len(self._values) < MAX_SERIES:
-            self._values[labels] = to
-
-    def remove(self, *labels: str) -> None:
-        """Remove the series with these labels, if it exists."""
-        self._values.pop(labels, None)
-
-    def replace(self, values: Mapping[Labels, float]) -> None:
-        """Replace all series. `values` has the value for each combination of labels."""
-        for labels in values:
-            self._check(labels)
-        self._values = dict(values)
 
 
 class Reported:
@@ -115,6 +87,12 @@ class Reported:
 
     def samples(self) -> Iterable[tuple[Labels, float]]:
         return self._read()
+
+
+def reading(name: str, text: str, read: Callable[[], float]) -> Reported:
+    """Return a metric without labels.  It is a counter if its name ends in `_total`, otherwise a gauge."""
+    kind: Kind = "counter" if name.endswith("_total") else "gauge"
+    return Reported(name, text, kind, lambda: [((), float(read()))])
 
 
 class Registry:

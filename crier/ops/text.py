@@ -5,7 +5,6 @@ Otherwise, a hostile name could change the terminal or the page on which it is s
 
 from __future__ import annotations
 
-import html
 from typing import Final
 
 LIMIT: Final = 500
@@ -26,6 +25,8 @@ def printable(text: str, limit: int = LIMIT) -> str:
 
 def escape(text: str) -> str:
     """Return the text in printable form and escaped for HTML."""
+    import html  # it takes a third of a megabyte, which speakers do not need
+
     return html.escape(printable(text))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import ctypes
 import json
 import os
 import signal
@@ -12,15 +13,17 @@ import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import trio
 
-from crier.ops.lifecycle import die_with_parent
 from lab import netns
 from lab.api.cluster import new_cluster
 from lab.api.listen import ListenError, listen, parse_endpoint, url_of
 from lab.api.server import HttpServer
 from lab.kubeconfig import write_kubeconfig
+
+_PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -59,7 +62,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _parser()
     options = parser.parse_args(arguments)
     if options.parent_pid is not None:
-        die_with_parent(signal.SIGTERM, parent=options.parent_pid)
+        _end_with(options.parent_pid)
     try:
         sockets = _sockets(
             options.listen or ([] if options.listen_netns else ["127.0.0.1:0"]), options.listen_netns
@@ -74,6 +77,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
             parser.error(f"--kubeconfig: {options.kubeconfig}: {error.strerror}")
     trio.run(_run, sockets, urls, options)
     return 0
+
+
+def _end_with(parent: int) -> None:
+    """Let the kernel send SIGTERM to this process when its parent process ends."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
+    if os.getppid() != parent:  # it has ended already
+        os.kill(os.getpid(), signal.SIGTERM)
 
 
 def _sockets(plain: Sequence[str], in_netns: Sequence[str]) -> list[socket.socket]:

@@ -1,7 +1,7 @@
 """Encodes open flows for the other speakers.
 
-A flow stays with its node when the shares change.  Only the node that answers for the VIP knows such a
-flow.  So its speaker sends these flows to all others, and any of them can take the VIP over.
+A flow stays with its node when the shares change.  Only the node that answers for the VIP knows its flows.
+So its speaker sends them to all others, and any of them can take the VIP over.
 """
 
 from __future__ import annotations
@@ -9,10 +9,12 @@ from __future__ import annotations
 import hashlib
 import struct
 from collections.abc import Collection, Iterator, Mapping
+from types import MappingProxyType
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
 
+from speaker.balance import ruleset
 from speaker.balance.nftables import Elements
 from speaker.balance.ruleset import FAMILIES, Family
 
@@ -26,6 +28,10 @@ _OLDER: Final = b"\xc1flows\x01"
 _WORD: Final = 0xFFFFFFFF
 _LARGEST: Final = max(family.key for family in FAMILIES) + 4
 DIGEST: Final = 16
+_UNIT: Final = 64
+"""Seconds."""
+ENDED: Final = _UNIT
+"""The time that is left of a flow that has ended: the shortest one that a message can contain."""
 
 
 class BadFlows(Exception):
@@ -33,15 +39,17 @@ class BadFlows(Exception):
 
 
 class FlowList(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """All open flows of some VIPs that other speakers must know.  The receiver forgets all others."""
+    """Open flows that other speakers must know."""
 
     sender: Annotated[str, msgspec.Meta(max_length=253)]
-    """The speaker that answers for these VIPs.  It gets a `Stored`."""
+    """The speaker that gets a `Stored`; "" if none waits for it."""
     family: Literal["4", "6"]
     vips: Annotated[bytes, msgspec.Meta(max_length=16 * MAX_VIPS)]
-    """Their addresses, one after another."""
+    """The addresses whose open flows are complete, one after another.  The receiver forgets all others."""
     flows: Annotated[bytes, msgspec.Meta(max_length=_LARGEST * MAX_FLOWS)]
     """Key and node of each flow, one after another."""
+    left: Annotated[bytes, msgspec.Meta(max_length=MAX_FLOWS)] = b""
+    """For each flow, the time until it is forgotten, in units of `_UNIT`.  Older speakers send none."""
 
     @property
     def addresses(self) -> frozenset[bytes]:
@@ -52,6 +60,12 @@ class FlowList(msgspec.Struct, frozen=True, array_like=True, tag=1):
         """The flows, as elements of the set `flows`."""
         key = find_family(self.family).key
         return {entry[:key]: entry[key:] for entry in _divide(self.flows, key + 4)}
+
+    @property
+    def times(self) -> dict[bytes, int]:
+        """The seconds until each flow is forgotten, by its key."""
+        units = self.left or bytes([ruleset.OPEN_TIME // _UNIT]) * len(self.elements)
+        return {key: unit * _UNIT for key, unit in zip(self.elements, units, strict=True)}
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -75,14 +89,28 @@ def _divide(octets: bytes, size: int) -> list[bytes]:
     return [octets[at : at + size] for at in range(0, len(octets), size)]
 
 
-def list_flows(sender: str, vips: Collection[bytes], flows: Mapping[str, Elements]) -> Iterator[bytes]:
-    """Encode the open flows of these VIPs, by the name of their family, in one message for each family."""
+def list_flows(
+    sender: str,
+    vips: Collection[bytes],
+    flows: Mapping[str, Elements],
+    times: Mapping[bytes, float] = MappingProxyType({}),
+) -> Iterator[bytes]:
+    """Encode open flows, by the name of their family, in one message for each family.
+
+    `vips`: the addresses whose flows are complete.  `times`: the seconds until the kernel forgets each flow.
+    Without them, a flow that has ended unnoticed would live longer with each speaker that tells it.
+    """
     for family in FAMILIES:
-        if ours := sorted(vip for vip in vips if len(vip) == family.length)[:MAX_VIPS]:
-            entries = [key + node for key, node in flows.get(family.name, {}).items()][:MAX_FLOWS]
-            yield encode(
-                FlowList(sender, "4" if family.length == 4 else "6", b"".join(ours), b"".join(entries))
-            )
+        ours = sorted(vip for vip in vips if len(vip) == family.length)[:MAX_VIPS]
+        found = list(flows.get(family.name, {}).items())[:MAX_FLOWS]
+        if ours or found:
+            entries = b"".join(key + node for key, node in found)
+            left = bytes(_count_units(times.get(key, ruleset.OPEN_TIME)) for key, _ in found)
+            yield encode(FlowList(sender, "4" if family.length == 4 else "6", b"".join(ours), entries, left))
+
+
+def _count_units(seconds: float) -> int:
+    return min(max(1, int(seconds / _UNIT)), 255)
 
 
 def encode(message: Message) -> bytes:
@@ -124,6 +152,8 @@ def decode(payload: bytes) -> Message:
         size = family.key + 4
         if len(message.flows) % size or len(message.flows) > most * size or len(message.vips) % family.length:
             raise BadFlows(f"{len(message.flows)} octets, which are not up to {most} flows")
+        if len(message.left) not in (0, len(message.flows) // size):
+            raise BadFlows(f"{len(message.left)} times for {len(message.flows) // size} flows")
     return message
 
 

@@ -60,8 +60,10 @@ class ServiceShares:
         self._kernel: Kernel | None = None
         self._written: _Sets | None = None
         """None before the first call.  Another process may have written the sets before."""
-        self._moved: Mapping[str, Elements] = {}
-        """The last flows that did not follow the shares."""
+        self._open: Mapping[str, Elements] = {}
+        """The flows that were open when `find_flows` was last called."""
+        self.times: dict[bytes, float] = {}
+        """The seconds until the kernel forgets each of them."""
 
     def are_there(self) -> bool:
         """Return whether the kernel has shares.  `nft flush ruleset` deletes them, for example."""
@@ -107,7 +109,7 @@ class ServiceShares:
         """
         vips = {vip for family in FAMILIES for vip in new.sets[f"vips{family.name}"]}
         for name, known in conntrack.find_flows(vips, ruleset.MAX_FLOWS // 2).items():
-            kept = {**dict.fromkeys(known, node_id(self._node)), **self._moved.get(name, {})}
+            kept = {**dict.fromkeys(known, node_id(self._node)), **self._open.get(name, {})}
             with suppress(FileNotFoundError):
                 for key, _ in Kernel.iterate(ruleset.TABLE, f"flows{name}"):
                     kept.pop(key, None)  # another speaker knows it better
@@ -150,20 +152,28 @@ class ServiceShares:
             numbers[nodes] = number
         return numbers
 
-    def find_flows(self, vips: Collection[bytes], *, only_moved: bool = False) -> dict[str, Elements]:
+    def find_flows(
+        self, vips: Collection[bytes], most: int = flows.MAX_FLOWS, *, begun: bool = False
+    ) -> dict[str, Elements]:
         """Return the open flows of these VIPs, by IP version.
 
-        `only_moved`: leave out those that follow the shares.
+        `most`: return not more of each IP version, except for those that do not follow the shares.  `begun`:
+        include flows of which only the first packet has come, if that was less than `HANDSHAKE` seconds ago.
         A flow can stay with a node that does not serve its Service any more, because an open TCP connection
         can still finish.  But UDP flows have no end, and neither has the affinity of a client.  So the kernel
         forgets those, and the flows of dead nodes.  Raises OSError if it refuses.
         """
         assert self._written is not None
-        found = {family.name: self._find(family, self._written, vips, only_moved) for family in FAMILIES}
-        self._moved = found if only_moved else self._moved
-        return found
+        shortest = ruleset.NEW_TIME - (HANDSHAKE if begun else 0.0)
+        self.times = {}
+        self._open = {
+            family.name: self._find(family, self._written, vips, most, shortest) for family in FAMILIES
+        }
+        return dict(self._open)
 
-    def _find(self, family: Family, written: _Sets, vips: Collection[bytes], only_moved: bool) -> Elements:
+    def _find(
+        self, family: Family, written: _Sets, vips: Collection[bytes], most: int, shortest: float
+    ) -> Elements:
         name = f"flows{family.name}"
         known = Kernel.read(ruleset.TABLE, name, ruleset.MAX_FLOWS)
         if not known:
@@ -171,7 +181,6 @@ class ServiceShares:
         tables = {**written.sets[f"services{family.name}"], **written.sets[f"sticky{family.name}"]}
         serving = {number: {node_id(node) for node, _ in table} for number, table in written.tables.items()}
         alive = {node for node, _ in Kernel.iterate(ruleset.TABLE, "alive")}
-        shortest = ruleset.NEW_TIME - (0.0 if only_moved else HANDSHAKE)
         found, lost = {}, []
         for key, element in known.items():
             number = tables.get(flows.service_of(family, key))
@@ -186,10 +195,12 @@ class ServiceShares:
             elif element.left > shortest and flows.vip_of(family, key) in vips:
                 found[key] = element
         self._forget(name, lost)
-        if only_moved or len(found) > flows.MAX_FLOWS:
+        if len(found) > most:
             moved = {key for key in found if not self._follows(family, written, key, found[key].value)}
             latest = sorted(found, key=lambda key: (key in moved, found[key].left), reverse=True)
-            found = {key: found[key] for key in latest[: len(moved) if only_moved else None]}
+            found = {key: found[key] for key in latest[: max(most, len(moved))]}
+        for key, element in found.items():  # of new ones, only the first packet has come
+            self.times[key] = element.left if element.left > ruleset.NEW_TIME else ruleset.OPEN_TIME
         return {key: element.value for key, element in found.items()}
 
     def _follows(self, family: Family, written: _Sets, key: bytes, node: bytes) -> bool:

@@ -15,7 +15,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.service import Service
-from crier.kube.model.states import Condition
+from crier.kube.model.states import Condition, find_condition
 from crier.kube.resources import IP_ADDRESS_POOLS
 from speaker.controlplane import configstate
 
@@ -54,7 +54,7 @@ class ActiveConfig:
         if self._objects != objects or self._newest is None:
             self._objects = objects
             self._newest = self._read(pools, advertisements, errors)
-        self.condition = configstate.with_problems(configstate.reconciled(), self._problems)
+        self.condition = find_condition(configstate.CONDITION, self._problems)
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 self.condition = configstate.with_problems(configstate.waiting(why), self._problems)

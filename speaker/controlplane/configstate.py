@@ -17,51 +17,33 @@ from crier.kube.model.node_addresses import format_annotation
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import PoolIndex
 from crier.kube.model.states import (
-    BGP_SESSIONS_ANNOTATION,
     COMPONENT_LABEL,
-    CONFIGURATION_ERROR,
-    MINORITY_ANNOTATION,
-    NODE_ADDRESSES_ANNOTATION,
+    ERROR,
+    MAX_MESSAGE,
     NODE_NAME_LABEL,
-    NODE_SUBNETS_ANNOTATION,
-    RECONCILED,
     UNKNOWN_ERROR,
     Condition,
     ConfigurationState,
+    PublishedFacts,
+    find_condition,
     judge,
 )
-from crier.kube.resources import CONFIGURATION_STATES
 from speaker.controlplane.service_statuses import PodReference
 from speaker.ipc.messages import NodeAddresses
 
 CONDITION: Final = "configReconcilerValid"
 FIELD_MANAGER: Final = "configReconciler"
 RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
-_ERROR: Final = "configuration error: "
-MAX_MESSAGE: Final = 32768
-"""Longest message of a condition in characters, a limit of the API server."""
 
 
 def object_name(node: str) -> str:
     return f"speaker-{node}"
 
 
-def reconciled() -> Condition:
-    return Condition(CONDITION, "True", RECONCILED)
-
-
-def rejected(problems: str) -> Condition:
-    """Return the condition for an invalid configuration.  The last valid one stays in use."""
-    return Condition(CONDITION, "False", CONFIGURATION_ERROR, f"{_ERROR}{problems}"[:MAX_MESSAGE])
-
-
 def with_problems(condition: Condition, problems: str) -> Condition:
     """Return a condition that also contains these problems of the configuration, if there are any."""
-    if not problems:
-        return condition
-    if condition.status == "True":
-        return rejected(problems)
-    return rejected(f"{condition.message.removeprefix(_ERROR)}; {problems}")
+    known = condition.message.removeprefix(ERROR)
+    return find_condition(CONDITION, "; ".join(filter(None, (known, problems)))) if problems else condition
 
 
 def waiting(why: str) -> Condition:
@@ -75,7 +57,7 @@ def summarize(own: Condition | None, bgp: str) -> str:
     MetalLB reports only the first error, and its tests compare the whole text.  `own`: the condition without
     the errors of BGP objects.  `bgp`: MetalLB's text for the first of them.
     """
-    return f"{_ERROR}{bgp}" if bgp and own and own.status == "True" else ""
+    return f"{ERROR}{bgp}" if bgp and own and own.status == "True" else ""
 
 
 def is_current(state: ConfigurationState, condition: Condition, shown: str = "") -> bool:
@@ -108,14 +90,14 @@ def make_annotations(
             interfaces[address] = entry.interface
     subnets = [NodeSubnet(ip_network(entry.subnet), entry.interface or LOST) for entry in node.subnets]
     with_pools = {subnet.interface for subnet in subnets if pools.overlaps(subnet.network)} - {LOST}
-    return {
-        NODE_ADDRESSES_ANNOTATION: format_annotation(interfaces) or None,
-        NODE_SUBNETS_ANNOTATION: node_subnets.format_annotation(
+    return PublishedFacts(
+        node_addresses=format_annotation(interfaces),
+        node_subnets=node_subnets.format_annotation(
             subnet for subnet in subnets if pools.overlaps(subnet.network) or subnet.interface in with_pools
         ),
-        MINORITY_ANNOTATION: "true" if in_minority else None,
-        BGP_SESSIONS_ANNOTATION: bgp_sessions or None,
-    }
+        in_minority=in_minority,
+        bgp_sessions=bgp_sessions,
+    ).facts
 
 
 def metadata_patch(
@@ -128,12 +110,7 @@ def metadata_patch(
     metadata: dict[str, Any] = {}
     if pod is not None and pod.uid not in state.owner_uids:
         metadata["ownerReferences"] = [pod.to_json()]
-    existing = {
-        NODE_ADDRESSES_ANNOTATION: state.node_addresses or None,
-        NODE_SUBNETS_ANNOTATION: state.node_subnets,
-        MINORITY_ANNOTATION: "true" if state.in_minority else None,
-        BGP_SESSIONS_ANNOTATION: state.bgp_sessions or None,
-    }
+    existing = state.facts
     if changed := {name: value for name, value in (wanted or {}).items() if value != existing[name]}:
         metadata["annotations"] = changed
     return {"metadata": metadata} if metadata else {}
@@ -148,11 +125,7 @@ def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) 
         metadata["annotations"] = values
     if pod is not None:
         metadata["ownerReferences"] = [pod.to_json()]
-    return {
-        "apiVersion": CONFIGURATION_STATES.api_version,
-        "kind": CONFIGURATION_STATES.kind,
-        "metadata": metadata,
-    }
+    return {"metadata": metadata}
 
 
 def result_patch(condition: Condition, shown: str = "") -> dict[str, Any]:

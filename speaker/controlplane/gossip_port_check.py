@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import os
 import random
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from speaker.controlplane.tcp_check import connect, explain, find_family
 from speaker.ipc.messages import MemberStatus
 from speaker.settings import Settings
 
@@ -29,14 +29,7 @@ MAX_DATAGRAM: Final = 65536
 
 async def check_tcp(member: MemberStatus) -> str:
     """Return "" if the port accepts a connection, or the reason why not."""
-    try:
-        with trio.fail_after(TIMEOUT):
-            await (await trio.open_tcp_stream(member.address, member.port)).aclose()
-    except trio.TooSlowError:
-        return f"no answer within {TIMEOUT:g} s"
-    except OSError as problem:
-        return _explain(problem)
-    return ""
+    return explain(await connect(member.address, member.port, TIMEOUT))
 
 
 async def has_other_key(member: MemberStatus, settings: Settings) -> bool:
@@ -76,7 +69,6 @@ async def check_udp(member: MemberStatus, settings: Settings) -> str:
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)
-        family = trio.socket.AF_INET6 if ip_address(member.address).version == 6 else trio.socket.AF_INET
     except (OSError, ValueError, MemberlistError) as problem:
         return str(problem)
     number = random.getrandbits(31)
@@ -92,7 +84,7 @@ async def check_udp(member: MemberStatus, settings: Settings) -> str:
             if any(isinstance(message, Ack) and message.seq_no == number for message in messages):
                 return
 
-    with trio.socket.socket(family, trio.socket.SOCK_DGRAM) as sock:
+    with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
         for _ in range(PINGS):
             try:
                 for form in wire.choose_forms((member.address, member.port), trio.current_time()):
@@ -102,20 +94,10 @@ async def check_udp(member: MemberStatus, settings: Settings) -> str:
                     await receive_ack(sock)
                     return ""
             except OSError as problem:
-                return _explain(problem)
+                return explain(problem)
     return f"no answer within {PINGS * PING_TIMEOUT:.1f} s"
 
 
 def _read_secret(file: Path) -> bytes:
     with file.open("rb") as opened:
         return opened.read(MAX_SECRET)
-
-
-def _explain(problem: OSError) -> str:
-    """Return the kernel's text for an error.  trio may have put several errors into an exception group."""
-    cause = problem.__cause__
-    if isinstance(cause, BaseExceptionGroup):
-        problem = next((error for error in cause.exceptions if isinstance(error, OSError)), problem)
-    elif isinstance(cause, OSError):
-        problem = cause
-    return os.strerror(problem.errno) if problem.errno else str(problem)  # trio adds the address

@@ -13,7 +13,6 @@ import struct
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
@@ -55,7 +54,7 @@ async def document(
         "sysctls": sysctls(),
         "exclude_l2": [],
         "exclude_l2_problem": "",
-        "routes": [asdict(route) for route in read_routes()],
+        "routes": read_routes(),
         "realtime_refused": settings.realtime and not is_realtime(os.getppid()),
         "kube_proxy": "",
         "gossip": [],

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from dataclasses import fields
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -66,7 +65,7 @@ def status(
             "failure_timeouts": health.gossip.failure_timeouts if health.gossip is not None else {},
         },
         "controlplane": {"pid": pids[1], "uptime": round(uptime, 3), "synced": synced},
-        "bgp": [_session(view) for view in sessions],
+        "bgp": [msgspec.structs.asdict(view) for view in sessions],
         "balancing": {
             "enabled": balancing is not None,
             "problem": balancing.problem if balancing is not None else "",
@@ -110,11 +109,6 @@ def _unannounced(plan: L2Plan, *, has_bgp: bool) -> list[dict[str, Any]]:
 def _unknown(address: str) -> VipStatus:
     """Return the status of a VIP that the data plane has not reported yet."""
     return VipStatus(address, None, False, (), False, 0, 0, 0)
-
-
-def _session(view: SessionView) -> dict[str, Any]:
-    values = {field.name: getattr(view, field.name) for field in fields(view)}
-    return values | {"counters": dict(view.counters)}
 
 
 def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> dict[str, Any]:

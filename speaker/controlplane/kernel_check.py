@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from speaker.controlplane import tcp_check
 from speaker.controlplane.lost_nodes import Answer
 
 ATTEMPTS: Final = 8
@@ -21,9 +22,9 @@ async def connect(address: str, port: int) -> Answer:
 
     async def attempt() -> None:
         nonlocal answer
-        found = await _connect_once(address, port)
-        if found is not Answer.NONE:
-            answer = found
+        problem = await tcp_check.connect(address, port, ANSWER_TIME)
+        if problem is None or isinstance(problem, ConnectionRefusedError):
+            answer = Answer.REFUSED if problem else Answer.ACCEPTED
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
@@ -33,15 +34,3 @@ async def connect(address: str, port: int) -> Answer:
             await trio.sleep(ATTEMPT_INTERVAL)
         await trio.sleep(ANSWER_TIME)
     return answer
-
-
-async def _connect_once(address: str, port: int) -> Answer:
-    family = trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
-    with trio.socket.socket(family, trio.socket.SOCK_STREAM) as sock:
-        try:
-            await sock.connect((address, port))
-        except ConnectionRefusedError:
-            return Answer.REFUSED
-        except OSError:  # for example "no route to host", because the node does not answer ARP
-            return Answer.NONE
-    return Answer.ACCEPTED

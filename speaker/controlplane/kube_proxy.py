@@ -19,7 +19,9 @@ HEALTH: Final = ("127.0.0.1", 10256)
 METRICS: Final = ("127.0.0.1", 10249)
 """Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
 CHECK_INTERVAL: Final = 2.0
-"""Seconds between two questions to this node's kube-proxy."""
+"""Seconds between two questions to this node's kube-proxy, while it balances or does not answer well."""
+REST_INTERVAL: Final = 10.0
+"""The same while nothing changes.  A question takes 2 ms of processor time."""
 TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
 """Number of missing answers in a row after which kube-proxy counts as broken.  Its rules work without it."""
@@ -90,7 +92,7 @@ class KubeProxyWatch:
         """Ask again and again until cancelled."""
         while True:
             await self.check()
-            await trio.sleep(CHECK_INTERVAL)
+            await trio.sleep(CHECK_INTERVAL if 0 < self._failures < MAX_FAILURES else REST_INTERVAL)
 
     async def check(self) -> None:
         reply = await ask(*HEALTH, "/healthz")

@@ -31,15 +31,7 @@ from crier.ops.wakeup import Wakeup
 from speaker import settings as speaker_settings
 from speaker.controlplane import configstate, events, probes
 from speaker.controlplane.active_config import ActiveConfig
-from speaker.controlplane.announced_services import (
-    AddressUsedByNode,
-    AnnouncedServices,
-    Assigned,
-    Change,
-    LeftOut,
-    NoInterface,
-    Withdrawn,
-)
+from speaker.controlplane.announced_services import AnnouncedServices
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.dataplane_state import DataPlaneState
@@ -52,6 +44,7 @@ from speaker.controlplane.node_facts import NodeFacts
 from speaker.controlplane.node_record import NodeRecordWriter
 from speaker.controlplane.node_reports import NodeReportWriter
 from speaker.controlplane.probes import Probes
+from speaker.controlplane.service_changes import report_change
 from speaker.controlplane.service_statuses import BGP_STATUS, L2_STATUS
 from speaker.controlplane.status_writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
 from speaker.controlplane.watches import Listeners, Watches
@@ -168,17 +161,13 @@ class ControlPlane:
         self._node_record = NodeRecordWriter(
             api,
             settings,
-            self.watches.node_records,
-            facts=self._facts.collect,
-            addresses=self._facts.list_addresses,
-            vips=lambda: self.dataplane.vip_statuses,
-            nodes=lambda: self.watches.nodes.objects,
+            self.dataplane,
+            self.watches,
+            self._facts,
             on_change=self._config_state.wake,
             on_error=on_error,
         )
-        self._node_reports = NodeReportWriter(
-            api, settings, self.dataplane, lambda: self.watches.nodes.objects, on_error
-        )
+        self._node_reports = NodeReportWriter(api, settings, self.dataplane, self.watches.nodes, on_error)
 
     def _make_metrics(self) -> Metrics:
         is_native = self._settings.bgp_type is BgpType.NATIVE
@@ -186,6 +175,7 @@ class ControlPlane:
             self._node,
             self.dataplane,
             kube_proxy=lambda: self._kube_proxy.problem,
+            configuration=lambda: (self._config.in_use is not None, self._is_config_stale),
             announced=lambda: {
                 "layer2": {key: service.addresses for key, service in self._announced.services.items()},
                 "bgp": self.bgp.announced,
@@ -311,12 +301,12 @@ class ControlPlane:
         """Yield the Services of a VIP that still exist."""
         return filter(None, map(self.watches.services.objects.get, vip.services))
 
+    @property
+    def _is_config_stale(self) -> bool:
+        return self._condition is not None and self._condition.status != "True"
+
     def _report_condition(self, condition: Condition) -> None:
-        is_stale = condition.status != "True"
-        self.metrics.config_stale.set(to=float(is_stale))
-        if self._config.in_use is not None:
-            self.metrics.config_loaded.set(to=1.0)
-        if is_stale:
+        if self._is_config_stale:
             self.metrics.update_errors.add()
             log.error("configuration_not_used", reason=condition.reason, why=condition.message)
         else:
@@ -435,32 +425,10 @@ class ControlPlane:
             if self.desired_state is not None:
                 generation = self.desired_state.generation
                 for change in self._announced.update(self.plan, generation, self.dataplane):
-                    self._report_change(change)
+                    service = self.watches.services.objects.get(change.service)
+                    if event := report_change(change, service, self.dataplane):
+                        self._record(event)
                 self._l2_statuses.wake()
-
-    def _report_change(self, change: Change) -> None:
-        event: events.Event | None = None
-        service = self.watches.services.objects.get(change.service)
-        match change:
-            case Assigned(key, addresses, why):
-                log.info("serviceAnnounced", service=key, ips=addresses, protocol="layer2", why=why)
-                event = events.assigned(service, self._node, why=why) if service else None
-            case Withdrawn(key, addresses, reason, text, no_successor):
-                log.info("serviceWithdrawn", service=key, ips=addresses, reason=reason, why=text)
-                event = events.not_announced(service, text) if service and no_successor else None
-            case NoInterface(key, address):
-                log.warning("announceFailed", service=key, ip=address, why="no such interface here")
-                event = events.no_interface(service, address, self._node) if service else None
-            case AddressUsedByNode(key, used):
-                log.warning("serviceNotAnnounced", service=key, reason=used.reason, why=used.text)
-                if service and self.dataplane.reports_node(used.user.node):
-                    event = events.used_by_node(service, used.text)
-            case LeftOut(key):
-                log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
-                if service and self.dataplane.reports_node(""):  # one speaker for all
-                    event = events.left_out(service)
-        if event is not None:
-            self._record(event)
 
     def _record(self, event: events.Event) -> None:
         self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)

@@ -10,7 +10,7 @@ from collections import Counter as Tally
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from crier.ops.metrics import Counter, Family, Gauge, Kind, Labels, Registry, Reported
+from crier.ops.metrics import Counter, Family, Kind, Labels, Registry, Reported, reading
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus, VipStatus
 
@@ -40,22 +40,28 @@ class Metrics:
         *,
         announced: Announced = dict,
         kube_proxy: Callable[[], str] = str,
+        configuration: Callable[[], tuple[bool, bool]] = lambda: (False, False),
         more: Iterable[Family] = (),
     ) -> None:
         """`announced` returns, for each protocol, the Services that this node announces and their addresses.
 
         `kube_proxy` returns why this node's kube-proxy does not work; "" if it does.
+        `configuration` returns whether one is in use, and whether the newest one is not.
         `more`: further metrics, which other objects count.
         """
         self.updates = Counter("metallb_k8s_client_updates_total", "Changes seen in the Kubernetes API.")
         self.update_errors = Counter(
             "metallb_k8s_client_update_errors_total", "Configuration changes that could not be used."
         )
-        self.config_loaded = Gauge(
-            "metallb_k8s_client_config_loaded_bool", "1 after a configuration was valid for the first time."
+        is_loaded = reading(
+            "metallb_k8s_client_config_loaded_bool",
+            "1 after a configuration was valid for the first time.",
+            lambda: configuration()[0],
         )
-        self.config_stale = Gauge(
-            "metallb_k8s_client_config_stale_bool", "1 while the newest configuration is not in use."
+        is_stale = reading(
+            "metallb_k8s_client_config_stale_bool",
+            "1 while the newest configuration is not in use.",
+            lambda: configuration()[1],
         )
         self.plans = Counter("crier_speaker_plans_total", "Calculated plans for layer 2 and BGP.")
         self.desired_states = Counter(
@@ -76,9 +82,9 @@ class Metrics:
         )
         self.failovers = FailoverTimes()
         self._conflicting_hosts: set[str] = set()
-        counted = (self.updates, self.update_errors, self.config_loaded, self.config_stale, self.plans,
-                   self.desired_states, self.api_errors, self.events, self.conflicts)  # fmt: skip
-        read = (_announced(node, announced), *_read_from(dataplane, kube_proxy))
+        counted = (self.updates, self.update_errors, self.plans, self.desired_states,
+                   self.api_errors, self.events, self.conflicts)  # fmt: skip
+        read = (is_loaded, is_stale, _announced(node, announced), *_read_from(dataplane, kube_proxy))
         self.registry = Registry(*counted, *self.failovers.families, *read, *more)
 
     def count(self, event: DataPlaneEvent) -> None:
@@ -216,45 +222,41 @@ def _member_families(dataplane: DataPlaneState) -> Iterable[Family]:
     yield Reported(
         "crier_speaker_members", "Gossip members by state, this node included.", "gauge", by_state, ("state",)
     )
-    yield _value(
-        "members_reachable",
-        "gauge",
+    yield reading(
+        "crier_speaker_members_reachable",
         "Gossip members that are reachable, so that they can own VIPs.",
         lambda: sum(member.reachable for member in dataplane.member_statuses),
     )
 
 
 def _dataplane_families(dataplane: DataPlaneState) -> Iterable[Family]:
-    def health(name: str, kind: Kind, text: str, read: Callable[[DataPlaneHealth], float]) -> Family:
-        return _value(name, kind, text, lambda: read(dataplane.health) if dataplane.health else 0.0)
+    def health(name: str, text: str, read: Callable[[DataPlaneHealth], float]) -> Family:
+        return reading(
+            f"crier_speaker_{name}", text, lambda: read(dataplane.health) if dataplane.health else 0.0
+        )
 
     yield health(
         "dataplane_loop_late_max_seconds",
-        "gauge",
         "Longest delay of the data plane's event loop in the last second.",
         lambda status: status.loop_late_max,
     )
     yield health(
         "dataplane_loop_late_p99_seconds",
-        "gauge",
         "99th percentile of the delay of the data plane's event loop.",
         lambda status: status.loop_late_p99,
     )
     yield health(
         "gossip_health_score",
-        "gauge",
         "Lifeguard's local health score of this node; 0 is healthy.",
         lambda status: status.health,
     )
     yield health(
         "events_lost_total",
-        "counter",
         "Events that the data plane dropped because no control plane read them.",
         lambda status: status.events_lost,
     )
-    yield _value(
-        "controlplane_starts_total",
-        "counter",
+    yield reading(
+        "crier_speaker_controlplane_starts_total",
         "Control plane processes that the data plane has started.",
         lambda: dataplane.hello.controlplane_starts,
     )
@@ -318,8 +320,3 @@ def _gossip(dataplane: DataPlaneState) -> Iterable[GossipStatus]:
     """Yield the status of gossip, if the data plane has reported one."""
     if dataplane.health is not None and dataplane.health.gossip is not None:
         yield dataplane.health.gossip
-
-
-def _value(name: str, kind: Kind, text: str, read: Callable[[], float]) -> Family:
-    """Return a metric without labels."""
-    return Reported(f"crier_speaker_{name}", text, kind, lambda: [((), float(read()))])

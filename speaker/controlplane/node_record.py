@@ -7,34 +7,33 @@ the speaker also writes them to the annotations of its ConfigurationState.
 from __future__ import annotations
 
 import math
+import random
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
 
 from crier.kube import resources
-from crier.kube.client import Api, Forbidden, NotFound, PatchType
+from crier.kube.client import Api
+from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.addresses import Address
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
-from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
-from crier.kube.model.node_record import LABEL, LABEL_VALUE, NodeRecord, record_document
+from crier.kube.model.node_record import NodeRecord, record_document
 from crier.kube.model.node_report import PREFIX
-from crier.kube.model.states import (
-    NODE_ADDRESSES_ANNOTATION,
-)
-from crier.kube.watch import Mirror
+from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
 from crier.ops import logs
-from speaker.controlplane.configstate import Annotations
+from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.controlplane.node_facts import NodeFacts
 from speaker.controlplane.status_writers import WATCH_TIMEOUT, Writer
+from speaker.controlplane.watches import Watches
 from speaker.ipc.messages import VipStatus
 from speaker.settings import Settings
 
 log = logs.get(__name__)
 
-SELECTOR: Final = f"{LABEL}={LABEL_VALUE}"
 FIELD_MANAGER: Final = "crier-node-record"
 FORMER_TIME: Final = 600.0
 """Seconds for which an address that the node has lost stays in the record.  keepalived or kube-vip may bring
@@ -89,27 +88,17 @@ class NodeRecordWriter(Writer):
         self,
         api: Api,
         settings: Settings,
-        records: Mirror[NodeRecord],
+        dataplane: DataPlaneState,
+        watches: Watches,
+        facts: NodeFacts,
         *,
-        facts: Callable[[], Annotations | None],
-        addresses: Callable[[], Iterable[Address]],
-        vips: Callable[[], Iterable[VipStatus]],
-        nodes: Callable[[], Mapping[str, Node]],
         on_change: Callable[[], None],
         on_error: Callable[[str], None],
     ) -> None:
-        """Store the sources of the record.
-
-        Args:
-            facts: returns the values of the annotations, or None while they are not known.
-            addresses: returns all addresses of the node.
-            vips: returns the VIPs as the data plane sees them.
-            nodes: returns the nodes in Kubernetes, by name.
-            on_change: is called if `needs_annotations` has changed.
-        """
+        """`on_change` is called if `needs_annotations` has changed."""
         super().__init__(api, settings, on_error)
-        self._records = records
-        self._facts, self._addresses, self._vips, self._get_nodes = facts, addresses, vips, nodes
+        self._records, self._nodes = watches.node_records, watches.nodes
+        self._dataplane, self._facts = dataplane, facts
         self._on_change = on_change
         self._refused = False
         """True if the API refuses to write the Lease, because Crier's roles or MetalLB's are older."""
@@ -147,26 +136,21 @@ class NodeRecordWriter(Writer):
 
     async def _write(self) -> float:
         """Write the record if it differs from the one in the API.  Return the time of the next check."""
-        check_at = self._controller_read_at + CONTROLLER_INTERVAL * self._rng.uniform(1.0, 1.2)
-        facts, node = self._facts(), self._get_nodes().get(self._node)
+        check_at = self._controller_read_at + CONTROLLER_INTERVAL * random.uniform(1.0, 1.2)
+        facts, node = self._facts.collect(), self._nodes.objects.get(self._node)
         if facts is None or node is None or not self._records.synced:
             return check_at
         records, now = self._records.objects, time.time()
         existing = records.get(f"{self._namespace}/{PREFIX}{self._node}")
-        former = find_former(existing, self._addresses(), now)
-        confirmed = find_confirmed(self._node, records.values(), self._vips())
+        former = find_former(existing, self._facts.list_addresses(), now)
+        confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
         wanted = (dict(facts), former, confirmed)
         found = existing and (existing.facts, existing.former, existing.confirmed)
         if found != wanted or self._refused:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
-            await self._api.patch(
-                resources.LEASES,
-                PREFIX + self._node,
-                record_document(self._node, node.uid, facts, former, confirmed),
-                namespace=self._namespace,
-                kind=PatchType.APPLY,
-                field_manager=FIELD_MANAGER,
-                force=True,
+            lease = record_document(self._node, node.uid, facts, former, confirmed)
+            await self._api.apply(
+                resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
             )
             self._refused = False
             return min(check_at, trio.current_time() + WATCH_TIMEOUT)  # the watch must show what was written

@@ -7,17 +7,19 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 import trio
 
 from crier.kube import resources
 from crier.kube.access import SHORT_PATIENCE
-from crier.kube.client import Api, NotFound, PatchType
+from crier.kube.client import Api
+from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.node import Node
 from crier.kube.model.node_report import PREFIX, NodeReport, report_document
+from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane.dataplane_state import DataPlaneState
@@ -41,14 +43,13 @@ class NodeReportWriter(Writer):
         api: Api,
         settings: Settings,
         dataplane: DataPlaneState,
-        nodes: Callable[[], Mapping[str, Node]],
+        nodes: Mirror[Node],
         on_error: Callable[[str], None],
     ) -> None:
-        """`nodes` returns the nodes in Kubernetes, by name."""
         # The dead node may have had an API server.  So each report uses a new connection.
         super().__init__(api.with_patience(SHORT_PATIENCE), settings, on_error)
         self._dataplane = dataplane
-        self._get_nodes = nodes
+        self._nodes = nodes
         self._lost = LostNodes(settings.node_name)
         self._written: tuple[str, dict[str, float]] | None = None
         """The UID of the speaker's Node and the reported nodes, as this process wrote them; None before the
@@ -66,7 +67,7 @@ class NodeReportWriter(Writer):
             while True:
                 await self._members_changed.wait(self._lost.next_deadline())
                 now = trio.current_time()
-                self._lost.update(self._dataplane.member_statuses, self._get_nodes(), now)
+                self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now)
                 for question in self._lost.due(now):
                     nursery.start_soon(self._ask, question)
                 self.wake()
@@ -82,7 +83,7 @@ class NodeReportWriter(Writer):
             self._lost.down = {**await self._read(), **self._lost.down}
             self._is_read = True
             self.update()
-        node = self._get_nodes().get(self._node)
+        node = self._nodes.objects.get(self._node)
         if node is None:
             return math.inf  # the Node was deleted, and Kubernetes deletes the Lease with it
         # The first Lease is written before any failure.  So the controller notices at once if a speaker may
@@ -90,15 +91,10 @@ class NodeReportWriter(Writer):
         down = dict(self._lost.down)
         if (node.uid, down) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
+            lease = report_document(self._node, node.uid, down, time.time())
             try:
-                await self._api.patch(
-                    resources.LEASES,
-                    PREFIX + self._node,
-                    report_document(self._node, node.uid, down, time.time()),
-                    namespace=self._namespace,
-                    kind=PatchType.APPLY,
-                    field_manager=FIELD_MANAGER,
-                    force=True,
+                await self._api.apply(
+                    resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
                 )
             finally:
                 self._api.close()

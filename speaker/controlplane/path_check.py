@@ -9,16 +9,16 @@ from __future__ import annotations
 import errno
 import socket
 import struct
-from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
-from itertools import islice
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from bgp_lite.netlink import BadNetlink, attributes, dump
+from speaker.controlplane.kernel_routes import read_table
+from speaker.controlplane.tcp_check import connect
 
 TIMEOUT: Final = 0.4
 """Longest time in seconds to wait for the answer to one datagram."""
@@ -45,16 +45,7 @@ _PROC_NET: Final = Path("/proc/self/net")
 
 async def answers_at_all(address: str, port: int) -> bool:
     """Return whether a node accepts or refuses a TCP connection.  Both show that packets arrive."""
-    family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    with trio.move_on_after(CONNECT_TIMEOUT), trio.socket.socket(family, socket.SOCK_STREAM) as sock:
-        try:
-            await sock.connect((address, port))
-        except ConnectionRefusedError:
-            return True
-        except OSError:
-            return False
-        return True
-    return False
+    return isinstance(await connect(address, port, CONNECT_TIMEOUT), ConnectionRefusedError | None)
 
 
 async def find_lost_size(address: str) -> int:
@@ -101,7 +92,7 @@ def half_open(port: int, proc_net: Path = _PROC_NET) -> frozenset[str]:
     """Return the hosts that try to connect to a TCP port of this node, but do not receive its answers."""
     found: set[str] = set()
     for name in ("tcp", "tcp6"):
-        for fields in _lines(proc_net / name):
+        for fields in read_table(proc_net / name, MAX_LINES):
             with suppress(ValueError, IndexError):
                 local, remote, state = fields[1:4]
                 if state == _SYN_RECEIVED and int(local.rpartition(":")[2], 16) == port:
@@ -115,12 +106,6 @@ def _decode(text: str) -> str:
     address = ip_address(struct.pack(f"={len(words)}I", *words))
     mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
     return str(mapped or address)
-
-
-def _lines(path: Path) -> Iterator[list[str]]:
-    with suppress(OSError), path.open(encoding="ascii", errors="replace") as file:
-        for line in islice(file, 1, MAX_LINES):
-            yield line.split()
 
 
 def neighbours() -> frozenset[str]:

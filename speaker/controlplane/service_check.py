@@ -6,7 +6,6 @@ This happens only when a user asks.  Regular connections would appear in the log
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -25,6 +24,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service, ServicePort
 from crier.kube.resources import ENDPOINT_SLICES, SERVICES
 from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.controlplane.tcp_check import connect, explain, find_family
 from speaker.ipc.messages import AskLan, VipStatus
 
 RECENT: Final = 10.0
@@ -83,13 +83,13 @@ async def try_connections(api: Api, service: str, node: str) -> tuple[Connection
         return ()
     results: dict[Connection, str | None] = {}
 
-    async def connect(target: Connection) -> None:
-        attempt = try_connect if target.protocol == "TCP" else try_datagram
-        results[target] = await attempt(target.address, target.port)
+    async def attempt(target: Connection) -> None:
+        send = try_connect if target.protocol == "TCP" else try_datagram
+        results[target] = await send(target.address, target.port)
 
     async with trio.open_nursery() as nursery:
         for target in find_targets(found, slices, node):
-            nursery.start_soon(connect, target)
+            nursery.start_soon(attempt, target)
     return tuple(
         msgspec.structs.replace(each, error=error) for each, error in results.items() if error is not None
     )
@@ -135,13 +135,7 @@ async def try_connect(address: str, port: int) -> str | None:
 
     Return None if this node has no route to the address.  It can serve clients all the same.
     """
-    with trio.move_on_after(CONNECT_TIMEOUT), trio.socket.socket(_family(address)) as sock:
-        try:
-            await sock.connect((address, port))
-        except OSError as problem:
-            return _explain(problem)
-        return ""
-    return f"no answer within {CONNECT_TIMEOUT:g} s"
+    return _explain(await connect(address, port, CONNECT_TIMEOUT))
 
 
 async def try_datagram(address: str, port: int) -> str | None:
@@ -149,7 +143,7 @@ async def try_datagram(address: str, port: int) -> str | None:
 
     Return None if this node has no route to the address.
     """
-    with trio.socket.socket(_family(address), trio.socket.SOCK_DGRAM) as sock:
+    with trio.socket.socket(find_family(address), trio.socket.SOCK_DGRAM) as sock:
         sock.setsockopt(*_RECEIVE_ERRORS[ip_address(address).version], 1)
         try:
             await sock.connect((address, port))
@@ -161,12 +155,6 @@ async def try_datagram(address: str, port: int) -> str | None:
     return ""
 
 
-def _family(address: str) -> int:
-    return trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
-
-
-def _explain(problem: OSError) -> str | None:
-    """Return the kernel's text for an error; None if this node has no route."""
-    if problem.errno == errno.ENETUNREACH:
-        return None
-    return os.strerror(problem.errno) if problem.errno else str(problem)  # trio adds the address
+def _explain(problem: OSError | None) -> str | None:
+    """Return the text for an error; None if this node has no route."""
+    return None if problem is not None and problem.errno == errno.ENETUNREACH else explain(problem)

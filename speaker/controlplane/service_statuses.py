@@ -41,7 +41,6 @@ class StatusKind(Generic[S]):
     """The differences between ServiceL2Status and ServiceBGPStatus."""
 
     resource: Resource
-    decode: Callable[[bytes], S]
     prefix: str
     """Start of an object's name; the API server generates the rest."""
     details: Callable[[S], tuple[str, ...]]
@@ -53,9 +52,8 @@ class StatusKind(Generic[S]):
     """Longest pause in seconds before another object is created for the same Service."""
 
 
-L2_STATUS: Final = StatusKind(
+L2_STATUS: Final[StatusKind[ServiceL2Status]] = StatusKind(
     SERVICE_L2_STATUSES,
-    ServiceL2Status.decode,
     "l2-",
     lambda status: status.interfaces,
     # null removes the list: without a list the speaker answers on all interfaces
@@ -63,9 +61,8 @@ L2_STATUS: Final = StatusKind(
     one_per_service=True,
     max_create_pause=60.0,
 )
-BGP_STATUS: Final = StatusKind(
+BGP_STATUS: Final[StatusKind[ServiceBgpStatus]] = StatusKind(
     SERVICE_BGP_STATUSES,
-    ServiceBgpStatus.decode,
     "bgp-",
     lambda status: status.peers,
     lambda peers: {"peers": list(peers)},
@@ -146,8 +143,7 @@ def new_object(kind: StatusKind[S], service: str, node: str, pod: PodReference |
     }
     if pod is not None:
         metadata["ownerReferences"] = [pod.to_json()]
-    resource = kind.resource
-    return {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, "spec": {}}
+    return {"metadata": metadata, "spec": {}}
 
 
 def status_patch(kind: StatusKind[S], service: str, node: str, details: tuple[str, ...]) -> dict[str, Any]:

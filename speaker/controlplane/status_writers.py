@@ -7,21 +7,22 @@ everything again before it decides on the next write.
 from __future__ import annotations
 
 import math
-import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import Final, Generic
+from typing import Any, Final, Generic
 
 import trio
 
 from crier.election.cluster_state import ObjectsByService
 from crier.kube import resources
-from crier.kube.client import AlreadyExists, Api, ApiError, Conflict, NotFound, PatchType
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import Condition, ConfigurationState, condition_document
 from crier.kube.watch import Mirror
+from crier.kube.watch_events import Change
 from crier.ops import logs
 from crier.ops.backoff import backoff
 from crier.ops.wakeup import Wakeup
@@ -43,8 +44,7 @@ from speaker.settings import Settings
 log = logs.get(__name__)
 
 WATCH_TIMEOUT: Final = 5.0
-"""Longest time in seconds until the watch reports a write of this speaker.  Afterwards the writer uses the
-state that the watch reports, because the object may have been changed or deleted since."""
+"""Longest time in seconds until the watch reports a write of this speaker."""
 CONFLICT_PAUSE: Final = 0.2
 """Seconds until the next attempt after another client changed the object first."""
 SERVICES_PER_TURN: Final = 100
@@ -63,7 +63,6 @@ class Writer(ABC):
         self._namespace = settings.namespace
         self._wakeup = Wakeup()
         self._on_error = on_error
-        self._rng = random.Random()
         self.pod: PodReference | None = None
         """The speaker's Pod, if it is known."""
 
@@ -84,7 +83,7 @@ class Writer(ABC):
                 failures += 1
                 self._on_error(self.kind)
                 log.warning("status_not_written", kind=self.kind, error=problem, failures=failures)
-                await trio.sleep(backoff(failures, self._rng))
+                await trio.sleep(backoff(failures))
                 until = trio.current_time()
 
     @abstractmethod
@@ -121,7 +120,6 @@ class ServiceStatusWriter(Writer, Generic[S]):
         self._announced: Mapping[str, tuple[str, ...]] = {}
         self._others: Mapping[str, str] = {}
         self._objects: ObjectsByService[S] = ObjectsByService()
-        self._unconfirmed: _UnconfirmedWrites[S] = _UnconfirmedWrites()
         self._create_backoff = CreateBackoff(kind.max_create_pause)
         self._due: set[str] = set()
         """Services to check.  Only those that changed, because a cluster may have 10,000 Services."""
@@ -131,7 +129,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
     async def write(self) -> float:
         now = trio.current_time()
         retries = {service for service, at in self._retry_at.items() if at <= now}
-        self._due |= retries | self._unconfirmed.expired(now)
+        self._due |= retries
         for service in retries:
             del self._retry_at[service]
         checked = 0
@@ -145,7 +143,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
             checked += 1
             if checked % SERVICES_PER_TURN == 0:
                 await trio.lowlevel.checkpoint()
-        return min([self._unconfirmed.next_expiry(), *self._retry_at.values()])
+        return min(self._retry_at.values(), default=math.inf)
 
     def _read(self) -> bool:
         """Add to `_due` the Services that have changed since the last call.
@@ -170,111 +168,40 @@ class ServiceStatusWriter(Writer, Generic[S]):
         """Perform the next write for one Service.  Raises ApiError."""
         now = trio.current_time()
         kind, details = self._status_kind, self._announced.get(service)
-        existing = self._unconfirmed.apply(service, self._objects.groups.get(service, ()), now)
         node, pod = self._others.get(service, self._node), self.pod
         if node != self._node:  # the object may still belong to the pod of the other speaker
             pod = None
-        action = next_action(kind, details, existing, node, pod)
+        action = next_action(kind, details, self._objects.groups.get(service, ()), node, pod)
         try:
             match action:
                 case Create():
                     if (ready_at := self._create_backoff.ready_at(service)) > now:
                         self._retry_at[service] = ready_at
                         return
-                    await self._create(service)
-                    self._due.add(service)  # its status is the next write
+                    body = new_object(kind, service, node, self.pod)
+                    answer = await self._api.create(kind.resource, body, namespace=self._namespace)
+                    self._mirror.record_answer(answer)  # so its status is the next write
+                    self._create_backoff.record_created(service, trio.current_time())
                 case Update(status) if details is not None:
-                    await self._update(service, status, details)
+                    await self._update(status, status_patch(kind, service, node, details))
                 case Delete(status):
-                    await self._delete(service, status)
-                    self._due.add(service)
-        except (NotFound, Conflict, DecodeError) as problem:
+                    await self._api.delete(
+                        kind.resource, status.name, namespace=self._namespace, uid=status.uid
+                    )
+                    self._mirror.apply(Change(status.key, None))
+        except (NotFound, Conflict) as problem:
             log.debug("status_changed_by_another_client", service=service, error=problem)
-            if isinstance(problem, NotFound):
-                self._unconfirmed.forget(service)
             self._retry_at[service] = trio.current_time() + CONFLICT_PAUSE
 
-    async def _create(self, service: str) -> None:
-        kind = self._status_kind
-        body = new_object(kind, service, self._others.get(service, self._node), self.pod)
-        created = kind.decode(await self._api.create(kind.resource, body, namespace=self._namespace))
-        self._create_backoff.record_created(service, trio.current_time())
-        self._record_written(service, created.name, None, created)
-
-    async def _update(self, service: str, status: S, details: tuple[str, ...]) -> None:
+    async def _update(self, status: S, patch: Mapping[str, Any]) -> None:
         resource = self._status_kind.resource
         if self.pod is not None and self.pod.uid not in status.owner_uids:
             owned = {"metadata": {"ownerReferences": [self.pod.to_json()]}}
             await self._api.patch(resource, status.name, owned, namespace=self._namespace)
-        shown = self._shown(status.name)
-        patch = status_patch(self._status_kind, service, self._others.get(service, self._node), details)
-        raw = await self._api.patch(
+        answer = await self._api.patch(
             resource, status.name, patch, namespace=self._namespace, subresource="status"
         )
-        self._record_written(service, status.name, shown, self._status_kind.decode(raw))
-
-    async def _delete(self, service: str, status: S) -> None:
-        shown = self._shown(status.name)
-        resource = self._status_kind.resource
-        await self._api.delete(resource, status.name, namespace=self._namespace, uid=status.uid)
-        self._record_written(service, status.name, shown, None)
-
-    def _shown(self, name: str) -> S | None:
-        return self._mirror.objects.get(f"{self._namespace}/{name}")
-
-    def _record_written(self, service: str, name: str, before: S | None, written: S | None) -> None:
-        """Record a write, unless the watch has reported a newer object during the request."""
-        if self._shown(name) is before:
-            self._unconfirmed.record(service, name, before, written, trio.current_time())
-
-
-class _UnconfirmedWrites(Generic[S]):
-    """Writes of this speaker that the watch has not reported yet.
-
-    Without this record, the writer would repeat each write.
-    """
-
-    def __init__(self) -> None:
-        self._writes: dict[str, dict[str, tuple[S | None, S | None, float]]] = {}
-        """For each Service and object name: the object before and after the write, and the expiry time."""
-
-    def record(self, service: str, name: str, before: S | None, written: S | None, now: float) -> None:
-        """Record a write.  `written`: the object after the write, or None if it was deleted."""
-        self._writes.setdefault(service, {})[name] = (before, written, now + WATCH_TIMEOUT)
-
-    def forget(self, service: str) -> None:
-        self._writes.pop(service, None)
-
-    def next_expiry(self) -> float:
-        expiries = (expiry for writes in self._writes.values() for _, _, expiry in writes.values())
-        return min(expiries, default=math.inf)
-
-    def expired(self, now: float) -> set[str]:
-        """Return the Services with a write that the watch has not reported in time."""
-        return {
-            service
-            for service, writes in self._writes.items()
-            if any(expiry <= now for _, _, expiry in writes.values())
-        }
-
-    def apply(self, service: str, shown: Iterable[S], now: float) -> list[S]:
-        """Return the Service's objects, including changes that the watch has not reported yet.
-
-        `shown`: the objects as the watch reported them.
-        """
-        objects = {status.name: status for status in shown}
-        writes = self._writes.pop(service, {})
-        pending = {
-            name: write for name, write in writes.items() if now < write[2] and objects.get(name) is write[0]
-        }
-        if pending:
-            self._writes[service] = pending
-        for name, (_, written, _) in pending.items():
-            if written is None:
-                objects.pop(name, None)
-            else:
-                objects[name] = written
-        return list(objects.values())
+        self._mirror.record_answer(answer)
 
 
 class ConfigurationStateWriter(Writer):
@@ -328,15 +255,12 @@ class ConfigurationStateWriter(Writer):
 
     async def _write_status(self, name: str, condition: Condition) -> None:
         kind = resources.CONFIGURATION_STATES
-        await self._api.patch(
+        await self._api.apply(
             kind,
-            name,
             condition_document(name, self._namespace, condition, datetime.now(UTC)),
             namespace=self._namespace,
             subresource="status",
-            kind=PatchType.APPLY,
             field_manager=configstate.FIELD_MANAGER,
-            force=True,
         )
         await self._api.patch(
             kind,
@@ -358,7 +282,6 @@ async def find_pod(api: Api, settings: Settings) -> PodReference | None:
         log.warning("own_pod_unknown", why=why)
         return None
     failures = 0
-    rng = random.Random()
     while True:
         try:
             raw = await api.get(resources.PODS, settings.pod_name, namespace=settings.namespace)
@@ -371,4 +294,4 @@ async def find_pod(api: Api, settings: Settings) -> PodReference | None:
         except (ApiError, DecodeError) as problem:
             failures += 1
             log.warning("own_pod_not_read", error=problem, failures=failures)
-            await trio.sleep(backoff(failures, rng))
+            await trio.sleep(backoff(failures))

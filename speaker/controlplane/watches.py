@@ -24,7 +24,7 @@ from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
-from crier.kube.model.node_record import NodeRecord, combine
+from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
 from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
 from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
@@ -37,7 +37,6 @@ from crier.kube.watch import Mirror, watch
 from speaker.controlplane.bgp.config import BgpObjects, Fault
 from speaker.controlplane.bgp.passwords import PasswordSecrets
 from speaker.controlplane.endpoint_table import EndpointTable
-from speaker.controlplane.node_record import SELECTOR
 from speaker.controlplane.overwritten_statuses import OverwrittenStatuses
 from speaker.settings import BgpType, Settings
 
@@ -90,7 +89,12 @@ class Watches:
         self._endpoints = EndpointTable(self.slices, self.nodes)
         self._overwritten = OverwrittenStatuses()
         self._views = 0
-        self._node_facts = _NodeFacts(self.nodes, self.node_records, self.config_states)
+        self._configuration: Configuration | None = None
+        """The configuration for which the next three were found."""
+        self.claimed_addresses: Mapping[Address, NodeAddress] = {}
+        """The addresses that lie in a pool, and that a speaker claims for its node."""
+        self._node_addresses: Mapping[Address, NodeAddress] = {}
+        self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
         self._records: frozenset[NodeRecord] = frozenset()
 
     @property
@@ -205,17 +209,42 @@ class Watches:
         pools = configuration.pools if configuration is not None else None
         changed = self._overwritten.update(self.services.take_changes(), self.services.objects, pools)
         changed |= self._endpoints.update()
+        self._read_node_facts(configuration)
         self._views += 1
         return ClusterView(
             {**self.services.objects, **self._overwritten.restored},
             dict(self._endpoints.by_service),
             nodes,
             configuration,
-            self._node_facts.find(configuration),
+            self._node_addresses,
             metallb_election,
-            self._node_facts.subnets,
+            self._subnets,
             ChangeSet(self._views, changed),
         )
+
+    def _read_node_facts(self, configuration: Configuration | None) -> None:
+        """Find the subnets of the nodes, and the addresses that lie in a pool although they belong to a node.
+
+        Search only after a change.
+        """
+        mirrors: tuple[Mirror[Any], ...] = self.nodes, self.node_records, self.config_states
+        changed = {key for mirror in mirrors for key in mirror.take_changes()}
+        if not changed and configuration is self._configuration:
+            return
+        nodes, records = self.nodes.objects, self.find_records()
+        if changed:
+            # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
+            # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
+            known = {node: subnets for node, subnets in self._subnets.items() if node in nodes}
+            self._subnets = {**known, **find_node_subnets(nodes, records)}
+        if configuration is not None:
+            self._configuration = configuration
+            claimed = find_node_addresses((), records)
+            confirmed = find_confirmed_addresses(nodes.values(), records)
+            self.claimed_addresses, self._node_addresses = (
+                {each: user for each, user in found.items() if configuration.pools.containing(each)}
+                for found in (claimed, confirmed)
+            )
 
     def has_overwritten_status(self, service: str) -> bool:
         """Return whether another load balancer has written into the Service's status."""
@@ -231,11 +260,6 @@ class Watches:
             *(each.spec for each in self.bgp_advertisements.objects.values()),
         ]
         return self._labels.need(key for spec in specs for key in label_keys(spec.service_selectors))
-
-    @property
-    def claimed_addresses(self) -> Mapping[Address, NodeAddress]:
-        """The addresses of the last view that lie in a pool, and that a speaker claims for its node."""
-        return self._node_facts.claimed
 
     def configuration_errors(self) -> dict[str, str]:
         """Return the IPAddressPools and L2Advertisements that could not be decoded, and why."""
@@ -297,41 +321,3 @@ class Watches:
                     yield pod.node_name, str(ip_address(pod.ip))
                 except ValueError:
                     continue
-
-
-class _NodeFacts:
-    """Finds the subnets of the nodes, and the addresses that lie in a pool although they belong to a node.
-
-    Searches only after a change.
-    """
-
-    def __init__(
-        self, nodes: Mirror[Node], records: Mirror[NodeRecord], states: Mirror[ConfigurationState]
-    ) -> None:
-        self._nodes = nodes
-        self._records = records
-        self._states = states
-        self._configuration: Configuration | None = None
-        self._found: Mapping[Address, NodeAddress] = {}
-        self.claimed: Mapping[Address, NodeAddress] = {}
-        self.subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
-        """See `ClusterView.subnets`."""
-
-    def find(self, configuration: Configuration | None) -> Mapping[Address, NodeAddress]:
-        """Return `ClusterView.node_addresses`."""
-        changed = self._nodes.take_changes() | self._records.take_changes() | self._states.take_changes()
-        if not changed and configuration is self._configuration:
-            return self._found
-        records = combine(self._records.objects.values(), self._states.objects.values())
-        if changed:
-            # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
-            # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
-            known = {node: subnets for node, subnets in self.subnets.items() if node in self._nodes.objects}
-            self.subnets = {**known, **find_node_subnets(self._nodes.objects, records)}
-        if configuration is not None:
-            self._configuration = configuration
-            pools, nodes = configuration.pools, self._nodes.objects.values()
-            claimed, confirmed = find_node_addresses((), records), find_confirmed_addresses(nodes, records)
-            self.claimed = {each: user for each, user in claimed.items() if pools.containing(each)}
-            self._found = {each: user for each, user in confirmed.items() if pools.containing(each)}
-        return self._found

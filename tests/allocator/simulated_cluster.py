@@ -18,8 +18,9 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node import Node
-from crier.kube.model.pool import Pool, PoolObject, parse_pools
+from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.service import Service, ServicePort
+from tests.strict import strict
 
 EVERYWHERE = (L2Advertisement(name="all"),)
 """Announces the addresses of all pools on all nodes."""
@@ -46,7 +47,7 @@ def pool(name: str, *addresses: str, **spec: Any) -> PoolObject:
 
 
 def pools(*objects: PoolObject) -> tuple[Pool, ...]:
-    return parse_pools(objects)
+    return strict(read_pools(objects))
 
 
 CLUSTER_IPS = {"v4": ("10.96.0.1",), "v6": ("fd00::1",), "dual": ("10.96.0.1", "fd00::1")}
@@ -93,7 +94,7 @@ class SimulatedCluster:
 
     def set_pools(self, *objects: PoolObject) -> Self:
         """Replace all pools.  Raises ConfigError and changes nothing if they are invalid."""
-        parsed = parse_pools(objects)
+        parsed = strict(read_pools(objects))
         self.objects = {pool.name: pool for pool in objects}
         self.allocator.configure(parsed, self.now)
         if self.placement is not None:
@@ -135,7 +136,7 @@ class SimulatedCluster:
         self.under_way.clear()
         configured, self.allocator = self.allocator.configured, Allocator()
         self.allocator.set_namespaces(self.namespaces)
-        pools = parse_pools(self.objects.values())
+        pools = strict(read_pools(self.objects.values()))
         if configured:
             self.allocator.configure(pools, self.now)
         if self.placement is not None:

@@ -11,7 +11,6 @@ import pytest
 
 from allocator import config_status_writer
 from crier.kube import resources
-from crier.kube.client import PatchType
 from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
@@ -194,15 +193,16 @@ async def test_configuration_findings_appear_and_disappear(opened: Opened) -> No
 async def test_the_condition_of_older_controllers_is_removed() -> None:
     """MetalLB has no such condition, and its tests compare whole objects."""
     async with open_cluster() as cluster:
-        kind = resources.CONFIGURATION_STATES
-        body = {"apiVersion": kind.api_version, "kind": kind.kind, "metadata": {"name": "controller"}}
+        body = {"metadata": {"name": "controller"}}
         await cluster.api.create(resources.CONFIGURATION_STATES, body, namespace=SYSTEM)
         former = Condition("configurationReviewed", "True", "Reconciled")
-        await cluster.api.patch(
-            resources.CONFIGURATION_STATES, "controller",
+        await cluster.api.apply(
+            resources.CONFIGURATION_STATES,
             condition_document("controller", SYSTEM, former, datetime.now(UTC)),
-            namespace=SYSTEM, subresource="status", kind=PatchType.APPLY, field_manager="configurationReview",
-        )  # fmt: skip
+            namespace=SYSTEM,
+            subresource="status",
+            field_manager="configurationReview",
+        )
         async with open_controller(cluster):
             await cluster.until(lambda: cluster.state().get("result") == "Valid")
             await cluster.until(

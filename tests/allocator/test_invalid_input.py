@@ -15,8 +15,8 @@ import msgspec
 import pytest
 import yaml
 
-from allocator.speaker_config_validation import check_peers
-from crier.kube.model.advertisement import L2AdvertisementObject, parse_l2_advertisements
+from allocator.speaker_config_validation import find_peer_errors
+from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import (
     ADDRESS_POOL,
     ALLOCATED_FROM,
@@ -26,16 +26,17 @@ from crier.kube.model.annotations import (
     PREFIX,
     deprecated,
 )
-from crier.kube.model.bfdprofile import BfdProfileObject, parse_bfd_profiles
-from crier.kube.model.bgpadvertisement import BgpAdvertisementObject, parse_bgp_advertisements
+from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles
+from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.community import CommunityObject, parse_communities
-from crier.kube.model.errors import ConfigError, DecodeError
-from crier.kube.model.pool import PoolObject, parse_pools
+from crier.kube.model.community import CommunityObject, read_communities
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.secret import Secret
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
 from tests.allocator.service_cases import lb
 from tests.allocator.simulated_cluster import pool, simulate
+from tests.strict import ConfigError, read_attached, strict
 
 CRDS: Final = Path(__file__).parents[2] / "manifests" / "chart" / "files" / "crds"
 POOL: Final = {"addresses": ["192.0.2.0/24"]}
@@ -46,29 +47,28 @@ Parse = Callable[[bytes], object]
 
 
 def _pool(raw: bytes) -> object:
-    return parse_pools([PoolObject.decode(raw)])
+    return strict(read_pools([PoolObject.decode(raw)]))
 
 
 def _l2(raw: bytes) -> object:
-    return parse_l2_advertisements([L2AdvertisementObject.decode(raw)])
+    return strict(read_l2_advertisements([L2AdvertisementObject.decode(raw)]))
 
 
 def _bgp(raw: bytes) -> object:
-    pools = parse_pools([pool("p", "192.0.2.0/24")])
-    return parse_bgp_advertisements([BgpAdvertisementObject.decode(raw)], pools, {}, {})
+    pools = strict(read_pools([pool("p", "192.0.2.0/24")]))
+    return read_attached([BgpAdvertisementObject.decode(raw)], pools, {}, {})
 
 
 def _peer(raw: bytes) -> object:
-    check_peers([BgpPeerObject.decode(raw)])
-    return None
+    return strict((None, find_peer_errors([BgpPeerObject.decode(raw)])))
 
 
 def _bfd(raw: bytes) -> object:
-    return parse_bfd_profiles([BfdProfileObject.decode(raw)])
+    return strict(read_bfd_profiles([BfdProfileObject.decode(raw)]))
 
 
 def _community(raw: bytes) -> object:
-    return parse_communities([CommunityObject.decode(raw)])
+    return strict(read_communities([CommunityObject.decode(raw)]))
 
 
 def problems_of(parse: Parse, raw: bytes) -> list[str]:

@@ -10,24 +10,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from allocator.address_range import AddressRange
 from allocator.ipam import (
     NO_KEY,
-    AddressRange,
     AllocationTable,
     Assignment,
     AssignmentError,
-    Port,
+    ServicePort,
     SharingKey,
 )
 from allocator.status_document import MAX_INT64, capacity
 from tests.allocator.simulated_cluster import pool, pools
 
-HTTP, HTTPS = Port("TCP", 80), Port("TCP", 443)
-NOTHING: frozenset[Port] = frozenset()
+HTTP, HTTPS = ServicePort("TCP", 80), ServicePort("TCP", 443)
+NOTHING: frozenset[ServicePort] = frozenset()
 
 
 def assignment(
-    service: str, *texts: str, key: SharingKey = NO_KEY, ports: frozenset[Port] = frozenset({HTTP})
+    service: str, *texts: str, key: SharingKey = NO_KEY, ports: frozenset[ServicePort] = frozenset({HTTP})
 ) -> Assignment:
     return Assignment(service, "p", tuple(ip_address(text) for text in texts), ports, key)
 
@@ -191,7 +191,7 @@ def test_the_lowest_shareable_address_is_found(rng: random.Random) -> None:
     addresses = [ip_address(f"192.0.2.{number}") for number in range(8)]
     for number in range(60):
         name, key = f"s{number}", SharingKey(rng.choice(["", "k", "l"]))
-        ports = frozenset(Port("TCP", port) for port in rng.sample(range(4), rng.randint(1, 2)))
+        ports = frozenset(ServicePort("TCP", port) for port in rng.sample(range(4), rng.randint(1, 2)))
         fitting = (ip for ip in addresses if not table.find_conflict(ip, name, ports, key))
         expected = next(fitting, None)
         assert table.lowest("p", 4, name, ports, key) == expected

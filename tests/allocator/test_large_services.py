@@ -15,7 +15,7 @@ from crier.election.candidates import ServiceOptions
 from crier.kube.client import Api
 from crier.kube.events import BURST, Recorder
 from crier.kube.model.service import ServicePort
-from crier.kube.watch import Change
+from crier.kube.watch_events import Change
 from tests.allocator.simulated_cluster import pool, service, simulate
 
 ONLY = pool("only", "192.0.2.0/32")

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import time
-from functools import partial
 from ipaddress import ip_address
 
 from allocator.node_addresses import FORMER_TIME, ReservedNodeAddresses
 from crier.kube import resources
-from crier.kube.client import PatchType
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
@@ -42,8 +40,7 @@ def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None
 
 async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
     body = record_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
-    apply = partial(cluster.api.patch, resources.LEASES, "speaker-a", body, namespace=SYSTEM)
-    await apply(kind=PatchType.APPLY, field_manager="test", force=True)
+    await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 
 async def test_no_service_gets_an_address_that_a_node_had_a_moment_ago() -> None:

@@ -15,14 +15,15 @@ from allocator.placement import ABSENCE_TIME, MINORITY_TIME, MOVE_TIME, SETTLE_T
 from allocator.reconcile import StatusWrite
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import rank
-from crier.kube.model.advertisement import parse_l2_advertisements
+from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node import Node
-from crier.kube.model.pool import parse_pools
+from crier.kube.model.pool import read_pools
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
 from tests.speaker.controlplane.builders import ad_object, node, pool_object, service
+from tests.strict import strict
 
 NODES = tuple(f"node-{number}" for number in range(1, 6))
 POOL = "lan"
@@ -40,8 +41,8 @@ class World:
 
     def configure(self, *nodes: Node, **spec: Any) -> None:
         ads = [ad_object(**spec)] if spec.pop("announced", True) else []
-        pools = parse_pools([pool_object(POOL, "10.20.30.0/24")])
-        self.placement.configure(pools, parse_l2_advertisements(ads))
+        pools = strict(read_pools([pool_object(POOL, "10.20.30.0/24")]))
+        self.placement.configure(pools, strict(read_l2_advertisements(ads)))
         self.set_nodes(*(nodes or map(node, NODES)))
 
     def set_nodes(self, *nodes: Node, minority: str = "") -> None:

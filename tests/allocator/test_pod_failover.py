@@ -14,9 +14,10 @@ import pytest
 import trio
 import trio.testing
 
-from allocator import pod_failover
+from allocator import pod_failover, pod_policies
 from allocator.node_failures import MAX_TIME_DIFFERENCE, REPORT_LIFETIME
-from allocator.pod_failover import POLICIES, SHORT_FAILURE, ObservedTransport, PodFailover
+from allocator.pod_failover import SHORT_FAILURE, ObservedTransport, PodFailover
+from allocator.pod_policies import POLICIES
 from allocator.pod_readiness import REASON
 from allocator.settings import parse
 from crier.kube.access import AnonymousAccess
@@ -393,8 +394,8 @@ async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
 
 
 async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pod_failover, "POLICY_PATIENCE", -1.0)
-    monkeypatch.setattr(pod_failover, "POLICY_INTERVAL", 0.01)
+    monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
+    monkeypatch.setattr(pod_policies, "POLICY_INTERVAL", 0.01)
     async with open_world() as world:
         await world.cluster.api.delete(ADMISSION_POLICY_BINDINGS, f"{POLICIES[1]}.{SYSTEM}")
         async with running(world) as failover:
@@ -411,9 +412,9 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
 
 async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     """The controller tries it, at the start and later, and goes on trying."""
-    monkeypatch.setattr(pod_failover, "POLICY_PATIENCE", -1.0)
-    monkeypatch.setattr(pod_failover, "POLICY_INTERVAL", 0.01)
-    monkeypatch.setattr(pod_failover, "RECHECK_INTERVAL", 0.01)
+    monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
+    monkeypatch.setattr(pod_policies, "POLICY_INTERVAL", 0.01)
+    monkeypatch.setattr(pod_policies, "RECHECK_INTERVAL", 0.01)
     async with open_world() as world:
         api = world.cluster.api
         only_audits = {"spec": {"validationActions": ["Audit"]}}

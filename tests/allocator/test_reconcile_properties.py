@@ -20,14 +20,14 @@ from allocator.reconcile import StatusWrite, addresses_in
 from allocator.request import ports_of, read_request, sharing_key
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
-from crier.kube.model.errors import ConfigError
-from crier.kube.model.pool import PoolIndex, parse_pools
+from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service, ServicePort
 from crier.kube.model.states import ServiceL2Status
 from speaker.controlplane.l2_plan import PlannedService
 from tests.allocator.simulated_cluster import SimulatedCluster, make_placement, pool, service
 from tests.speaker.controlplane.builders import ad_object, configuration
 from tests.speaker.controlplane.simulated_speaker import SimulatedSpeaker
+from tests.strict import ConfigError, strict
 
 # Few names and addresses, so that conflicts are frequent.
 NAMES = st.sampled_from(["a", "b", "c", "d", "e", "f"])
@@ -307,7 +307,7 @@ class Cluster(RuleBasedStateMachine):
         if not world.allocator.configured:
             return
         ledger = world.allocator.table
-        index = PoolIndex(parse_pools(world.objects.values()))
+        index = PoolIndex(strict(read_pools(world.objects.values())))
         statuses = {
             name: found for name, found in world.statuses().items() if world.services[name].is_load_balancer
         }

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from allocator.ipam import AllocationTable, Assignment, Port, SharingKey
-from crier.kube.model.errors import ConfigError
+from allocator.ipam import AllocationTable, Assignment, SharingKey
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
+from tests.strict import ConfigError
 
 PAIR = pool("pair", "192.0.2.0/31")
 ONLY = pool("only", "192.0.2.0/32")
@@ -294,7 +294,7 @@ def test_many_ports_are_compared_quickly() -> None:
     assert CountedPort.compared < 20 * 8000
 
 
-class CountedPort(Port):
+class CountedPort(ServicePort):
     compared = 0
 
     def __lt__(self, other: object) -> bool:

@@ -15,14 +15,15 @@ from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.node import Node
-from crier.kube.model.pool import PoolIndex, parse_pools
+from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.resources import Resource
 from tests.allocator.clusters import SYSTEM
 from tests.allocator.simulated_cluster import pool
+from tests.strict import strict
 
 POOL_OBJECTS = (pool("p", "192.0.2.0/28"), pool("q", "198.51.100.0/24"))
-POOLS = PoolIndex(parse_pools(POOL_OBJECTS))
+POOLS = PoolIndex(strict(read_pools(POOL_OBJECTS)))
 NODES = (Node(name="a", labels={"rack": "1"}), Node(name="b", labels={"rack": "2"}))
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
 KINDS: dict[str, tuple[str, Any, Resource]] = {
@@ -167,7 +168,7 @@ def test_an_object_that_cannot_be_decoded() -> None:
 def test_settings_that_are_rarely_meant() -> None:
     pools = (pool("p", "172.30.1.200/28"), pool("q", "192.0.2.0/24"))
     node = Node(name="n", internal_ips=("192.0.2.11",))
-    findings = validate(ConfigObjects(pools=pools, nodes=(node,)), PoolIndex(parse_pools(pools)))
+    findings = validate(ConfigObjects(pools=pools, nodes=(node,)), PoolIndex(strict(read_pools(pools))))
     assert [finding.reason for finding in findings] == [LIKELY_MISTAKE] * 2
     first, second = (str(finding) for finding in findings)
     assert first.startswith(

@@ -34,7 +34,7 @@ from allocator.webhook.reviews import (
 )
 from crier.kube.client import Api
 from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES
-from crier.ops.metrics_server import load_pem
+from crier.ops.tls import load_pem
 from lab.api import open_api
 from tests.allocator.clusters import SYSTEM
 
@@ -77,8 +77,8 @@ def ask(
     for other, other_name, other_spec in existing:
         (resource,) = [resource_kind for resource_kind in DECODERS if resource_kind.kind == KINDS[other][0]]
         there[resource].append(DECODERS[resource](msgspec.json.encode(thing(other, other_name, other_spec))))
-    body = b"" if spec is None else msgspec.json.encode(thing(kind, name, spec))
-    return review(rule, AdmissionRequest("v", "u", operation, namespace, name, body), there, SYSTEM)
+    body = msgspec.Raw(msgspec.json.encode(None if spec is None else thing(kind, name, spec)))
+    return review(rule, AdmissionRequest("u", operation, namespace, name, body), there, SYSTEM)
 
 
 GOOD_POOL = ("ipaddresspool", "good", {"addresses": ["192.0.2.0/28"]})

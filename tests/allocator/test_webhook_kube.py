@@ -22,7 +22,7 @@ from allocator.webhook.certificates import AUTHORITY_LIFETIME, LIFETIME, renew
 from crier.kube.client import Api
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import Transport
-from crier.ops.metrics_server import Tls
+from crier.ops.tls import Tls
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import RestError

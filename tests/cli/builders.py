@@ -39,7 +39,7 @@ def pod(
 ) -> ProgramPod:
     return ProgramPod(
         name=f"{component}-{of}", component=component, node=of, ip="192.0.2.1", phase="Running", ready=ready,
-        restarts=0, arguments=tuple(arguments), environment=(),
+        restarts=0, arguments=tuple(arguments),
     )  # fmt: skip
 
 

@@ -374,7 +374,7 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
     )
     checks = examine(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
-    assert service.text == f"{WEB} of default/web is also an address of node iris2 (interface eth1)"
+    assert service.text == f"{WEB}: it is also an address of node iris2 (interface eth1)"
     assert service.advice.endswith(f"ip address del {WEB} dev eth1")
     assert pool.text == "10.20.30.7 of pool default is also an address of node iris2 (interface eth0)"
     (vip,) = vip_lines(cluster(states=(state,)))
@@ -391,16 +391,19 @@ def test_a_second_node_that_answers_is_named() -> None:
 def test_a_router_with_proxy_arp() -> None:
     state = with_report(with_host(cluster(), "iris2", routes=routes(LAN)), claimed_by=MAC)
     check = only(examine(state), "duplicates")
-    assert check.text == f"router 10.20.30.254 ({MAC}) also answers for {WEB}"
+    assert check.text == f"{WEB}: router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
     assert "proxy_arp=0" in check.advice
+    (vip,) = vip_lines(state)
+    assert vip.cause.remedy == check.advice, "crier status has the same remedy"
 
 
-def test_a_host_that_answers_for_several_vips_may_be_a_router() -> None:
+def test_another_host_may_be_a_router_or_another_cluster() -> None:
     two = {"web": (WEB,), "mail": ("10.20.30.2",)}
-    check = only(examine(with_report(cluster(two), answered_by=(MAC,))), "duplicates")
-    assert "proxy ARP" in check.advice
-    check = only(examine(with_report(cluster(), answered_by=(MAC,))), "duplicates")
-    assert "MAC table" in check.advice
+    state = with_report(cluster(two), answered_by=("iris1", MAC), anomaly="answered_twice")
+    check = only(examine(state), "duplicates")
+    assert check.text == f"{WEB}, 10.20.30.2: host {MAC}: it uses addresses of Services"
+    for words in ("MAC table", "proxy ARP", "another load balancer or cluster"):
+        assert words in check.advice
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:

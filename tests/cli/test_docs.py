@@ -28,10 +28,10 @@ from crier.inspect.overview import (
     PoolLine,
     Problem,
     SessionLine,
+    VersionLine,
     VipLine,
 )
 from crier.inspect.records import Event
-from crier.inspect.versions import VersionLine
 from tests.cli.conftest import Stage
 from tests.cli.test_verbs import TIMEOUT, crier
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -11,7 +12,7 @@ import trio.testing
 
 from crier.cli import _drain_routes as routes
 from crier.cli._command import Command
-from crier.cli._drain_steps import POLL_INTERVAL
+from crier.cli._drain_steps import INVISIBLE, POLL_INTERVAL, Result, wait
 from crier.inspect.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import Unreachable
@@ -69,7 +70,16 @@ async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
 async def test_nodes_with_unknown_routes_have_the_reason() -> None:
     client, speakers = command({"a": [RoutesDocument("a", False)], "b": ["no answer"]})
     state = await routes.read_announcements(client, speakers, (WEB,))
-    assert state.errors == {"a": routes.INVISIBLE, "b": "no answer"}
+    assert state.errors == {"a": INVISIBLE, "b": "no answer"}
+
+
+async def wait_for_others(client: Command, speakers: tuple[Speaker, ...], patience: float) -> Result:
+    """Wait until all BGP peers prefer other nodes to the node `a`."""
+    return await wait(partial(routes.check_last_resort, client, speakers, GROUP, "a"), patience)
+
+
+async def wait_for_withdrawal(client: Command, speakers: tuple[Speaker, ...], patience: float) -> str:
+    return (await wait(partial(routes.check_withdrawn, client, speakers, (WEB,), "a"), patience)).fault
 
 
 async def test_it_waits_until_all_peers_prefer_other_nodes(
@@ -86,9 +96,7 @@ async def test_it_waits_until_all_peers_prefer_other_nodes(
             "b": [document("b"), document("b"), document("b"), document("b", SpeakerRoute(web, ("x",)))],
         }
     )
-    state, seconds, why = await routes.wait_until_last_resort(client, speakers, GROUP, "a", patience=10)
-    assert (why, state.others(GROUP, "a")) == ("", ("b",))
-    assert seconds == pytest.approx(3 * POLL_INTERVAL)
+    assert await wait_for_others(client, speakers, 10) == ("b", "", pytest.approx(3 * POLL_INTERVAL))
 
 
 @pytest.mark.parametrize(
@@ -108,29 +116,25 @@ async def test_the_reason_after_the_timeout(
     mine: Reply, theirs: Reply, why: str, autojump_clock: trio.testing.MockClock
 ) -> None:
     client, speakers = command({"a": [mine], "b": [theirs]})
-    _, seconds, placement = await routes.wait_until_last_resort(client, speakers, GROUP, "a", patience=3)
-    assert why in placement
-    assert seconds == pytest.approx(3, abs=POLL_INTERVAL)
+    result = await wait_for_others(client, speakers, 3)
+    assert why in result.fault
+    assert result.seconds == pytest.approx(3, abs=POLL_INTERVAL)
 
 
 async def test_it_does_not_wait_for_invisible_routes(autojump_clock: trio.testing.MockClock) -> None:
     began = trio.current_time()
     client, speakers = command({"a": [RoutesDocument("a", False)], "b": [RoutesDocument("b", False)]})
-    state, seconds, why = await routes.wait_until_last_resort(client, speakers, GROUP, "a", patience=30)
-    assert state.errors["a"] == routes.INVISIBLE
-    assert seconds < 1
-    assert why
-    assert await routes.wait_until_withdrawn(client, speakers, [GROUP], "a", patience=30) == routes.INVISIBLE
+    assert (await wait_for_others(client, speakers, 30)).fault == INVISIBLE
+    assert await wait_for_withdrawal(client, speakers, 30) == INVISIBLE
     assert trio.current_time() - began < 1
 
 
 async def test_it_waits_until_no_peer_has_the_route(autojump_clock: trio.testing.MockClock) -> None:
     route = SpeakerRoute(f"{WEB}/32", ("x",), ("x",))
     client, speakers = command({"a": [document("a", route), document("a")], "b": [document("b", route)]})
-    assert await routes.wait_until_withdrawn(client, speakers, [GROUP], "a", patience=3) == ""
+    assert await wait_for_withdrawal(client, speakers, 3) == ""
     client, speakers = command({"a": [document("a", route)]})
-    placement = await routes.wait_until_withdrawn(client, speakers, [GROUP], "a", patience=1)
-    assert placement == f"a still announces {WEB} to x"
+    assert await wait_for_withdrawal(client, speakers, 1) == f"a still announces {WEB} to x"
 
 
 # ------------------------------------------------------------------------------------------ coming back
@@ -146,13 +150,13 @@ def node_a(
     *turns: tuple[BgpPlacement, SpeakerDocument, RoutesDocument] | str,
 ) -> tuple[Command, tuple[Speaker, ...]]:
     """Return a command and the speaker `a`.  Each turn has its answers to /why, /status and /routes."""
-    asked = 0
+    asked = -1
 
     async def ask(pod: str, path: str, form: type, patience: float) -> object:
         nonlocal asked
         await trio.lowlevel.checkpoint()
-        turn = turns[min(asked // 3, len(turns) - 1)]
-        asked += 1
+        asked += path == "/why"
+        turn = turns[min(asked, len(turns) - 1)]
         if isinstance(turn, str):
             raise Unreachable(turn)
         placement, status, announced = turn
@@ -162,6 +166,13 @@ def node_a(
     state: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask))
     speakers: Any = (SimpleNamespace(node="a", pod="a", error=""),)
     return state, speakers
+
+
+async def wait_for_return(
+    client: Command, speakers: tuple[Speaker, ...], patience: float, drained: tuple[str, ...] = ()
+) -> Result:
+    """Wait until the node `a` announces the group as before a drain."""
+    return await wait(partial(routes.check_announced, client, speakers, GROUP, "a", drained), patience)
 
 
 async def test_it_waits_until_all_established_sessions_announce_it_normally(
@@ -175,25 +186,21 @@ async def test_it_waits_until_all_established_sessions_announce_it_normally(
         (PLACED, UP, document("a", SpeakerRoute(web, ("x",), ("x",)))),
         (PLACED, UP, document("a", SpeakerRoute(web, ("x",)))),
     )
-    state = await routes.wait_until_announced(client, speakers, GROUP, "a", (), patience=10)
-    assert (state.reason, state.peers) == ("", ("x", "y"))
-    assert state.seconds == pytest.approx(3 * POLL_INTERVAL)
+    assert await wait_for_return(client, speakers, 10) == ("x, y", "", pytest.approx(3 * POLL_INTERVAL))
 
 
 async def test_an_aggregate_is_normal_after_its_last_address() -> None:
     shutdown = document("a", SpeakerRoute("198.51.100.0/24", ("x",), ("x",)))
     client, speakers = node_a((PLACED, UP, shutdown))
-    state = await routes.wait_until_announced(client, speakers, GROUP, "a", ("198.51.100.7",), patience=10)
-    assert state.reason == ""
-    state = await routes.wait_until_announced(client, speakers, GROUP, "a", ("198.51.101.7",), patience=0)
-    assert state.reason == f"x is still asked to prefer other nodes for {WEB}"
+    assert (await wait_for_return(client, speakers, 10, ("198.51.100.7",))).fault == ""
+    result = await wait_for_return(client, speakers, 0, ("198.51.101.7",))
+    assert result.fault == f"x is still asked to prefer other nodes for {WEB}"
 
 
 @pytest.mark.parametrize("objection", [None, NotRouted.NO_LOCAL_ENDPOINT.text])
 async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None) -> None:
     client, speakers = node_a((BgpPlacement(objection=objection), UP, document("a")))
-    state = await routes.wait_until_announced(client, speakers, GROUP, "a", (), patience=10)
-    assert (state.reason, state.peers) == ("", ())
+    assert (await wait_for_return(client, speakers, 10))[:2] == ("", "")
 
 
 @pytest.mark.parametrize(
@@ -202,7 +209,7 @@ async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None)
         ((PLACED, UP, document("a")), f"{WEB} is not yet announced to x", True),
         ((PLACED, DOWN, document("a")), "a has no established session with x, y", True),
         ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")), "does not know yet", True),
-        ((PLACED, UP, RoutesDocument("a", False)), routes.INVISIBLE, False),
+        ((PLACED, UP, RoutesDocument("a", False)), INVISIBLE, False),
         ("refused", "the speaker on a does not answer: refused", False),
     ],
 )
@@ -213,6 +220,6 @@ async def test_the_reason_why_it_is_not_announced(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     client, speakers = node_a(turn)
-    state = await routes.wait_until_announced(client, speakers, GROUP, "a", (), patience=30)
-    assert why in state.reason
-    assert (state.seconds >= 30) == waited
+    result = await wait_for_return(client, speakers, 30)
+    assert why in result.fault
+    assert (result.seconds >= 30) == waited

@@ -11,8 +11,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from crier.cli._cluster import SHORT_TIMEOUT, ask_all
 from crier.cli._command import SLOW_AFTER, Command, report_slow_pods
-from crier.cli._drain_steps import SHORT_TIMEOUT, ask_all
 from crier.cli._output import Output
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import PodClient, Unreachable
@@ -64,7 +64,7 @@ async def test_a_pod_that_did_not_answer_before_gets_a_short_timeout(
     speaker = Speaker(pod("iris1"), error=earlier_error)
     began = trio.current_time()
     assert await ask_all(command, [speaker], "/status", SpeakerDocument) == (
-        [],
+        {},
         {"iris1": f"no answer within {timeout:g} s"},
     )
     assert trio.current_time() - began == pytest.approx(timeout)

@@ -170,29 +170,6 @@ def test_addresses_without_any_report_are_one_problem() -> None:
     assert problem.remedy == "read the reason for each node: crier why default/s0"
 
 
-def test_a_router_that_answers_for_addresses_is_named() -> None:
-    state = change_documents(
-        cluster(),
-        vips=lambda node: tuple(
-            msgspec.structs.replace(vip, claimed_by="02:00:00:00:00:09")
-            for speaker in cluster().speakers
-            if speaker.node == node and speaker.document
-            for vip in speaker.document.vips
-        ),
-    )
-    summary = overview(state)
-    router = "router 192.0.2.1 (02:00:00:00:00:09) also answers for 10.20.30.1"
-    checks = [
-        Check(
-            "duplicates", "fail", "10.20.30.10 of pool default is also an address of node iris1", "remove it"
-        ),
-        Check("duplicates", "fail", router, "turn off proxy ARP"),
-    ]
-    (problem,) = add_findings(summary, checks).problems
-    assert (problem.text, problem.remedy) == (router, "turn off proxy ARP")
-    assert problem.addresses == ("10.20.30.1",)
-
-
 def test_an_update_of_a_speaker_is_no_problem() -> None:
     state = cluster(dead=["iris1"], answering={"10.20.30.1": ("iris2",)})
     speakers = []

@@ -168,7 +168,7 @@ def test_doctor(stage: Stage) -> None:
     by_name = {check["name"]: check for check in output["checks"]}
     assert by_name["permissions"]["state"] == "ok"
     assert by_name["services"]["state"] == "fail"
-    assert by_name["services"]["advice"] == "find out why: crier why default/waits"
+    assert by_name["services"]["text"] == "default/waits: has no address: there is no controller pod"
     assert by_name["nodes"]["state"] == "skipped"
     assert sum(output["counts"].values()) == len(output["checks"])
 

@@ -17,7 +17,8 @@ from crier.cli._verify.reports import Report, VipReport, parse_log
 from crier.cli._verify.stage import Stage as VerifyStage
 from crier.cli.why import explain
 from crier.inspect.speaker_documents import BgpPlacement, ServicePlacement, WhyDocument
-from crier.kube.client import AlreadyExists, Api
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, PODS
 from lab.api import inprocess

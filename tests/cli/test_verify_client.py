@@ -54,6 +54,26 @@ def test_a_client_sees_who_answers_and_if_the_service_does() -> None:
             backend.wait()
 
 
+def test_kube_proxy_may_have_given_the_vips_to_the_clients_node() -> None:
+    """In IPVS mode, another interface of every node has them."""
+    with lan(("client", "server")) as (client, server):
+        for address, bits in zip(VIPS, (24, 64), strict=True):
+            server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
+            client.ip("address", "add", address, "dev", "lo")
+        backend = _start(server, "crier.cli._verify.backend", "80")
+        process = _start(client, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
+        assert process.stdout is not None
+        try:
+            report = wait_for(process.stdout, lambda vip: vip.connected)
+            assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
+        finally:
+            process.kill()
+            process.stdout.close()
+            process.wait()
+            backend.kill()
+            backend.wait()
+
+
 def _start(station: Station, module: str, *arguments: str) -> subprocess.Popen[bytes]:
     command = station.command(*PYTHON, module, *arguments)
     return subprocess.Popen(command, stdout=subprocess.PIPE if "client" in module else None)

@@ -70,7 +70,7 @@ def test_a_session_stays_if_frr_can_change_it(
 ) -> None:
     old, new = (build_config(render([peer(**fields)], NODE), {}) for fields in (before, after))
     running = after_changes(RunningConfig(), old)
-    lines = [line for block in changes(running, new) for line in block.lines]
+    lines = [line for block in changes(running, new) if block.daemon == BGPD for line in block.lines]
     assert ("no neighbor 10.9.0.1" not in lines) == stays
     assert lines[-1].endswith(neighbor(peer(**after)).description)
     assert changes(after_changes(running, new), new) == []

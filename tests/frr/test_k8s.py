@@ -17,7 +17,8 @@ from hypothesis import strategies as st
 
 from bgp_lite.attributes import Path as RoutePath
 from crier.kube import resources
-from crier.kube.client import AlreadyExists, Api
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.errors import DecodeError
 from crier.kube.resources import Resource

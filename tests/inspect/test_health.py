@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crier.inspect.health import FRESH, KUBE_PROXY_FRESH, Cause, Observations, Verdict, judge
+from crier.inspect.health import FRESH, KUBE_PROXY_FRESH, Cause, Observations, RouteFault, Verdict, judge
 from crier.inspect.speaker_documents import Connection, KubeProxyStatus, SpeakerVip
 from crier.kube.model.node_addresses import NodeAddress
 
@@ -211,7 +211,7 @@ def test_a_routed_address() -> None:
 
     assert routed(announced_by=("n1",)).health == "ok"
     why = "the session with tor is Active. Remedy: correct peerASN"
-    verdict = routed(unreceived={"n1": why})
+    verdict = routed(unreceived={"n1": RouteFault("tor", why)})
     assert verdict.health == "unanswered"
     assert verdict.cause
     assert verdict.cause.remedy == "correct peerASN"

@@ -10,9 +10,8 @@ import msgspec
 import pytest
 
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import Overview, VipLine, overview
+from crier.inspect.overview import Overview, VersionLine, VipLine, overview
 from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSession
-from crier.inspect.versions import VersionLine
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from tests.cli.builders import NODES, cluster, event
 from tests.speaker.controlplane.builders import ad_object
@@ -245,6 +244,19 @@ def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes(
     assert session.remedy == "configure the neighbor 192.0.2.1, 192.0.2.2, 192.0.2.3 on the router"
     assert session.addresses == ("10.20.30.1",)
     assert not any("no router" in problem.text for problem in summary.problems[1:])
+
+
+def test_the_session_with_the_services_own_peer_is_blamed() -> None:
+    """The name of another peer can begin with that of this one."""
+    state = with_sessions(cluster(), **dict.fromkeys(NODES, FULL))
+    other = msgspec.structs.replace(FULL, peer="tor-2")
+    speakers = [
+        replace(speaker, document=msgspec.structs.replace(speaker.document, bgp=(other, FULL)))
+        for speaker in state.speakers
+        if speaker.document
+    ]
+    found = overview(replace(state, speakers=tuple(speakers))).problems
+    assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
 def test_bfd_that_does_not_come_up_is_a_problem() -> None:

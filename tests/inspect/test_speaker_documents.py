@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import asdict, fields
 from typing import Any
 
 import msgspec
@@ -20,10 +19,8 @@ from crier.inspect.speaker_documents import (
     BadAnswer,
     Connection,
     HostDocument,
-    KernelRoute,
     PortCheck,
     RoutesDocument,
-    SpeakerBgpSession,
     SpeakerDocument,
     SpeakerInterface,
     SpeakerMember,
@@ -31,9 +28,7 @@ from crier.inspect.speaker_documents import (
     SpeakerVip,
     WhyDocument,
 )
-from crier.kube.model.errors import strict
-from speaker.controlplane import host, http_documents, kernel_routes
-from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane import host, http_documents
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import plan
@@ -41,6 +36,7 @@ from speaker.ipc import messages
 from speaker.ipc.messages import Hello, Members, MemberStatus
 from tests.cli.builders import NODES, cluster
 from tests.speaker.controlplane.lab import settings
+from tests.strict import strict
 
 VIP = "10.20.30.1"
 
@@ -82,12 +78,10 @@ def test_every_field_is_one_that_speakers_write() -> None:
     )
     assert ([vip.address for vip in one.vips], one.connections) == ([VIP], tried)
     assert one.services == why.services
-    session = {field.name: "" for field in fields(SessionView)}
     routes = http_documents.routes("iris1", {"tor": {parse_prefix("192.0.2.0/24"): Path()}})
     written: list[tuple[dict[str, Any], type[msgspec.Struct]]] = [
         (status, SpeakerDocument), (status["members"][0], SpeakerMember), (status["vips"][0], SpeakerVip),
-        (session, SpeakerBgpSession), (routes, RoutesDocument), (routes["routes"][0], SpeakerRoute),
-        (asdict(kernel_routes.Route("", "")), KernelRoute),
+        (routes, RoutesDocument), (routes["routes"][0], SpeakerRoute),
     ]  # fmt: skip
     for document, form in written:
         assert_written(document, form)

@@ -10,18 +10,18 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject, parse_bfd_profiles
+from crier.kube.model.bfdprofile import BfdProfile, BfdProfileObject, read_bfd_profiles
 from crier.kube.model.bgpadvertisement import (
     BgpAdvertisement,
     BgpAdvertisementObject,
-    parse_bgp_advertisements,
 )
 from crier.kube.model.bgppeer import BASIC_AUTH, BgpPeer, BgpPeerObject, read_bgp_peers
-from crier.kube.model.community import CommunityObject, CommunityValue, parse_communities, parse_value
-from crier.kube.model.errors import ConfigError, DecodeError, strict
-from crier.kube.model.pool import Pool, PoolObject, parse_pools
+from crier.kube.model.community import CommunityObject, CommunityValue, parse_value, read_communities
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.secret import Secret
 from crier.ops.duration import parse_duration
+from tests.strict import ConfigError, read_attached, strict
 
 GOOD_PEER = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}
 NODES = {"a": {"rack": "1"}, "b": {"rack": "2"}}
@@ -38,7 +38,7 @@ def peer(secrets: dict[str, Secret] | None = None, **spec: Any) -> BgpPeer:
 
 
 def pools(*addresses: str) -> tuple[Pool, ...]:
-    return parse_pools([PoolObject.decode(octets("pool", {"addresses": addresses}))])
+    return strict(read_pools([PoolObject.decode(octets("pool", {"addresses": addresses}))]))
 
 
 def ads(
@@ -47,7 +47,7 @@ def ads(
     aliases: dict[str, CommunityValue] | None = None,
 ) -> tuple[BgpAdvertisement, ...]:
     objects = [BgpAdvertisementObject.decode(octets(f"ad{n}", spec)) for n, spec in enumerate(specs)]
-    return parse_bgp_advertisements(objects, of, aliases or {}, NODES)
+    return read_attached(objects, of, aliases or {}, NODES)
 
 
 DECODERS: list[Callable[[bytes], object]] = [
@@ -84,11 +84,11 @@ def test_any_bytes_give_an_object_or_a_known_error(decode: Callable[[bytes], obj
             case BgpPeerObject() as thing:
                 strict(read_bgp_peers([thing], {}, {}))
             case BgpAdvertisementObject() as thing:
-                parse_bgp_advertisements([thing], pools("192.0.2.0/24"), {}, NODES)
+                read_attached([thing], pools("192.0.2.0/24"), {}, NODES)
             case BfdProfileObject() as thing:
-                parse_bfd_profiles([thing])
+                strict(read_bfd_profiles([thing]))
             case CommunityObject() as thing:
-                parse_communities([thing])
+                strict(read_communities([thing]))
 
 
 # -- BGPPeer
@@ -266,14 +266,16 @@ def test_the_as_path_is_lengthened() -> None:
 
 
 def test_defaults_of_a_bfd_profile() -> None:
-    found = parse_bfd_profiles([BfdProfileObject.decode(octets("b", {"receiveInterval": 50}))])
+    found = strict(read_bfd_profiles([BfdProfileObject.decode(octets("b", {"receiveInterval": 50}))]))
     assert found == {"b": BfdProfile(name="b", receive_interval=50)}
 
 
 def test_the_bounds_of_a_bfd_profile_are_valid() -> None:
     names = ("receiveInterval", "transmitInterval", "echoInterval", "detectMultiplier", "minimumTtl")
     for values in ((10, 10, 10, 2, 1), (60000, 60000, 60000, 255, 254)):
-        parse_bfd_profiles([BfdProfileObject.decode(octets("b", dict(zip(names, values, strict=True))))])
+        strict(
+            read_bfd_profiles([BfdProfileObject.decode(octets("b", dict(zip(names, values, strict=True))))])
+        )
 
 
 def test_an_alias_is_defined_only_once() -> None:
@@ -282,13 +284,15 @@ def test_an_alias_is_defined_only_once() -> None:
             octets(name, {"communities": [{"name": n, "value": v} for n, v in pairs]})
         )
 
-    assert parse_communities([community("x", ("a", "1:2")), community("y", ("b", "large:1:2:3"))]) == {
+    assert strict(read_communities([community("x", ("a", "1:2")), community("y", ("b", "large:1:2:3"))])) == {
         "a": 65538,
         "b": (1, 2, 3),
     }
     with pytest.raises(ConfigError) as caught:
-        parse_communities(
-            [community("x", ("a", "1:2")), community("y", ("a", "1:3"), ("", "1:1"), ("c", "?"))]
+        strict(
+            read_communities(
+                [community("x", ("a", "1:2")), community("y", ("a", "1:3"), ("", "1:1"), ("c", "?"))]
+            )
         )
     assert [problem.partition(": spec")[2] for problem in caught.value.problems] == [
         ".communities[0].name: duplicate definition of community 'a'",

@@ -27,20 +27,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.kube import access, transport
-from crier.kube.client import (
+from crier.kube.client import Api, PatchType
+from crier.kube.errors import (
     AlreadyExists,
-    Api,
     ApiError,
     Conflict,
     Forbidden,
     Gone,
     Invalid,
     NotFound,
-    PatchType,
     TooManyRequests,
     Unavailable,
+    api_error,
 )
-from crier.kube.errors import api_error
 from crier.kube.resources import NAMESPACES, NODES, SERVICES, Resource
 from crier.kube.transport import NoCluster, Transport, find_access
 from crier.ops.http import Handler, serve
@@ -153,18 +152,14 @@ async def test_server_side_apply() -> None:
     async with open_api(seed=1) as lab:
         api = Api.at(lab.url)
 
-        def apply(who: str, value: str, *, force: bool) -> Any:
-            body = {
-                "apiVersion": "v1",
-                "kind": "Namespace",
-                "metadata": {"name": "x", "labels": {"a": value}},
-            }
-            return api.patch(NAMESPACES, "x", body, kind=PatchType.APPLY, field_manager=who, force=force)
+        def make(value: str) -> Any:
+            metadata = {"name": "x", "labels": {"a": value}}
+            return {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}
 
-        await apply("one", "1", force=False)
+        await api.apply(NAMESPACES, make("1"), field_manager="one")
         with pytest.raises(Conflict):
-            await apply("two", "2", force=False)
-        answer = await apply("two", "2", force=True)
+            await api.patch(NAMESPACES, "x", make("2"), kind=PatchType.APPLY, field_manager="two")
+        answer = await api.apply(NAMESPACES, make("2"), field_manager="two")
         assert msgspec.json.decode(answer)["metadata"]["labels"]["a"] == "2"
         api.close()
 

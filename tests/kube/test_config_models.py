@@ -15,9 +15,8 @@ from hypothesis import strategies as st
 
 from crier.kube.model.address_ranges import parse_networks
 from crier.kube.model.addresses import Family, family_of_all, parse_address, quoted
-from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, parse_l2_advertisements
-from crier.kube.model.errors import ConfigError
-from crier.kube.model.pool import Allocation, Pool, PoolIndex, PoolObject, parse_pools, read_pools
+from crier.kube.model.advertisement import L2Advertisement, L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.pool import Allocation, Pool, PoolIndex, PoolObject, read_pools
 from crier.kube.model.selector import (
     Operator,
     Requirement,
@@ -26,6 +25,7 @@ from crier.kube.model.selector import (
     parse_selector,
     parse_selectors,
 )
+from tests.strict import ConfigError, strict
 
 
 def of_labels(labels: Mapping[str, str]) -> Selector:
@@ -149,7 +149,7 @@ def test_all_fields_of_a_pool() -> None:
     selectors = [{"matchLabels": {"x": "y"}}]
     allocation = {"priority": 3, "namespaces": ["a"], "serviceSelectors": selectors}
     more = {"autoAssign": False, "avoidBuggyIPs": True, "serviceAllocation": allocation}
-    (found,) = parse_pools([pool_object("p", "192.0.2.0-192.0.2.4", "2001:db8::/64", **more)])
+    (found,) = strict(read_pools([pool_object("p", "192.0.2.0-192.0.2.4", "2001:db8::/64", **more)]))
     assert found == Pool(
         name="p",
         networks=tuple(ip_network(each) for each in ("192.0.2.0/30", "192.0.2.4/32", "2001:db8::/64")),
@@ -191,7 +191,7 @@ def test_all_fields_of_a_pool() -> None:
 )
 def test_errors_in_pools(objects: list[PoolObject], problems: list[str]) -> None:
     with pytest.raises(ConfigError) as found:
-        parse_pools(objects)
+        strict(read_pools(objects))
     assert len(found.value.problems) == len(problems)
     for expected, problem in zip(problems, found.value.problems, strict=True):
         assert expected in problem
@@ -207,9 +207,9 @@ def test_pool_overlaps_and_pool_index(spans: list[tuple[int, int]], probe: int) 
     overlapping = any(one.overlaps(other) for at, one in enumerate(networks) for other in networks[at + 1 :])
     if overlapping:
         with pytest.raises(ConfigError, match="overlaps"):
-            parse_pools(objects)
+            strict(read_pools(objects))
         return
-    index = PoolIndex(parse_pools(objects))
+    index = PoolIndex(strict(read_pools(objects)))
     address = ip_address(f"192.0.2.{probe}")
     expected = [name for name, pool in index.pools.items() if any(address in each for each in pool.networks)]
     found = index.locate(address)
@@ -219,8 +219,8 @@ def test_pool_overlaps_and_pool_index(spans: list[tuple[int, int]], probe: int) 
 
 @given(st.integers(0, 2**12 - 1), st.integers(20, 32))
 def test_a_network_overlaps_a_pool_if_they_have_an_address_in_common(host: int, prefix: int) -> None:
-    pools = parse_pools(
-        [pool_object("a", "10.0.2.0/25", "2001:db8::/64"), pool_object("b", "10.0.9.7-10.0.9.9")]
+    pools = strict(
+        read_pools([pool_object("a", "10.0.2.0/25", "2001:db8::/64"), pool_object("b", "10.0.9.7-10.0.9.9")])
     )
     network = ip_network((int(ip_address("10.0.0.0")) + host, prefix), strict=False)
     wanted = any(each.version == 4 and each.overlaps(network) for pool in pools for each in pool.networks)
@@ -326,7 +326,7 @@ def test_the_age_of_an_object_is_that_of_its_spec() -> None:
 def test_all_fields_of_an_l2_advertisement() -> None:
     selectors = [{"matchLabels": {"x": "y"}}]
     ad = l2("a", ipAddressPools=["p"], interfaces=["eth0", "eth0", "eth1"], nodeSelectors=selectors)
-    (found,) = parse_l2_advertisements([ad])
+    (found,) = strict(read_l2_advertisements([ad]))
     assert found == L2Advertisement(
         name="a", pools=("p",), interfaces=("eth0", "eth1"), node_selectors=(of_labels({"x": "y"}),)
     )
@@ -334,13 +334,13 @@ def test_all_fields_of_an_l2_advertisement() -> None:
 
 @pytest.mark.parametrize("name", ["eth0@if5", "eth0@if5:", "eth0:", "eth0:1", "eth0"])
 def test_an_interface_can_have_the_name_that_ip_address_prints(name: str) -> None:
-    (found,) = parse_l2_advertisements([l2("a", interfaces=[name, "eth0"])])
+    (found,) = strict(read_l2_advertisements([l2("a", interfaces=[name, "eth0"])]))
     assert found.interfaces == ("eth0",)
 
 
 def test_an_empty_advertisement_selects_everything() -> None:
-    (found,) = parse_l2_advertisements([l2("a")])
-    (pool,) = parse_pools([pool_object("p", "192.0.2.0/24")])
+    (found,) = strict(read_l2_advertisements([l2("a")]))
+    (pool,) = strict(read_pools([pool_object("p", "192.0.2.0/24")]))
     assert found.selects_pool(pool)
     assert found.selects_node({})
     assert found.selects_service({})
@@ -351,7 +351,7 @@ def test_pools_are_selected_by_name_or_label() -> None:
         "metadata": {"name": "p", "namespace": "m", "labels": {"zone": "a"}},
         "spec": {"addresses": ["192.0.2.0/24"]},
     }
-    (pool,) = parse_pools([PoolObject.decode(msgspec.json.encode(body))])
+    (pool,) = strict(read_pools([PoolObject.decode(msgspec.json.encode(body))]))
     table: list[tuple[dict[str, Any], bool]] = [
         ({"ipAddressPools": ["p"]}, True),
         ({"ipAddressPools": ["gone"]}, False),
@@ -360,7 +360,7 @@ def test_pools_are_selected_by_name_or_label() -> None:
         ({"ipAddressPools": ["p"], "ipAddressPoolSelectors": [{"matchLabels": {"zone": "b"}}]}, True),
     ]
     for spec, expected in table:
-        (found,) = parse_l2_advertisements([l2("a", **spec)])
+        (found,) = strict(read_l2_advertisements([l2("a", **spec)]))
         assert found.selects_pool(pool) is expected
 
 

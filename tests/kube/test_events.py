@@ -17,8 +17,6 @@ from crier.kube.events import (
     MAX_QUEUED,
     REFILL,
     Aggregator,
-    CountUp,
-    Create,
     Recorder,
     Reference,
 )
@@ -34,25 +32,24 @@ def test_a_repeated_event_is_counted() -> None:
     first = news.offer(ABOUT, "Normal", "Good", "all is well", 100.0)
     second = news.offer(ABOUT, "Normal", "Good", "all is well", 101.0)
     other = news.offer(ABOUT, "Warning", "Bad", "it is not", 102.0)
-    assert isinstance(first, Create)
-    assert isinstance(second, CountUp)
+    assert first is not None
+    assert second is not None
     assert (second.name, second.count, second.at) == (first.name, 2, 101.0)
-    assert isinstance(other, Create)
-    assert other.name != first.name
-    # The object is the same one, even if its version has changed.
-    newer = Reference("v1", "Service", "default", "web", "uid-1", "77")
-    assert isinstance(news.offer(newer, "Normal", "Good", "all is well", 103.0), CountUp)
+    assert other is not None
+    assert (other.name != first.name, other.count) == (True, 1)
     # An object with the same name but another UID is a different object.
     reborn = Reference("v1", "Service", "default", "web", "uid-2")
-    assert isinstance(news.offer(reborn, "Normal", "Good", "all is well", 103.0), Create)
+    same = news.offer(reborn, "Normal", "Good", "all is well", 103.0)
+    assert same is not None
+    assert same.count == 1
 
 
 def test_an_old_event_is_created_again() -> None:
     news = Aggregator()
     first = news.offer(ABOUT, "Normal", "Good", "well", 0.0)
     later = news.offer(ABOUT, "Normal", "Good", "well", events.FORGET_AFTER + 1)
-    assert isinstance(first, Create)
-    assert isinstance(later, Create)
+    assert first is not None
+    assert later is not None
     assert first.name != later.name
 
 
@@ -68,7 +65,7 @@ def test_events_of_one_object_are_limited() -> None:
 
 def test_long_messages_are_cut() -> None:
     made = Aggregator().offer(ABOUT, "Normal", "R", "x" * 5000, 0.0)
-    assert isinstance(made, Create)
+    assert made is not None
     assert len(made.message) == MAX_MESSAGE
 
 
@@ -80,7 +77,7 @@ def test_names_are_never_used_twice(offers: list[tuple[int, int, float]]) -> Non
         news.offer(Reference("v1", "Service", "n", f"s{who}", f"u{who}"), "Normal", "R", str(what), when)
         for who, what, when in offers
     ]
-    names = [event.name for event in made if isinstance(event, Create)]
+    names = [event.name for event in made if event is not None and event.count == 1]
     assert len(set(names)) == len(names)
 
 

@@ -168,7 +168,7 @@ def test_no_error_shows_a_token(token: str, home: Path) -> None:
             assert SECRET not in repr(seen) + str(seen)
             seen = seen.__cause__ or (None if seen.__suppress_context__ else seen.__context__)
     with pytest.raises(Unavailable) as refusal:
-        Transport(AnonymousAccess("http://127.0.0.1:1")).fetch("/", headers={"X": token}, timeout=1)
+        Transport(AnonymousAccess("http://127.0.0.1:1")).request("GET", "/", headers={"X": token}, timeout=1)
     assert SECRET not in str(refusal.value)
 
 

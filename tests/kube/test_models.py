@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crier.kube.client import decode_page
 from crier.kube.errors import Unavailable
 from crier.kube.model import wire
 from crier.kube.model.advertisement import L2AdvertisementObject
@@ -27,6 +26,7 @@ from crier.kube.model.pool import PoolObject
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from crier.kube.model.states import Condition, ConfigurationState, Result, ServiceL2Status, judge
+from crier.kube.pages import decode_page
 
 Decode = Callable[[bytes], object]
 
@@ -309,6 +309,7 @@ def test_a_pool_with_an_incomplete_status() -> None:
     )
     assert found.counters is not None
     assert found.counters.available_ipv6 == -1, "what is missing equals no count, so it is written"
+    assert PoolObject.decode(encode({"metadata": {"name": "p", "namespace": "n"}})).counters is None
 
 
 def test_a_page_keeps_the_json_of_its_items() -> None:

@@ -24,7 +24,8 @@ from crier.kube.model.service import Service
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, SERVICES
 from crier.kube.selected_labels import SelectedLabels
-from crier.kube.watch import MAX_DELETED, Change, EventDecoder, Mirror, version_number, watch
+from crier.kube.watch import MAX_DELETED, Mirror, watch
+from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.backoff import FIRST, backoff
 from lab.api import FaultRule, Faults, open_api
 

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops import flags
-from crier.ops.flags import CommonSettings, SettingsError
+from crier.ops import common_settings, flags
+from crier.ops.common_settings import CommonSettings
+from crier.ops.flags import SettingsError
 
 POD = {"METALLB_POD_NAME": "pod", "METALLB_NAMESPACE": "metallb-system"}
 
@@ -153,7 +154,7 @@ def test_common_settings_have_metallbs_names_and_defaults() -> None:
 
 def test_the_namespace_defaults_to_the_pods(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = tmp_path / "namespace"
-    monkeypatch.setattr(flags, "SERVICE_ACCOUNT_NAMESPACE", file)
+    monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", file)
     with pytest.raises(SettingsError, match=r"--namespace \(or METALLB_NAMESPACE\)"):
         parse(["--name=x"], METALLB_NAMESPACE="")
     file.write_text("from-file\n")

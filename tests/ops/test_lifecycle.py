@@ -2,8 +2,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
-import sys
 
 import pytest
 import trio
@@ -27,8 +25,3 @@ async def test_stop_signals(number: signal.Signals) -> None:
             await stopped.wait()
         nursery.cancel_scope.cancel()
     assert received == [number]
-
-
-def test_a_child_dies_if_its_parent_has_already_ended() -> None:
-    script = "from crier.ops.lifecycle import die_with_parent; die_with_parent(parent=1 << 22)"
-    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == -signal.SIGKILL

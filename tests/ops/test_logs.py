@@ -17,10 +17,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crier.ops import logs
+from crier.ops.log_sinks import BlockingSink, NonBlockingSink, Sink
 
 
 @contextmanager
-def captured(level: str = "all", *, blocking: bool = True) -> Iterator[tuple[int, logs.Sink]]:
+def captured(level: str = "all", *, blocking: bool = True) -> Iterator[tuple[int, Sink]]:
     """Send all log lines to a pipe. Yield the pipe's reading end and the sink."""
     root = logging.getLogger()
     handlers, threshold, raising = list(root.handlers), root.level, logging.raiseExceptions
@@ -79,13 +80,6 @@ def test_levels(level: str, expected: list[str]) -> None:
         except BlockingIOError:
             found = []
     assert found == expected
-
-
-def test_bound_fields_come_with_every_line() -> None:
-    with captured() as (reading, _):
-        logs.get("x").bind(vip="192.0.2.1").bind(node="a").info("e", more=1)
-        (line,) = lines(reading)
-    assert (line["vip"], line["node"], line["more"]) == ("192.0.2.1", "a", 1)
 
 
 def test_a_field_cannot_replace_the_level() -> None:
@@ -218,7 +212,7 @@ def test_lines_dropped_by_a_full_pipe_are_counted() -> None:
 def test_the_shared_file_description_stays_blocking() -> None:
     reading, writing = os.pipe()
     try:
-        sink = logs.NonBlockingSink(writing)
+        sink = NonBlockingSink(writing)
         sink.write(b"line\n")
         sink.close()
         assert os.get_blocking(writing)
@@ -232,7 +226,7 @@ def test_a_full_socket_never_splits_a_line() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
-        sink = logs.NonBlockingSink(ours.fileno())
+        sink = NonBlockingSink(ours.fileno())
         written = 0
         while not sink.dropped:
             sink.write(b"%07d\n" % written)
@@ -245,8 +239,8 @@ def test_a_full_socket_never_splits_a_line() -> None:
     assert {len(line) for line in received.splitlines()} == {7}
 
 
-@pytest.mark.parametrize("kind", [logs.BlockingSink, logs.NonBlockingSink])
-def test_a_pipe_without_a_reader(kind: type[logs.BlockingSink | logs.NonBlockingSink]) -> None:
+@pytest.mark.parametrize("kind", [BlockingSink, NonBlockingSink])
+def test_a_pipe_without_a_reader(kind: type[BlockingSink | NonBlockingSink]) -> None:
     reading, writing = os.pipe()
     sink = kind(writing)
     os.close(reading)

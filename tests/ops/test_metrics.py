@@ -6,16 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops.metrics import Counter, Gauge, Registry, Reported
+from crier.ops.metrics import Counter, Registry, Reported, reading
 
 
 def test_text_format() -> None:
     plain = Counter("b_total", "Plain.")
     plain.add()
     plain.add(amount=1.5)
-    gauge = Gauge("a", "With \\ and\nnewline.", ("x", "y"))
-    gauge.set("1", "2", to=4)
-    gauge.set("1", 'q"\\\n', to=float("inf"))
+    values = [(("1", "2"), 4.0), (("1", 'q"\\\n'), float("inf"))]
+    gauge = Reported("a", "With \\ and\nnewline.", "gauge", lambda: values, ("x", "y"))
     reported = Reported("c", "Reported.", "counter", lambda: [(("i",), 7.0)], ("ip",))
     text = Registry(plain, gauge, reported).render().decode()
     assert text == (
@@ -33,17 +32,15 @@ def test_text_format() -> None:
 
 
 def test_only_a_metric_without_labels_starts_with_a_series() -> None:
-    assert Registry(Counter("a", "h"), Gauge("b", "h", ("l",))).render().decode().splitlines()[2:] == ["a 0"]
+    registry = Registry(Counter("a", "h"), Counter("b", "h", ("l",)))
+    assert registry.render().decode().splitlines()[2:] == ["a 0"]
 
 
-def test_a_removed_series_disappears() -> None:
-    gauge = Gauge("g", "h", ("l",))
-    gauge.set("a", to=1)
-    gauge.remove("a")
-    gauge.remove("a")
-    assert Registry(gauge).render() == b""
-    gauge.replace({("b",): 1.0})
-    assert list(gauge.samples()) == [(("b",), 1.0)]
+def test_the_name_of_a_metric_without_labels_says_whether_it_is_a_counter() -> None:
+    lines = (
+        Registry(reading("a", "h", lambda: True), reading("b_total", "h", lambda: 2)).render().splitlines()
+    )
+    assert lines[1:3] + lines[4:] == [b"# TYPE a gauge", b"a 1", b"# TYPE b_total counter", b"b_total 2"]
 
 
 def test_wrong_names_and_labels_are_refused() -> None:
@@ -65,10 +62,10 @@ LINE = re.compile(r'm\{l="((?:[^"\\\n]|\\\\|\\"|\\n)*)"\} 1')
 
 @given(st.lists(st.text(), unique=True))
 def test_any_label_value_is_one_well_formed_line(values: list[str]) -> None:
-    gauge = Gauge("m", "h", ("l",))
+    counter = Counter("m", "h", ("l",))
     for value in values:
-        gauge.set(value, to=1)
-    rendered = Registry(gauge).render().decode().split("\n")
+        counter.add(value)
+    rendered = Registry(counter).render().decode().split("\n")
     samples = [line for line in rendered if line and not line.startswith("#")]
     assert len(samples) == len(values)
     assert all(LINE.fullmatch(line) for line in samples)

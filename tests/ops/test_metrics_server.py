@@ -19,9 +19,10 @@ from crier.kube.client import Api
 from crier.kube.errors import unavailable
 from crier.kube.resources import TOKEN_REVIEWS, Resource
 from crier.ops import flags, metrics_server, selfsigned
-from crier.ops.flags import CommonSettings
+from crier.ops.common_settings import CommonSettings
 from crier.ops.http import Request, Response
-from crier.ops.metrics_server import BadTls, Reviewer, Tls
+from crier.ops.metrics_server import Reviewer
+from crier.ops.tls import _SUITES, BadTls, Tls
 from tests.places import free_port
 
 ROUTES = {"/metrics": lambda: Response.text("a 1\n")}
@@ -234,10 +235,10 @@ def test_cipher_suites_as_operators_list_them() -> None:
 
 
 def test_gos_cipher_suites_are_known_to_openssl() -> None:
-    assert len(metrics_server._SUITES) == 8
-    for suite in metrics_server._SUITES:
+    assert len(_SUITES) == 8
+    for suite in _SUITES:
         found = Tls(min_version="VersionTLS12", cipher_suites=(suite,)).context().get_ciphers()
-        assert metrics_server._SUITES[suite] in {each["name"] for each in found}
+        assert _SUITES[suite] in {each["name"] for each in found}
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,6 @@ def check_cluster(cluster: ClusterState, kube_proxy: str) -> Iterator[Check]:
     yield from check_configuration(cluster)
     yield from check_programs(cluster)
     yield from check_addresses(cluster)
-    if any(speaker.host for speaker in cluster.speakers):
+    if cluster.hosts:
         yield from check_gossip(cluster)
     yield from check_nodes(cluster, kube_proxy)

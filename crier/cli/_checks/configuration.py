@@ -9,6 +9,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.corrections import correct_mistake, correct_object
 from crier.inspect.obstacles import ADVERTISE, ROUTE, advertise
 from crier.inspect.overview import pool_lines
+from crier.inspect.problems import find_full_pools
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.common_mistakes import misaligned_cidr, unknown_annotations
 from crier.kube.model.pool import PoolIndex, read_pools
@@ -65,10 +66,8 @@ def _check_pools(cluster: ClusterState) -> Iterator[Check]:
             if mistake := misaligned_cidr(entry):
                 advice = f"correct it: {edit('ipaddresspool', cluster.namespace, name)}"
                 yield Check("pools", "warn", f"pool {name}: {mistake}", advice)
-    for line in pool_lines(cluster):
-        if line.assigned and not line.available:
-            advice = f"add addresses to it: {edit('ipaddresspool', cluster.namespace, line.name)}"
-            yield Check("pools", "warn", f"pool {line.name} has no free address", advice)
+    for full in find_full_pools(cluster, pool_lines(cluster)):
+        yield Check("pools", "warn", str(full), full.remedy)
 
 
 def _check_annotations(cluster: ClusterState) -> Iterator[Check]:

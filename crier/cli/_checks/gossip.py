@@ -20,13 +20,8 @@ PROTOCOLS: Final = ("tcp", "udp")
 
 
 def check_gossip(cluster: ClusterState) -> Iterator[Check]:
-    reports = {
-        (speaker.node, port.name): port
-        for speaker in cluster.speakers
-        for port in (speaker.host.gossip if speaker.host else ())
-    }
-    answering = {speaker.node for speaker in cluster.speakers if speaker.document}
-    asked = {target for _, target in reports} - answering
+    reports = {(node, port.name): port for node, host in cluster.hosts.items() for port in host.gossip}
+    asked = {target for _, target in reports} - cluster.documents.keys()
     silent = {node for node in asked if all(port.tcp for port in _about(reports, node))}
     yield from _check_silent(reports, silent)
     reports = {pair: port for pair, port in reports.items() if pair[1] not in silent}
@@ -170,11 +165,11 @@ def _check_sizes(cluster: ClusterState, reports: Mapping[Pair, PortCheck]) -> It
     for senders, receivers in _group(lost):
         size = max(port.lost_size for pair, port in lost.items() if pair[0] in senders)
         smaller = [
-            f"{interface.name} has an MTU of {interface.mtu}; on {speaker.node}: "
+            f"{interface.name} has an MTU of {interface.mtu}; on {node}: "
             f"ip link set {interface.name} mtu {size}"
-            for speaker in cluster.speakers
-            for interface in (speaker.host.interfaces if speaker.host else ())
-            if speaker.node in receivers and interface.up and 0 < interface.mtu < size
+            for node, host in cluster.hosts.items()
+            for interface in host.interfaces
+            if node in receivers and interface.up and 0 < interface.mtu < size
         ]
         yield Check(
             "mtu", "fail",

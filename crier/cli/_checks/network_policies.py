@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from typing import Final
 
 import msgspec
@@ -11,8 +10,7 @@ import msgspec
 from crier.cli._checks.result import Check, some
 from crier.inspect.cluster import ClusterState
 from crier.kube.model import wire
-from crier.kube.model.selector import Selector, SelectorWire, parse_selector
-from crier.kube.model.service import Service
+from crier.kube.model.selector import SelectorWire, parse_selector
 from crier.kube.model.wire import MetaWire
 from crier.ops.remedies import edit
 
@@ -31,55 +29,48 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     ingress: tuple[_RuleWire, ...] | None = None
 
 
-class _PolicyWire(msgspec.Struct, frozen=True):
+class NetworkPolicy(msgspec.Struct, frozen=True):
+    """The fields of a NetworkPolicy that say whether other hosts than pods may connect."""
+
     metadata: MetaWire
     spec: _SpecWire = _SpecWire()
 
+    @property
+    def restricts(self) -> bool:
+        """True if the selected pods accept only connections that a rule allows."""
+        return "Ingress" in (self.spec.policy_types or ("Ingress",))
 
-_DECODER: Final = msgspec.json.Decoder(_PolicyWire)
-
-
-@dataclass(frozen=True, slots=True)
-class NetworkPolicy:
-    """The fields of a NetworkPolicy that say whether other hosts than pods may connect."""
-
-    namespace: str
-    name: str
-    pods: Selector
-    restricts: bool
-    """True if the selected pods accept only connections that a rule allows."""
-    admits_clients: bool
-    """True if a rule allows addresses outside the cluster."""
+    @property
+    def admits_clients(self) -> bool:
+        """True if a rule allows addresses outside the cluster."""
+        rules = self.spec.ingress or ()
+        return any(not rule.peers or any(each.ip_block is not None for each in rule.peers) for rule in rules)
 
     @classmethod
     def decode(cls, data: bytes) -> NetworkPolicy:
         """Decode a JSON object.  Raises DecodeError."""
-        policy = wire.decode(_DECODER, data)
-        meta = wire.named(policy.metadata, namespaced=True)
-        rules = policy.spec.ingress or ()
-        return cls(
-            namespace=meta.namespace or "",
-            name=meta.name,
-            pods=parse_selector(policy.spec.pod_selector, "spec.podSelector", []),
-            restricts="Ingress" in (policy.spec.policy_types or ("Ingress",)),
-            admits_clients=any(
-                not rule.peers or any(peer.ip_block is not None for peer in rule.peers) for rule in rules
-            ),
-        )
+        return wire.decode(_DECODER, data)
 
-    def selects(self, service: Service) -> bool:
-        """Return whether all pods of the Service are selected, as far as its own selector shows."""
-        return self.namespace == service.namespace and self.pods.matches(service.selector)
+
+_DECODER: Final = msgspec.json.Decoder(NetworkPolicy)
 
 
 def check_network_policies(cluster: ClusterState, policies: Iterable[NetworkPolicy]) -> Iterator[Check]:
-    restricting = [policy for policy in policies if policy.restricts]
+    restricting = [
+        (policy, parse_selector(policy.spec.pod_selector, "spec.podSelector", []))
+        for policy in policies
+        if policy.restricts
+    ]
     closed: dict[tuple[str, ...], list[str]] = {}
     for key, service in sorted(cluster.services.items()):
         if service.is_load_balancer and service.selector:
-            selecting = [policy for policy in restricting if policy.selects(service)]
+            selecting = [
+                policy
+                for policy, pods in restricting
+                if policy.metadata.namespace == service.namespace and pods.matches(service.selector)
+            ]
             if selecting and not any(policy.admits_clients for policy in selecting):
-                names = tuple(f"{policy.namespace}/{policy.name}" for policy in selecting)
+                names = tuple(f"{policy.metadata.namespace}/{policy.metadata.name}" for policy in selecting)
                 closed.setdefault(names, []).append(key)
     for names, services in closed.items():
         yield Check(

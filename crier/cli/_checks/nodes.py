@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from ipaddress import ip_network
 from typing import Final
 
 from crier.cli._checks.result import Check, State, some
 from crier.inspect.cluster import ClusterState
-from crier.inspect.node_faults import find_pressures
-from crier.inspect.overview import pool_index, try_parse, vip_lines
-from crier.inspect.speaker_documents import HostDocument, KernelRoute
-from crier.kube.model.addresses import Address, Network
+from crier.inspect.obstacles import find_pressures
+from crier.inspect.speaker_documents import HostDocument
+from crier.inspect.vips import pool_index, try_parse, vip_lines
 from crier.kube.model.node import Node
 from crier.ops import go_regexp
 from crier.ops.remedies import edit, edit_service
 from crier.ops.subnet_edge import subnet_edge
+from speaker.controlplane.kernel_routes import find_route, parse_routes
 
 _CONTAINER_INTERFACE: Final = re.compile(
     r"^(docker|cbr|dummy|virbr|lxcbr|veth|cali|tunl|flannel|kube-ipvs|cni|nodelocaldns|lxc)"
@@ -47,7 +46,7 @@ def check_nodes(cluster: ClusterState, kube_proxy: str) -> Iterator[Check]:
                 "nodes", "warn", f"{speaker.node} did not report its settings: {speaker.host_error}",
                 "use a longer --timeout: the speaker may be waiting for gossip ports that do not answer",
             )  # fmt: skip
-    hosts = {speaker.node: speaker.host for speaker in cluster.speakers if speaker.host}
+    hosts = cluster.hosts
     if not hosts:
         yield Check("nodes", "skipped", "no speaker reported the settings of its node")
         return
@@ -172,39 +171,25 @@ def _check_interfaces(cluster: ClusterState, hosts: dict[str, HostDocument]) -> 
             text = f"{node} also announces to its container network ({some(container)})"
             advice = f"exclude these interfaces: {excluded}"
             findings.append(Check("interfaces", "warn", text, advice))
-    missing = [
-        f"{speaker.node} for {vip.address}"
-        for speaker in cluster.speakers
-        for vip in (speaker.document.vips if speaker.document else ())
-        if vip.missing_interfaces
-    ]
-    if missing:
-        text = f"no interface that the L2Advertisement names exists on {some(missing)}"
-        advice = (
-            f"correct its spec.interfaces or nodeSelectors: {edit('l2advertisements', cluster.namespace)}"
-        )
-        findings.append(Check("interfaces", "fail", text, advice))
     yield from findings or [Check("interfaces", "ok", "each node announces only on its own networks")]
 
 
 def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:
     for text in patterns:
-        try:
+        with suppress(ValueError):  # an older speaker reads the file differently
             yield go_regexp.compile_pattern(text)
-        except ValueError:
-            continue  # from an older speaker, which reads the file differently
 
 
 def _check_routes(cluster: ClusterState, hosts: dict[str, HostDocument]) -> Iterator[Check]:
     """Find VIPs outside the subnets of the nodes that may announce them in layer 2."""
-    routes = {node: tuple(_parse_routes(host)) for node, host in hosts.items()}
+    routes = {node: parse_routes(host.routes) for node, host in hosts.items()}
     unreachable: list[tuple[str, str]] = []
     remote: list[tuple[str, str]] = []
     for vip in vip_lines(cluster):
         address = try_parse(vip.address)
         for node in vip.candidates:
             if address and routes.get(node):
-                route = _best_route(address, routes[node])
+                route = find_route(address, routes[node])
                 if route is None:
                     unreachable.append((vip.address, node))
                 elif route.gateway:
@@ -228,33 +213,12 @@ def _check_routes(cluster: ClusterState, hosts: dict[str, HostDocument]) -> Iter
         yield Check("routes", "ok", "every VIP is in a subnet of the nodes that may announce it")
 
 
-def _parse_routes(host: HostDocument) -> Iterator[tuple[Network, KernelRoute]]:
-    for route in host.routes:
-        with suppress(ValueError):
-            yield ip_network(route.network), route
-
-
-def _best_route(address: Address, routes: Iterable[tuple[Network, KernelRoute]]) -> KernelRoute | None:
-    """Return the most specific route to the address.
-
-    Routes to a single address are ignored, because kube-proxy and dummy interfaces create one to the VIP.
-    """
-    matching = [
-        (network.prefixlen, route)
-        for network, route in routes
-        if network.version == address.version
-        and address in network
-        and network.prefixlen < network.max_prefixlen
-    ]
-    return max(matching, key=lambda pair: pair[0])[1] if matching else None
-
-
 def _check_subnet_edges(cluster: ClusterState, hosts: dict[str, HostDocument]) -> Iterator[Check]:
     """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
     subnets = {
         network
         for host in hosts.values()
-        for network, route in _parse_routes(host)
+        for network, route in parse_routes(host.routes)
         if not route.gateway and not _CONTAINER_INTERFACE.match(route.interface)
     }
     index = pool_index(cluster)

@@ -52,12 +52,7 @@ def _check_speakers(cluster: ClusterState) -> Iterator[Check]:
     starting = {speaker.pod.name for speaker in cluster.speakers if _is_starting(speaker, cluster)}
     settled = [speaker for speaker in cluster.speakers if speaker.pod.name not in starting]
     unready = [speaker for speaker in settled if not speaker.pod.ready]
-    away = {
-        member.name
-        for speaker in cluster.speakers
-        for member in (speaker.document.members if speaker.document else ())
-        if member.away
-    }
+    away = {member.name for _, member in cluster.members if member.away}
     silent = [speaker for speaker in settled if speaker.error and speaker.node not in away]
     for speaker in unready:
         name, restarts = speaker.pod.name, speaker.pod.restarts
@@ -78,17 +73,17 @@ def _check_speakers(cluster: ClusterState) -> Iterator[Check]:
         if starting:
             text = f"{', '.join(sorted(starting))} starts; its node serves meanwhile"
         yield Check("speakers", "ok", text)
-    versions = {speaker.document.version for speaker in cluster.speakers if speaker.document}
-    uptimes = [speaker.document.controlplane.uptime for speaker in cluster.speakers if speaker.document]
-    if len(versions) > 1 and min(uptimes) > UPDATE_TIME:
+    documents = cluster.documents
+    versions = {document.version for document in documents.values()}
+    last_start = min((document.controlplane.uptime for document in documents.values()), default=0.0)
+    if len(versions) > 1 and last_start > UPDATE_TIME:
         text = f"speakers have different versions: {', '.join(sorted(versions))}"
         advice = f"find the pods that were not replaced: kubectl -n {cluster.namespace} get pods -o wide"
         yield Check("versions", "warn", text, advice)
-    for speaker in cluster.speakers:
-        late = speaker.document.dataplane.loop_late_max if speaker.document else 0.0
-        if late > LATE:
+    for node, document in documents.items():
+        if (late := document.dataplane.loop_late_max) > LATE:
             yield Check(
-                "lateness", "warn", f"the speaker on {speaker.node} was once delayed by {late * 1000:.0f} ms",
+                "lateness", "warn", f"the speaker on {node} was once delayed by {late * 1000:.0f} ms",
                 "the node is overloaded: give the speaker a CPU request and CAP_SYS_NICE",
             )  # fmt: skip
 
@@ -102,7 +97,7 @@ def _is_starting(speaker: Speaker, cluster: ClusterState) -> bool:
 
 def _check_balancing(cluster: ClusterState) -> Iterator[Check]:
     """Check that all nodes take part in layer 2 balancing, if one does."""
-    states = {speaker.node: speaker.document.balancing for speaker in cluster.speakers if speaker.document}
+    states = {node: document.balancing for node, document in cluster.documents.items()}
     if not any(state.enabled for state in states.values()):
         return
     for node, state in states.items():
@@ -118,11 +113,7 @@ def _check_balancing(cluster: ClusterState) -> Iterator[Check]:
 
 def _check_bgp(cluster: ClusterState) -> Iterator[Check]:
     """Check that routers get all routes, and that BFD is up where it is configured."""
-    sessions = [
-        (speaker.node, session)
-        for speaker in cluster.speakers
-        for session in (speaker.document.bgp if speaker.document else ())
-    ]
+    sessions = [(node, session) for node, document in cluster.documents.items() for session in document.bgp]
     findings: list[Check] = []
     for node, session in sessions:
         if problem := session_problem(session):

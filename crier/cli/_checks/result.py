@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Literal, TypeAlias
+
+from crier.inspect import problems
 
 State: TypeAlias = Literal["ok", "warn", "fail", "skipped"]
 MAX_NAMES: Final = 5
@@ -21,8 +23,4 @@ class Check:
     """The remedy; empty if none is needed."""
 
 
-def some(names: Iterable[str]) -> str:
-    """Join the first `MAX_NAMES` names with commas, and add how many more there are."""
-    ordered = list(dict.fromkeys(names))
-    more = len(ordered) - MAX_NAMES
-    return ", ".join(ordered[:MAX_NAMES]) + (f" and {more} more" if more > 0 else "")
+some = partial(problems.some, most=MAX_NAMES)

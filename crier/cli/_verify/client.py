@@ -9,16 +9,16 @@ from __future__ import annotations
 
 import argparse
 import sys
+from ipaddress import ip_address
 from typing import Final
 
 import msgspec
 import trio
 
-from bgp_lite.addresses import source_address
 from crier.cli._verify.backend import GREETING, exit_on_sigterm
-from crier.cli._verify.lan_client import LanAnswer, LanClient, find_interface
+from crier.cli._verify.lan_client import LanAnswer, LanClient
 from crier.cli._verify.reports import Report, VipReport
-from speaker.controlplane.kernel_routes import read_routes
+from speaker.controlplane.kernel_routes import find_route, parse_routes, read_routes
 
 PORT: Final = 80
 REPORT_INTERVAL: Final = 1.0
@@ -26,40 +26,33 @@ CONNECT_TIMEOUT: Final = 2.0
 
 
 class Measurement:
-    """Counts the connections to one VIP."""
+    """Collects the results of the connections to one VIP."""
 
     def __init__(self) -> None:
         self.error = "no connection was tried yet"
-        self._macs: dict[str, None] = {}
-        self._queries = self._connected = 0
+        self._answers: list[LanAnswer] = []
         self._last = trio.current_time()
         self._gap = 0.0
-        self._served_by: set[str] = set()
 
     def record(self, answer: LanAnswer, now: float) -> None:
         """Record the result of one query on the LAN."""
-        self._queries += 1
-        self._macs.update(dict.fromkeys(answer.macs))
-        if answer.served_by:
-            self._served_by.add(answer.served_by)
+        self._answers.append(answer)
         self._gap = max(self._gap, now - self._last)
         if answer.connected:
-            self._connected += 1
             self._last = now
 
     def take(self) -> VipReport:
         """Return the results since the last call."""
-        report = VipReport(
-            self.error,
-            tuple(self._macs),
-            self._queries,
-            self._connected,
-            round(self._gap, 3),
-            tuple(sorted(self._served_by)),
+        answers, gap = self._answers, self._gap
+        self._answers, self._gap = [], 0.0
+        return VipReport(
+            error=self.error,
+            macs=tuple(dict.fromkeys(mac for answer in answers for mac in answer.macs)),
+            queries=len(answers),
+            connected=sum(answer.connected for answer in answers),
+            gap=round(gap, 3),
+            served_by=tuple(sorted({answer.served_by for answer in answers} - {""})),
         )
-        self._macs, self._queries, self._connected, self._gap = {}, 0, 0, 0.0
-        self._served_by.clear()
-        return report
 
 
 async def connect_through_kernel(address: str, measurement: Measurement, interval: float) -> None:
@@ -94,10 +87,10 @@ async def connect_through_lan(client: LanClient, measurement: Measurement, inter
 
 def open_lan_client(address: str) -> LanClient:
     """Raises OSError if this node cannot send queries for the address."""
-    interface = find_interface(address, read_routes())
-    if not interface:
+    route = find_route(ip_address(address), parse_routes(read_routes()))
+    if route is None:
         raise OSError(f"the node has no route to {address}")
-    return LanClient(interface, source_address(address), address, PORT)
+    return LanClient(route.interface, address, PORT)
 
 
 async def run(addresses: tuple[str, ...], interval: float, *, lan: bool) -> None:

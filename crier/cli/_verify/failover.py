@@ -7,13 +7,15 @@ from typing import Final
 import trio
 
 from crier.cli._checks import Check
+from crier.cli._cluster import read_what_is_there
 from crier.cli._command import Command
 from crier.cli._drain_steps import read_owners
-from crier.cli._verify.connections import Connections
+from crier.cli._verify.backend import GREETING
+from crier.cli._verify.client import PORT
 from crier.cli._verify.findings import GUIDE, CheckedVip, longest_gap
 from crier.cli._verify.stage import Stage
 from crier.inspect.address_groups import AddressGroup
-from crier.inspect.cluster import ClusterReader, ReadOptions, Speaker
+from crier.inspect.cluster import ReadOptions, Speaker
 from crier.kube.resources import PODS
 
 RESTART_TIMEOUT: Final = 30.0
@@ -22,12 +24,16 @@ MEASURED_AFTER: Final = 2.0
 """Seconds for which the clients measure after the new speaker answers."""
 LONG_GAP: Final = 1.0
 """Seconds without connections that need an explanation."""
+COUNT: Final = 20
+"""Number of connections that this machine keeps open meanwhile."""
+OPEN_TIMEOUT: Final = 2.0
+SEND_INTERVAL: Final = 0.2
 _SPEAKERS: Final = ReadOptions(kinds=frozenset({"pods"}))
 
 
 async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Check:
     """Restart the speaker of the first VIP that a node answers for in layer 2.  Raises ApiError."""
-    speakers = await _read_speakers(command)
+    speakers = (await read_what_is_there(command, _SPEAKERS)).speakers
     owners = await read_owners(command, speakers, [vip.address for vip in vips])
     for vip in vips:
         owner = owners.only_owner(AddressGroup((vip.address,), ()))
@@ -69,12 +75,45 @@ async def _wait_for_successor(command: Command, before: Speaker) -> bool:
     with trio.move_on_after(RESTART_TIMEOUT):
         while True:
             await trio.sleep(POLL_INTERVAL)
-            for speaker in await _read_speakers(command):
+            for speaker in (await read_what_is_there(command, _SPEAKERS)).speakers:
                 if speaker.node == before.node and speaker.pod.name != before.pod.name and speaker.pod.ready:
                     return True
     return False
 
 
-async def _read_speakers(command: Command) -> tuple[Speaker, ...]:
-    reader = ClusterReader(command.api, command.namespace, command.pods)
-    return (await reader.read(_SPEAKERS)).speakers
+class Connections:
+    """Keeps `COUNT` TCP connections to a VIP open from this machine, and counts those that end."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self.opened = 0
+        self.ended = 0
+
+    async def open(self, nursery: trio.Nursery) -> None:
+        """Open the connections.  If this machine does not reach the VIP, `opened` stays 0."""
+        streams: list[trio.SocketStream] = []
+        with trio.move_on_after(OPEN_TIMEOUT):
+            try:
+                while len(streams) < COUNT:
+                    stream = await trio.open_tcp_stream(self._address, PORT)
+                    streams.append(stream)
+                    if await stream.receive_some(len(GREETING)) != GREETING:
+                        return
+            except (OSError, trio.BrokenResourceError):
+                return
+            self.opened = len(streams)
+            for stream in streams:
+                nursery.start_soon(self._use, stream)
+
+    async def _use(self, stream: trio.SocketStream) -> None:
+        """Send a line regularly and read the answer, until the connection ends."""
+        try:
+            async with stream:
+                while True:
+                    await stream.send_all(b".")
+                    if not await stream.receive_some(1):
+                        break
+                    await trio.sleep(SEND_INTERVAL)
+        except (OSError, trio.BrokenResourceError):
+            pass
+        self.ended += 1

@@ -13,6 +13,7 @@ from crier.cli._verify.objects import Target
 from crier.cli._verify.reports import Report, VipReport
 from crier.cli.why import Explanation
 from crier.inspect.cluster import ClusterState
+from crier.inspect.problems import find_gossip_causes
 
 GUIDE: Final = "docs/operating.md"
 NO_CONNECTION: Final = VipReport(error="no report")
@@ -50,26 +51,17 @@ class CheckedVip:
 
 def check_speakers(cluster: ClusterState) -> Iterator[Check]:
     """Check that each speaker answers and reaches the others."""
+    if not cluster.speakers:
+        yield Check("speakers", "fail", "there is no speaker pod", "install Crier (docs/installation.md)")
     silent = [speaker for speaker in cluster.speakers if speaker.error]
     for speaker in silent:
         text = f"the speaker on {speaker.node or speaker.pod.name} does not answer: {speaker.error}"
         advice = f"find out why: kubectl -n {cluster.namespace} describe pod {speaker.pod.name}"
         yield Check("speakers", "fail", text, advice)
-    answering = {speaker.node: speaker.document for speaker in cluster.speakers if speaker.document}
-    split = False
-    for node, document in answering.items():
-        reachable = {member.name for member in document.members if member.reachable}
-        missing = answering.keys() - reachable - {node}
-        if missing and document.members:
-            split = True
-            advice = "open port 7946, TCP and UDP; if it is open, find out more: crier doctor"
-            yield Check(
-                "speakers", "fail", f"{node} does not reach {some(sorted(missing))} by gossip", advice
-            )
-    if not cluster.speakers:
-        yield Check("speakers", "fail", "there is no speaker pod", "install Crier (docs/installation.md)")
-    elif not silent and not split:
-        yield Check("speakers", "ok", f"all {len(answering)} answer and reach each other")
+    split = [cause for _, cause in find_gossip_causes(cluster)]
+    yield from (Check("speakers", "fail", f"{each.about}: {each.text}", each.remedy) for each in split)
+    if cluster.documents and not silent and not split:
+        yield Check("speakers", "ok", f"all {len(cluster.documents)} answer and reach each other")
 
 
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Check:
@@ -195,11 +187,7 @@ def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
 def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> Check:
     """Compare the routes that BGP peers received with those that the speakers should announce."""
     key = next((key for key, service in cluster.services.items() if vip.address in service.ingress_ips), "")
-    placements = {
-        speaker.node: speaker.why.services[key].bgp
-        for speaker in cluster.speakers
-        if speaker.why and key in speaker.why.services
-    }
+    placements = {node: plan.bgp for node, plan in cluster.placements(key).items()}
     received = {node: routes.at(vip.address, node).peers for node in placements}
     missing = {
         node: lacking

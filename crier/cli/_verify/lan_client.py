@@ -9,18 +9,17 @@ from __future__ import annotations
 import random
 import socket
 import struct
-from contextlib import suppress
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
 import trio
 
-from crier.cli import _address_query
-from speaker.controlplane.kernel_routes import Route
+from crier.cli._address_query import AddressQuery, receive
 from speaker.dataplane.l2 import bpf
 from speaker.dataplane.l2.checksum import add_words, checksum
-from speaker.dataplane.l2.ethernet import ETH_P_ARP, ETH_P_IPV6, HEADER, MAX_FRAME, render_mac
+from speaker.dataplane.l2.ethernet import ETH_P_IPV6, HEADER, render_mac
+from speaker.dataplane.l2.sockets import open_packet_socket
 
 TIMEOUT: Final = 0.2
 """Seconds to wait for each answer."""
@@ -41,61 +40,39 @@ class LanAnswer:
     none did.  With layer 2 balancing, it can be any node."""
 
 
-def find_interface(address: str, routes: tuple[Route, ...]) -> str:
-    """Return the interface that leads to an address; "" if there is no route."""
-    wanted = ip_address(address)
-    fitting = [
-        (network.prefixlen, route.interface)
-        for route in routes
-        if wanted in (network := ip_network(route.network))
-    ]
-    return max(fitting)[1] if fitting else ""
-
-
 class LanClient:
     """Sends queries for one VIP from one interface.  Needs the capability NET_RAW."""
 
-    def __init__(self, interface: str, source: str, address: str, port: int) -> None:
-        """Open the sockets.  Raises OSError.  `source`: this node's address in the segments."""
-        self._interface, self._port = interface, port
-        self._source, self._address = ip_address(source), ip_address(address)
-        self._mac = _address_query.hardware_address(interface)
-        is_ipv4 = isinstance(self._address, IPv4Address)
-        self._ethertype = ETH_P_IP if is_ipv4 else ETH_P_IPV6
-        index = socket.if_nametoindex(interface)
-        last = int.from_bytes(self._address.packed[-4:], "big")
-        answers = (bpf.arp if is_ipv4 else bpf.neighbour_discovery)(index, ((last, last),))
-        self._queries = _open(interface, ETH_P_ARP if is_ipv4 else ETH_P_IPV6, answers)
-        self._segments = _open(interface, self._ethertype, bpf.tcp_from(index, self._address.packed))
+    def __init__(self, interface: str, address: str, port: int) -> None:
+        """Open the sockets.  Raises OSError."""
+        self._address, self._port = ip_address(address), port
+        self._query = AddressQuery(interface, self._address)
+        self._ethertype = ETH_P_IP if self._address.version == 4 else ETH_P_IPV6
+        answers = bpf.tcp_from(socket.if_nametoindex(interface), self._address.packed)
+        self._segments = open_packet_socket(interface, self._ethertype, answers)
 
     @property
     def mac(self) -> str:
         """Hardware address of this node."""
-        return render_mac(self._mac)
+        return render_mac(self._query.mac)
 
     async def ask(self) -> LanAnswer:
         """Send one query, and a SYN to the host that answers first.  Raises OSError."""
-        query, _ = _address_query.encode_query(self._interface, self._mac, self._address)
-        _drop_waiting(self._queries)
-        self._queries.send(query)
+        self._query.discard()
+        self._query.send()
         macs: dict[str, None] = {}
         connected, served_by = False, ""
         with trio.move_on_after(TIMEOUT):
             while True:
-                frame = await _receive(self._queries)
-                mac = _address_query.decode_owner(frame, self._address)
-                if mac and mac not in macs:
-                    macs[mac] = None
-                    if len(macs) == 1:
-                        owner = bytes.fromhex(mac.replace(":", ""))
-                        connected = bool(await self._connect(owner, self._mac))
-                        served_by = await self._connect(owner, self._guest_mac)
+                mac = await self._query.receive()
+                is_first = not macs
+                macs[mac] = None
+                if is_first:
+                    own, owner = self._query.mac, bytes.fromhex(mac.replace(":", ""))
+                    connected = bool(await self._connect(owner, own))
+                    # no node has this address; the nodes serve each other's frames themselves
+                    served_by = await self._connect(owner, bytes((own[0] ^ 0x02, *own[1:])))
         return LanAnswer(tuple(macs), connected, served_by)
-
-    @property
-    def _guest_mac(self) -> bytes:
-        """Return a hardware address that no node has.  The nodes serve each other's frames themselves."""
-        return bytes((self._mac[0] ^ 0x02, *self._mac[1:]))
 
     async def _connect(self, mac: bytes, own_mac: bytes) -> str:
         """Send a SYN to the host at `mac`.  Return the hardware address that accepts it, or "".
@@ -104,11 +81,11 @@ class LanClient:
         """
         port, number = random.randrange(20000, 60000), random.getrandbits(32)
         ports = struct.pack("!HH", port, self._port)
-        segment = encode_syn(self._source, self._address, ports, number)
+        segment = encode_syn(self._query.source, self._address, ports, number)
         self._segments.send(mac + own_mac + self._ethertype.to_bytes(2, "big") + segment)
         with trio.move_on_after(TIMEOUT):
             while True:
-                frame = await _receive(self._segments)
+                frame = await receive(self._segments)
                 if is_syn_ack(frame, (self._port, port), number):
                     return render_mac(frame[6:12])
         return ""
@@ -135,27 +112,3 @@ def is_syn_ack(frame: bytes, ports: tuple[int, int], number: int) -> bool:
         return False
     *got, _, acknowledged, _, flags = struct.unpack_from("!HHIIBB", frame, start)
     return tuple(got) == ports and flags & _SYN_ACK == _SYN_ACK and acknowledged == (number + 1) % 2**32
-
-
-def _open(interface: str, ethertype: int, program: bytes) -> socket.socket:
-    """Return a packet socket with this filter."""
-    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)  # 0: it receives nothing before `bind`
-    sock.setblocking(False)
-    bpf.attach(sock, program)
-    sock.bind((interface, ethertype))
-    return sock
-
-
-async def _receive(sock: socket.socket) -> bytes:
-    while True:
-        try:
-            return sock.recv(MAX_FRAME)
-        except BlockingIOError:
-            await trio.lowlevel.wait_readable(sock)
-
-
-def _drop_waiting(sock: socket.socket) -> None:
-    """Discard late answers to earlier queries."""
-    with suppress(BlockingIOError):
-        while True:
-            sock.recv(MAX_FRAME)

@@ -11,7 +11,6 @@ from typing import Any, Final
 from crier.cli._checks import Check
 from crier.cli._verify.client import PORT
 from crier.inspect.cluster import ClusterState
-from crier.kube.model.addresses import Network
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 
@@ -70,15 +69,12 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
                 Check("pools", "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
             )
             continue
-        targets += [Target(each.name, family) for family in _families(each.networks)]
+        families = sorted({f"IPv{network.version}" for network in each.networks})
+        targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:
         text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"
         checks.append(Check("pools", "skipped", text, "select others with --pool"))
     return targets[:MAX_TARGETS], checks
-
-
-def _families(networks: Iterable[Network]) -> list[str]:
-    return sorted({f"IPv{network.version}" for network in networks})
 
 
 def choose_name() -> str:

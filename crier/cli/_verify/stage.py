@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping
-from datetime import datetime
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
 
-from crier.cli._command import CliError, Exit
 from crier.cli._verify import objects
 from crier.cli._verify.findings import CheckedVip, Client
 from crier.cli._verify.objects import BACKEND, LABELS, MANAGED_BY, Target
@@ -17,7 +16,8 @@ from crier.cli._verify.reports import parse_log
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import ApiError, Forbidden, Invalid, NotFound, Unavailable
 from crier.kube.model.service import Service
-from crier.kube.model.wire import MetaWire, decode_meta
+from crier.kube.model.timestamps import parse_time
+from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, PODS, SERVICES, Resource
 
 POLL_INTERVAL: Final = 0.2
@@ -47,7 +47,7 @@ class Stage:
             for found in map(decode_meta, page.items):
                 if not objects.is_ours(found.name):
                     continue
-                if _age(found) < objects.LIFETIME:
+                if time.time() - parse_time(found.creation_timestamp or "") < objects.LIFETIME:
                     self._say(
                         f"another run may still use the namespace {found.name}; if there is none, delete it: "
                         f"kubectl delete namespace {found.name}"
@@ -81,10 +81,8 @@ class Stage:
         self._say(f"Kubernetes is still deleting namespace {self.name}")
 
     async def _delete(self, name: str, uid: str = "") -> None:
-        try:
+        with suppress(NotFound):
             await self._api.delete(NAMESPACES, name, uid=uid)
-        except NotFound:
-            return
 
     # ------------------------------------------------------------------------------------ the Services
 
@@ -155,21 +153,19 @@ class Stage:
         clients: dict[str, Client] = {}
 
         async def read(node: str) -> None:
-            clients[node] = await self._read_client(node)
+            path = PODS.path(self.name, objects.client_name(node), f"log?limitBytes={MAX_LOG}")
+            try:
+                log = await self._api.fetch(path, headers={"Accept": "*/*"})
+            except ApiError as problem:
+                clients[node] = Client(node, error=problem.message)
+                return
+            reports, other = parse_log(log.decode("utf-8", "replace"))
+            clients[node] = Client(node, reports, other or "it has reported nothing yet")
 
         async with trio.open_nursery() as nursery:
             for node in self._clients:
                 nursery.start_soon(read, node)
         return tuple(clients[node] for node in self._clients)
-
-    async def _read_client(self, node: str) -> Client:
-        path = PODS.path(self.name, objects.client_name(node), f"log?limitBytes={MAX_LOG}")
-        try:
-            log = await self._api.fetch(path, headers={"Accept": "*/*"})
-        except ApiError as problem:
-            return Client(node, error=problem.message)
-        reports, other = parse_log(log.decode("utf-8", "replace"))
-        return Client(node, reports, other or "it has reported nothing yet")
 
     async def explain_backend(self) -> str:
         """Return why the backend does not run; "" if it runs, or if it was not started."""
@@ -182,17 +178,3 @@ class Stage:
         states = [each.get("state") or {} for each in status.get("containerStatuses") or ()]
         reasons = [detail.get("reason") for state in states for detail in state.values()]
         return next(filter(None, reasons), None) or status.get("reason") or str(status.get("phase"))
-
-
-def _age(namespace: MetaWire) -> float:
-    """Return the seconds since the namespace was created."""
-    try:
-        return time.time() - datetime.fromisoformat(namespace.creation_timestamp or "").timestamp()
-    except ValueError:
-        return 0.0
-
-
-def forbidden(problem: Forbidden) -> CliError:
-    """Return the error for a user who may not create the test's objects."""
-    text = f"{problem.message}; `crier verify` creates a namespace with Services and pods (docs/cli.md)"
-    return CliError(Exit.FORBIDDEN, text)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model.errors import quote, read_each, strict
+from crier.kube.model.errors import quote, read_each
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import (
     Selector,
@@ -122,11 +122,6 @@ def parse_selection(spec: AdvertisementSpecWire, path: str, problems: list[str])
         "node_selectors": parse_selectors(spec.node_selectors, f"{path}.nodeSelectors", problems),
         "service_selectors": parse_selectors(spec.service_selectors, f"{path}.serviceSelectors", problems),
     }
-
-
-def parse_l2_advertisements(objects: Iterable[L2AdvertisementObject]) -> tuple[L2Advertisement, ...]:
-    """Check all L2Advertisements and return them sorted by name. Raises ConfigError with all errors."""
-    return strict(read_l2_advertisements(objects))
 
 
 def read_l2_advertisements(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from crier.kube.model.errors import quote, strict
+from crier.kube.model.errors import quote
 from crier.kube.model.wire import SpecObject
 
 
@@ -45,11 +45,6 @@ class BfdProfile:
     """If True, send no packet until the peer has sent one."""
     minimum_ttl: int = 254
     """Lowest TTL of received packets in a multihop session, 1..254."""
-
-
-def parse_bfd_profiles(objects: Iterable[BfdProfileObject]) -> Mapping[str, BfdProfile]:
-    """Check all BFDProfiles and return them by name. Raises ConfigError with all errors."""
-    return strict(read_bfd_profiles(objects))
 
 
 def read_bfd_profiles(

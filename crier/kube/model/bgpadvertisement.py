@@ -11,7 +11,7 @@ import msgspec
 
 from crier.kube.model.advertisement import Advertisement, AdvertisementSpecWire, parse_selection
 from crier.kube.model.community import CommunityValue, parse_value
-from crier.kube.model.errors import ConfigError, by_age, quote, read_each
+from crier.kube.model.errors import by_age, quote, read_each
 from crier.kube.model.pool import Pool
 from crier.kube.model.selector import duplicates
 from crier.kube.model.wire import SpecObject
@@ -76,24 +76,6 @@ def conflicting(one: BgpAdvertisement, other: BgpAdvertisement, versions: frozen
     if one.peers and other.peers and not set(one.peers) & set(other.peers):
         return False
     return any(one.length(version) == other.length(version) for version in versions)
-
-
-def parse_bgp_advertisements(
-    objects: Iterable[BgpAdvertisementObject],
-    pools: Iterable[Pool],
-    aliases: Mapping[str, CommunityValue],
-    nodes: Mapping[str, Mapping[str, str]],
-) -> tuple[BgpAdvertisement, ...]:
-    """Check all BGPAdvertisements together with their pools, and return them sorted by name.
-
-    `aliases` has the communities by their aliases, and `nodes` the labels of each node by its name. Raises
-    ConfigError with all errors.
-    """
-    ads, problems = read_bgp_advertisements(objects, aliases)
-    _, conflicts = attach_bgp_advertisements(ads, pools, nodes)
-    if problems or conflicts:
-        raise ConfigError((*problems, *conflicts))
-    return ads
 
 
 def read_bgp_advertisements(

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from crier.kube.model.errors import by_age, quote, strict
+from crier.kube.model.errors import by_age, quote
 from crier.kube.model.wire import SpecObject
 
 LargeCommunity: TypeAlias = tuple[int, int, int]
@@ -58,11 +58,6 @@ def parse_value(text: str) -> CommunityValue:
         case _:
             why = f"format: {shown}: must be A:B or large:A:B:C"
     raise ValueError(f"invalid community {why}")
-
-
-def parse_communities(objects: Iterable[CommunityObject]) -> Mapping[str, CommunityValue]:
-    """Check all Communities and return their values by alias. Raises ConfigError with all errors."""
-    return strict(read_communities(objects))
 
 
 def read_communities(

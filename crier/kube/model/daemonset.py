@@ -7,20 +7,14 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import wire
-from crier.kube.model.wire import MetaWire, Namespaced
+from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, Skipped
 
 
 class _StatusWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     desired_number_scheduled: int = 0
 
 
-class _DaemonSetWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    status: _StatusWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_DaemonSetWire)
+_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _StatusWire)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,7 +29,5 @@ class DaemonSet(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> DaemonSet:
         """Decode the JSON of a DaemonSet. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
-        desired = decoded.status.desired_number_scheduled if decoded.status else 0
-        return cls(namespace=meta.namespace or "", name=meta.name, desired=desired)
+        meta, _, status = _DECODER.decode(data)
+        return cls(namespace=meta.namespace or "", name=meta.name, desired=status.desired_number_scheduled)

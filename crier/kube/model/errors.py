@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeVar
 
 MAX_SHOWN: Final = 100
@@ -12,20 +12,6 @@ MAX_SHOWN: Final = 100
 
 class DecodeError(ValueError):
     """The JSON of an object does not match the schema of its kind."""
-
-
-class ConfigError(ValueError):
-    """Objects have invalid values.
-
-    `problems` has an error text for each invalid value. The text starts with the object and the field:
-    `pool-a: spec.addresses[1]: ...`.
-    """
-
-    def __init__(self, problems: Sequence[str]) -> None:
-        if not problems:
-            raise ValueError("a ConfigError needs a problem")
-        super().__init__("; ".join(problems))
-        self.problems = tuple(problems)
 
 
 def quote(value: str) -> str:
@@ -82,11 +68,3 @@ def read_each(
         else:
             valid.append(parsed)
     return tuple(valid), tuple(problems)
-
-
-def strict(result: tuple[T, Sequence[str]]) -> T:
-    """Return the first part of the result of a `read_...` function. Raises ConfigError for the errors."""
-    value, problems = result
-    if problems:
-        raise ConfigError(problems)
-    return value

@@ -7,8 +7,7 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import wire
-from crier.kube.model.wire import MetaWire, Namespaced
+from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, Skipped
 
 CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
@@ -25,12 +24,7 @@ class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
     lease_transitions: int | None = None
 
 
-class _LeaseWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    spec: _SpecWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_LeaseWire)
+_DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, Skipped)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,9 +51,7 @@ class Lease(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> Lease:
         """Decode the JSON of a Lease. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
-        spec = decoded.spec or _SpecWire()
+        meta, spec, _ = _DECODER.decode(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,

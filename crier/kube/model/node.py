@@ -8,10 +8,9 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import wire
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.scheduling import Taint
-from crier.kube.model.wire import NO_LABELS, MetaWire
+from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
 
 EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 """A node with this label never owns a VIP. The label's value has no meaning."""
@@ -47,13 +46,7 @@ class _SpecWire(msgspec.Struct, frozen=True):
     taints: tuple[Taint, ...] | None = None
 
 
-class _NodeWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    spec: _SpecWire | None = None
-    status: _StatusWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_NodeWire)
+_DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire, namespaced=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,12 +88,9 @@ class Node:
     @classmethod
     def decode(cls, data: bytes) -> Node:
         """Decode the JSON of a Node. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=False)
-        status = decoded.status or _StatusWire()
+        meta, spec, status = _DECODER.decode(data)
         conditions = {condition.type: condition.status for condition in status.conditions or ()}
         is_ready = conditions.get("Ready", "True") == "True"
-        is_cordoned = decoded.spec is not None and bool(decoded.spec.unschedulable)
         drained, fault = parse_drain((meta.annotations or {}).get(DRAIN_ANNOTATION, ""))
         return cls(
             name=meta.name,
@@ -113,8 +103,8 @@ class Node:
             drain_fault=fault,
             ready=is_ready,
             pressures=tuple(kind for kind in PRESSURES if conditions.get(kind) == "True"),
-            taints=(decoded.spec.taints or ()) if decoded.spec else (),
-            leaving=is_cordoned or meta.deletion_timestamp is not None or not is_ready,
+            taints=spec.taints or (),
+            leaving=bool(spec.unschedulable) or meta.deletion_timestamp is not None or not is_ready,
         )
 
 

@@ -13,10 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final
 
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.node import Node
+from crier.kube.model.node_record import NodeRecord
+from crier.kube.model.states import PublishedFacts
 
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in one annotation."""
@@ -36,23 +38,6 @@ class NodeAddress:
 
     def __str__(self) -> str:
         return f"node {self.node} (interface {self.interface})" if self.interface else f"node {self.node}"
-
-
-class Claims(Protocol):
-    """The addresses that a speaker publishes: a `NodeRecord`, or an older speaker's ConfigurationState."""
-
-    @property
-    def node(self) -> str: ...
-    @property
-    def node_addresses(self) -> str:
-        """Text in the format of `format_annotation`."""
-
-
-class Confirmations(Claims, Protocol):
-    """The claims of a speaker, and the claims of others that it confirms."""
-
-    @property
-    def confirmed(self) -> frozenset[Address]: ...
 
 
 def format_annotation(interfaces: Mapping[Address, str]) -> str:
@@ -75,7 +60,9 @@ def parse_annotation(text: str) -> dict[Address, str]:
     return interfaces
 
 
-def find_node_addresses(nodes: Iterable[Node], claims: Iterable[Claims]) -> dict[Address, NodeAddress]:
+def find_node_addresses(
+    nodes: Iterable[Node], claims: Iterable[PublishedFacts]
+) -> dict[Address, NodeAddress]:
     """Return the node and the interface of each address that a node has.
 
     If both sources have an address, that of the speaker counts, because it names the interface.
@@ -91,7 +78,7 @@ def find_node_addresses(nodes: Iterable[Node], claims: Iterable[Claims]) -> dict
 
 
 def find_confirmed_addresses(
-    nodes: Iterable[Node], claims: Iterable[Confirmations]
+    nodes: Iterable[Node], claims: Iterable[NodeRecord]
 ) -> dict[Address, NodeAddress]:
     """Return the addresses for which no speaker may answer, because a node has them.
 

@@ -4,20 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any, Final
-
-import msgspec
 
 from crier.kube.model import wire
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.timestamps import format_micro_time
+from crier.kube.model.timestamps import format_micro_time, parse_time
 from crier.kube.model.wire import MetaWire, Namespaced
 from crier.kube.resources import LEASES
 
 LABEL: Final = "crier.dev/report"
 """Label that distinguishes these Leases from others."""
 LABEL_VALUE: Final = "nodes"
+SELECTOR: Final = f"{LABEL}={LABEL_VALUE}"
 ANNOTATION: Final = "crier.dev/down-nodes"
 """Annotation with the nodes that are down: `NODE=TIME`, separated by commas."""
 PREFIX: Final = "speaker-"
@@ -26,11 +24,31 @@ MAX_NODES: Final = 256
 """Limit for the nodes in one report."""
 
 
-class _ReportWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
+def read_lease(data: bytes) -> MetaWire:
+    """Decode the metadata of a speaker's Lease.  Raises DecodeError if they are invalid."""
+    meta = wire.named(wire.decode_meta(data), namespaced=True)
+    if not meta.name.startswith(PREFIX):
+        raise DecodeError(f"metadata.name: {meta.name} does not start with {PREFIX}")
+    return meta
 
 
-_DECODER: Final = msgspec.json.Decoder(_ReportWire)
+def lease_document(
+    node: str, uid: str, labels: Mapping[str, str], annotations: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return a speaker's Lease for server-side apply.
+
+    `uid`: the UID of its Node.  Kubernetes deletes the Lease together with this Node.
+    """
+    return {
+        "apiVersion": LEASES.api_version,
+        "kind": LEASES.kind,
+        "metadata": {
+            "name": PREFIX + node,
+            "labels": labels,
+            "annotations": annotations,
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}],
+        },
+    }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,9 +65,7 @@ class NodeReport(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> NodeReport:
         """Decode the JSON of a Lease. Raises DecodeError if it is invalid."""
-        meta = wire.named(wire.decode(_DECODER, data).metadata, namespaced=True)
-        if not meta.name.startswith(PREFIX):
-            raise DecodeError(f"metadata.name: {meta.name} does not start with {PREFIX}")
+        meta = read_lease(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
@@ -66,7 +82,7 @@ def _parse(text: str) -> dict[str, float]:
     for entry in entries:
         node, _, time = entry.partition("=")
         try:
-            down[node] = datetime.fromisoformat(time).astimezone(UTC).timestamp()
+            down[node] = parse_time(time)
         except (ValueError, OverflowError):
             shown = entry[:80]
             raise DecodeError(f"metadata.annotations[{ANNOTATION}]: {shown!r} is not NODE=TIME") from None
@@ -74,19 +90,7 @@ def _parse(text: str) -> dict[str, float]:
 
 
 def report_document(speaker: str, uid: str, down: Mapping[str, float], now: float) -> dict[str, Any]:
-    """Return the Lease with the report of a speaker, for server-side apply.
-
-    `uid`: the UID of the speaker's Node. Kubernetes deletes the Lease together with this Node.
-    """
+    """Return the Lease with the report of a speaker.  `uid`: see `lease_document`."""
     entries = (f"{node}={format_micro_time(at)}" for node, at in sorted(down.items())[:MAX_NODES])
-    return {
-        "apiVersion": LEASES.api_version,
-        "kind": LEASES.kind,
-        "metadata": {
-            "name": PREFIX + speaker,
-            "labels": {LABEL: LABEL_VALUE},
-            "annotations": {ANNOTATION: ",".join(entries)},
-            "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": speaker, "uid": uid}],
-        },
-        "spec": {"holderIdentity": speaker, "renewTime": format_micro_time(now)},
-    }
+    lease = lease_document(speaker, uid, {LABEL: LABEL_VALUE}, {ANNOTATION: ",".join(entries)})
+    return lease | {"spec": {"holderIdentity": speaker, "renewTime": format_micro_time(now)}}

@@ -10,10 +10,11 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_network
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Network
 from crier.kube.model.node_addresses import MAX_INTERFACE
+from crier.kube.model.states import PublishedFacts
 
 MAX_SUBNETS: Final = 256
 """Limit for the entries in one annotation.  A speaker with more writes no annotation."""
@@ -26,16 +27,6 @@ class NodeSubnet(NamedTuple):
 
     network: Network
     interface: str
-
-
-class Connections(Protocol):
-    """The subnets that a speaker publishes: a `NodeRecord`, or an older speaker's ConfigurationState."""
-
-    @property
-    def node(self) -> str: ...
-    @property
-    def node_subnets(self) -> str | None:
-        """Text in the format of `format_annotation`.  None: unknown."""
 
 
 def format_annotation(subnets: Iterable[NodeSubnet]) -> str | None:
@@ -62,7 +53,7 @@ def parse_annotation(text: str) -> tuple[NodeSubnet, ...]:
 
 
 def find_node_subnets(
-    nodes: Iterable[str], connections: Iterable[Connections]
+    nodes: Iterable[str], records: Iterable[PublishedFacts]
 ) -> Mapping[str, tuple[NodeSubnet, ...]]:
     """Return the subnets of each of these nodes whose speaker has published them.
 
@@ -72,6 +63,6 @@ def find_node_subnets(
     existing = frozenset(nodes)
     return {
         found.node: parse_annotation(found.node_subnets)
-        for found in connections
+        for found in records
         if found.node in existing and found.node_subnets is not None and len(found.node_subnets) <= MAX_LENGTH
     }

@@ -8,9 +8,8 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import wire
 from crier.kube.model.scheduling import Affinity, Scheduling, Toleration
-from crier.kube.model.wire import NO_LABELS, MetaWire, Namespaced
+from crier.kube.model.wire import NO_LABELS, MetaWire, Namespaced, ObjectDecoder
 
 
 class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
@@ -25,13 +24,7 @@ class _StatusWire(msgspec.Struct, frozen=True, gc=False):
     phase: str | None = None
 
 
-class _PodWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    spec: _SpecWire | None = None
-    status: _StatusWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_PodWire)
+_DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,9 +52,7 @@ class Pod(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> Pod:
         """Decode the JSON of a Pod. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
-        spec, status = decoded.spec or _SpecWire(), decoded.status or _StatusWire()
+        meta, spec, status = _DECODER.decode(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,

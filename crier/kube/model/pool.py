@@ -11,12 +11,11 @@ from typing import Final
 
 import msgspec
 
-from crier.kube.model import wire
 from crier.kube.model.address_ranges import FORMS, ClaimedAddresses, parse_networks
 from crier.kube.model.addresses import Address, Network
-from crier.kube.model.errors import by_age, quote, strict
+from crier.kube.model.errors import by_age, quote
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, duplicates, parse_selectors
-from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced
+from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
 
 SHARE_ACROSS_NAMESPACES: Final = "crier.dev/share-across-namespaces"
 """Annotation of an IPAddressPool. With the value "false", Services of different namespaces may not share an
@@ -39,30 +38,16 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     service_allocation: _AllocationWire | None = None
 
 
-class _CountersWire(msgspec.Struct, frozen=True, gc=False):
-    assigned_ipv4: int | None = msgspec.field(default=None, name="assignedIPv4")
-    assigned_ipv6: int | None = msgspec.field(default=None, name="assignedIPv6")
-    available_ipv4: int | None = msgspec.field(default=None, name="availableIPv4")
-    available_ipv6: int | None = msgspec.field(default=None, name="availableIPv6")
+class Counters(msgspec.Struct, frozen=True, gc=False):
+    """The status of an IPAddressPool: how many addresses are assigned and available; -1 if it is unknown."""
+
+    assigned_ipv4: int = msgspec.field(default=-1, name="assignedIPv4")
+    assigned_ipv6: int = msgspec.field(default=-1, name="assignedIPv6")
+    available_ipv4: int = msgspec.field(default=-1, name="availableIPv4")
+    available_ipv6: int = msgspec.field(default=-1, name="availableIPv6")
 
 
-class _PoolWire(msgspec.Struct, frozen=True):
-    metadata: ConfigMetaWire
-    spec: _SpecWire | None = None
-    status: _CountersWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_PoolWire)
-
-
-@dataclass(frozen=True, slots=True)
-class Counters:
-    """The status of an IPAddressPool: how many addresses are assigned and available."""
-
-    assigned_ipv4: int
-    assigned_ipv6: int
-    available_ipv4: int
-    available_ipv6: int
+_DECODER: Final = ObjectDecoder(ConfigMetaWire, _SpecWire, Counters)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,19 +71,7 @@ class PoolObject(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> PoolObject:
         """Decode the JSON of an IPAddressPool. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_DECODER, data)
-        meta = decoded.metadata
-        wire.named(meta, namespaced=True)
-        counters = None
-        if decoded.status is not None:
-            status = decoded.status
-            numbers = (
-                status.assigned_ipv4,
-                status.assigned_ipv6,
-                status.available_ipv4,
-                status.available_ipv6,
-            )
-            counters = Counters(*(-1 if number is None else number for number in numbers))
+        meta, spec, counters = _DECODER.decode(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
@@ -107,8 +80,8 @@ class PoolObject(Namespaced):
             resource_version=meta.resource_version or "",
             share_across_namespaces=(meta.annotations or {}).get(SHARE_ACROSS_NAMESPACES, ""),
             since=meta.since,
-            spec=decoded.spec or _SpecWire(),
-            counters=counters,
+            spec=spec,
+            counters=None if counters == Counters() else counters,
             document=data,
         )
 
@@ -217,11 +190,6 @@ class PoolIndex:
         if not pools or any(pool is None or pool is not pools[0] for pool in pools):
             return None
         return pools[0]
-
-
-def parse_pools(objects: Iterable[PoolObject]) -> tuple[Pool, ...]:
-    """Check all IPAddressPools and return them sorted by name. Raises ConfigError with all errors."""
-    return strict(read_pools(objects))
 
 
 def read_pools(objects: Iterable[PoolObject]) -> tuple[tuple[Pool, ...], tuple[str, ...]]:

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -90,9 +90,8 @@ _MAX_EXTERNAL_IPS: Final = 64
 """Limit for the external addresses of a Service that are read."""
 
 
-@dataclass(frozen=True, slots=True)
-class ServicePort:
-    """A port of a Service."""
+class ServicePort(NamedTuple):
+    """A port of a Service.  A named tuple is hashed and compared several times faster than a dataclass."""
 
     protocol: str
     """TCP, UDP or SCTP."""
@@ -255,11 +254,13 @@ def _select(meta: _MetaWire, keys: AbstractSet[str]) -> Mapping[str, str]:
 
 
 def _share_ports(spec: _SpecWire) -> tuple[ServicePort, ...]:
-    return tuple(_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ())
+    return tuple(
+        share_port(port.protocol or "TCP", port.port) for port in wire.decode(_PORTS, spec.ports) or ()
+    )
 
 
 @lru_cache(maxsize=65536)
-def _port(protocol: str, port: int) -> ServicePort:
+def share_port(protocol: str, port: int) -> ServicePort:
     """Return the same object for the same port, because Services can have thousands of them."""
     return ServicePort(protocol, port)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
@@ -10,10 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from crier.kube.model import wire
 from crier.kube.model.timestamps import format_time
-from crier.kube.model.wire import MetaWire, Namespaced, OwnerWire
-from crier.kube.resources import CONFIGURATION_STATES
+from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, OwnerWire, Skipped
 
 COMPONENT_LABEL: Final = "metallb.io/component-type"
 """Label of a ConfigurationState. It shows the program that wrote it, `controller` or `speaker`."""
@@ -29,6 +27,8 @@ MINORITY_ANNOTATION: Final = "crier.dev/minority"
 the others are back."""
 BGP_SESSIONS_ANNOTATION: Final = "crier.dev/bgp-sessions"
 """The BGP sessions that the node renews.  `speaker/controlplane/bgp/turns.py` describes the format."""
+UNKNOWN: Final = "unknown"
+"""Value of `NODE_SUBNETS_ANNOTATION` if the node has too many subnets."""
 
 # Labels of ServiceL2Status and ServiceBGPStatus
 NODE_LABEL: Final = "metallb.io/node"
@@ -38,6 +38,47 @@ SERVICE_NAMESPACE_LABEL: Final = "metallb.io/service-namespace"
 RECONCILED: Final = "Reconciled"
 CONFIGURATION_ERROR: Final = "ConfigurationError"
 UNKNOWN_ERROR: Final = "UnknownError"
+ERROR: Final = "configuration error: "
+"""Start of the message of a condition with the reason `CONFIGURATION_ERROR`."""
+MAX_MESSAGE: Final = 32768
+"""Longest message of a condition in characters, a limit of the API server."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedFacts:
+    """The facts that a speaker publishes about its node, in annotations."""
+
+    node: str = ""
+    """Name of the node."""
+    node_addresses: str = ""
+    """Value of `NODE_ADDRESSES_ANNOTATION`."""
+    node_subnets: str | None = None
+    """Value of `NODE_SUBNETS_ANNOTATION`.  None: unknown."""
+    in_minority: bool = False
+    """See `MINORITY_ANNOTATION`."""
+    bgp_sessions: str = ""
+    """Value of `BGP_SESSIONS_ANNOTATION`."""
+
+    @property
+    def facts(self) -> dict[str, str | None]:
+        """The values of the four annotations; None for each that must not exist."""
+        return {
+            NODE_ADDRESSES_ANNOTATION: self.node_addresses or None,
+            NODE_SUBNETS_ANNOTATION: self.node_subnets,
+            MINORITY_ANNOTATION: "true" if self.in_minority else None,
+            BGP_SESSIONS_ANNOTATION: self.bgp_sessions or None,
+        }
+
+
+def read_facts(annotations: Mapping[str, str]) -> dict[str, Any]:
+    """Return the arguments for `PublishedFacts`, except `node`."""
+    subnets = annotations.get(NODE_SUBNETS_ANNOTATION)
+    return {
+        "node_addresses": annotations.get(NODE_ADDRESSES_ANNOTATION, ""),
+        "node_subnets": None if subnets == UNKNOWN else subnets,
+        "in_minority": annotations.get(MINORITY_ANNOTATION) == "true",
+        "bgp_sessions": annotations.get(BGP_SESSIONS_ANNOTATION, ""),
+    }
 
 
 class Result(Enum):
@@ -48,61 +89,44 @@ class Result(Enum):
     UNKNOWN = "Unknown"
 
 
-@dataclass(frozen=True, slots=True)
-class Condition:
+class Condition(msgspec.Struct, frozen=True, gc=False):
     """A condition in a ConfigurationState."""
 
-    type: str
-    status: str
+    type: str = ""
+    status: str = ""
     """`True`, `False` or `Unknown`."""
-    reason: str
+    reason: str = ""
     message: str = ""
+
+
+def find_condition(kind: str, problems: str) -> Condition:
+    """Return the condition of this type which says whether the newest configuration is valid."""
+    if not problems:
+        return Condition(kind, "True", RECONCILED)
+    return Condition(kind, "False", CONFIGURATION_ERROR, f"{ERROR}{problems}"[:MAX_MESSAGE])
 
 
 def condition_document(name: str, namespace: str, condition: Condition, now: datetime) -> dict[str, Any]:
     """Return the document that writes a condition of a ConfigurationState by server-side apply."""
-    return {
-        "apiVersion": CONFIGURATION_STATES.api_version,
-        "kind": CONFIGURATION_STATES.kind,
-        "metadata": {"name": name, "namespace": namespace},
-        "status": {
-            "conditions": [
-                {
-                    "type": condition.type,
-                    "status": condition.status,
-                    "reason": condition.reason,
-                    "message": condition.message,
-                    "lastTransitionTime": format_time(now.timestamp()),
-                }
-            ]
-        },
-    }
-
-
-class _ConditionWire(msgspec.Struct, frozen=True, gc=False):
-    type: str = ""
-    status: str = ""
-    reason: str = ""
-    message: str = ""
+    written = {**msgspec.structs.asdict(condition), "lastTransitionTime": format_time(now.timestamp())}
+    return {"metadata": {"name": name, "namespace": namespace}, "status": {"conditions": [written]}}
 
 
 class _StateStatusWire(msgspec.Struct, frozen=True, rename="camel"):
     result: str | None = None
     error_summary: str | None = None
-    conditions: tuple[_ConditionWire, ...] | None = None
+    conditions: tuple[Condition, ...] | None = None
 
 
-class _StateWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    status: _StateStatusWire | None = None
-
-
-_STATE_DECODER: Final = msgspec.json.Decoder(_StateWire)
+_STATE_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _StateStatusWire)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConfigurationState(Namespaced):
-    """Reports if the configuration that a controller or speaker uses is valid."""
+class ConfigurationState(PublishedFacts, Namespaced):
+    """Reports if the configuration that a controller or speaker uses is valid.
+
+    `node` is empty if the controller has written it.  Only older speakers publish facts here.
+    """
 
     namespace: str
     name: str
@@ -111,16 +135,6 @@ class ConfigurationState(Namespaced):
     error_summary: str = ""
     conditions: tuple[Condition, ...] = ()
     owner_uids: tuple[str, ...] = ()
-    node: str = ""
-    """Name of the node if a speaker has written the object. Empty if the controller has written it."""
-    node_addresses: str = ""
-    """Value of `NODE_ADDRESSES_ANNOTATION`."""
-    node_subnets: str | None = None
-    """Value of `NODE_SUBNETS_ANNOTATION`. None if the speaker has not written it."""
-    in_minority: bool = False
-    """See `MINORITY_ANNOTATION`."""
-    bgp_sessions: str = ""
-    """Value of `BGP_SESSIONS_ANNOTATION`."""
 
     @property
     def problems(self) -> str:
@@ -130,25 +144,17 @@ class ConfigurationState(Namespaced):
     @classmethod
     def decode(cls, data: bytes) -> ConfigurationState:
         """Decode the JSON of a ConfigurationState. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_STATE_DECODER, data)
-        meta = wire.named(decoded.metadata, namespaced=True)
-        status = decoded.status or _StateStatusWire()
+        meta, _, status = _STATE_DECODER.decode(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
             uid=meta.uid or "",
             result=status.result or "",
             error_summary=status.error_summary or "",
-            conditions=tuple(
-                Condition(entry.type, entry.status, entry.reason, entry.message)
-                for entry in status.conditions or ()
-            ),
+            conditions=status.conditions or (),
             owner_uids=_uids(meta.owner_references),
             node=(meta.labels or {}).get(NODE_NAME_LABEL, ""),
-            node_addresses=(meta.annotations or {}).get(NODE_ADDRESSES_ANNOTATION, ""),
-            node_subnets=(meta.annotations or {}).get(NODE_SUBNETS_ANNOTATION),
-            in_minority=(meta.annotations or {}).get(MINORITY_ANNOTATION) == "true",
-            bgp_sessions=(meta.annotations or {}).get(BGP_SESSIONS_ANNOTATION, ""),
+            **read_facts(meta.annotations or {}),
         )
 
 
@@ -189,9 +195,8 @@ class ServiceStatus(Namespaced):
     owner_uids: tuple[str, ...] = ()
 
 
-def _common(metadata: MetaWire, status: _ServiceStatusWire) -> dict[str, Any]:
-    """Return the arguments for `ServiceStatus`. Raises DecodeError if the metadata are invalid."""
-    meta = wire.named(metadata, namespaced=True)
+def _common(meta: MetaWire, status: _ServiceStatusWire) -> dict[str, Any]:
+    """Return the arguments for `ServiceStatus`."""
     labels = meta.labels or {}
     return {
         "namespace": meta.namespace or "",
@@ -213,12 +218,7 @@ class _L2StatusStatusWire(_ServiceStatusWire, frozen=True):
     interfaces: tuple[_InterfaceWire, ...] | None = None
 
 
-class _L2StatusWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    status: _L2StatusStatusWire | None = None
-
-
-_L2_DECODER: Final = msgspec.json.Decoder(_L2StatusWire)
+_L2_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _L2StatusStatusWire)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -230,10 +230,9 @@ class ServiceL2Status(ServiceStatus):
     @classmethod
     def decode(cls, data: bytes) -> ServiceL2Status:
         """Decode the JSON of a ServiceL2Status. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_L2_DECODER, data)
-        status = decoded.status or _L2StatusStatusWire()
+        meta, _, status = _L2_DECODER.decode(data)
         return cls(
-            **_common(decoded.metadata, status),
+            **_common(meta, status),
             interfaces=tuple(entry.name for entry in status.interfaces or ()),
         )
 
@@ -242,12 +241,7 @@ class _BgpStatusStatusWire(_ServiceStatusWire, frozen=True):
     peers: tuple[str, ...] | None = None
 
 
-class _BgpStatusWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    status: _BgpStatusStatusWire | None = None
-
-
-_BGP_DECODER: Final = msgspec.json.Decoder(_BgpStatusWire)
+_BGP_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _BgpStatusStatusWire)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -259,9 +253,8 @@ class ServiceBgpStatus(ServiceStatus):
     @classmethod
     def decode(cls, data: bytes) -> ServiceBgpStatus:
         """Decode the JSON of a ServiceBGPStatus. Raises DecodeError if it is invalid."""
-        decoded = wire.decode(_BGP_DECODER, data)
-        status = decoded.status or _BgpStatusStatusWire()
-        return cls(**_common(decoded.metadata, status), peers=status.peers or ())
+        meta, _, status = _BGP_DECODER.decode(data)
+        return cls(**_common(meta, status), peers=status.peers or ())
 
 
 def _key(namespace: str | None, name: str | None) -> str:

@@ -196,12 +196,40 @@ class Namespaced:
         return f"{self.namespace}/{self.name}"
 
 
+Meta = TypeVar("Meta", bound=MetaWire)
 Spec = TypeVar("Spec")
+Status = TypeVar("Status")
 
 
-class _EnvelopeWire(msgspec.Struct, Generic[Spec], frozen=True):
-    metadata: ConfigMetaWire
+class _EnvelopeWire(msgspec.Struct, Generic[Meta, Spec, Status], frozen=True):
+    metadata: Meta
     spec: Spec | None = None
+    status: Status | None = None
+
+
+class Skipped(msgspec.Struct, frozen=True):
+    """Stands for a spec or a status that Crier does not use."""
+
+
+class ObjectDecoder(Generic[Meta, Spec, Status]):
+    """Decodes the objects of one kind."""
+
+    def __init__(
+        self, meta: type[Meta], spec: type[Spec], status: type[Status], *, namespaced: bool = True
+    ) -> None:
+        self._decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(
+            _EnvelopeWire[meta, spec, status]  # type: ignore[valid-type]
+        )
+        self._no_spec, self._no_status, self._namespaced = spec(), status(), namespaced
+
+    def decode(self, data: bytes) -> tuple[Meta, Spec, Status]:
+        """Return the metadata, the spec and the status.  A missing part has its default values.
+
+        Raises DecodeError if the object is invalid, or has no name or namespace.
+        """
+        found = decode(self._decoder, data)
+        named(found.metadata, namespaced=self._namespaced)
+        return found.metadata, found.spec or self._no_spec, found.status or self._no_status
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -216,24 +244,20 @@ class SpecObject(Namespaced, Generic[Spec]):
     """See `ConfigMetaWire.since`."""
     spec: Spec
 
-    _decoder: ClassVar[msgspec.json.Decoder[Any]]
-    _no_spec: ClassVar[Any]
+    _decoder: ClassVar[ObjectDecoder[ConfigMetaWire, Any, Skipped]]
 
     def __init_subclass__(cls, *, spec: type) -> None:
-        cls._decoder = msgspec.json.Decoder(_EnvelopeWire[spec])  # type: ignore[valid-type]
-        cls._no_spec = spec()
+        cls._decoder = ObjectDecoder(ConfigMetaWire, spec, Skipped)
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Decode the JSON of an object. Raises DecodeError if it is invalid."""
-        decoded = decode(cls._decoder, data)
-        meta = decoded.metadata
-        named(meta, namespaced=True)
+        meta, found, _ = cls._decoder.decode(data)
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
             uid=meta.uid or "",
             labels=meta.labels or NO_LABELS,
             since=meta.since,
-            spec=cls._no_spec if decoded.spec is None else decoded.spec,
+            spec=found,
         )

@@ -22,8 +22,10 @@ from speaker.balance.nftables import Elements, Kernel
 from speaker.balance.service_shares import ServiceShares
 from speaker.balance.shares import find_portions
 from speaker.controlplane import kube_proxy
+from speaker.controlplane.balance.growth import Growth
 from speaker.controlplane.balance.new_places import NewPlaces
 from speaker.controlplane.balance.plan import Place, SharePlanner, Shares
+from speaker.controlplane.balance.told_flows import ToldFlows
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2_plan import L2Plan
@@ -33,13 +35,19 @@ log = logs.get(__name__)
 
 PLACE_INTERVAL: Final = 0.1
 """Seconds between two questions to the kube-proxies of other nodes, while an endpoint there is new."""
-REFRESH_INTERVAL: Final = 2.0
+LOOK_INTERVAL: Final = 1.0
 """Shortest time in seconds between two looks for flows that other speakers must know."""
-REFRESH_FACTOR: Final = 100.0
-"""A look that needs a second of processor time is repeated only after so many seconds.  With more than ten
-speakers it takes longer, because each of them reads the lists of all others."""
-RESEND_INTERVAL: Final = 600.0
-"""Seconds after which these flows are sent again, because another speaker forgets them after two hours."""
+LOOK_FACTOR: Final = 30.0
+"""A look that needs a second of processor time is repeated only after so many seconds.  A thousand flows take
+some 20 ms."""
+SETTLE_TIME: Final = 2.0
+"""Seconds after a change of the shares in which the looks are more frequent.  Another speaker may change them
+a moment earlier or later.  If this node dies then, a connection ends unless the other speaker knows it."""
+SETTLE_INTERVAL: Final = 0.1
+SETTLE_FACTOR: Final = 10.0
+"""As `LOOK_INTERVAL` and `LOOK_FACTOR`, for this time."""
+FEW_SPEAKERS: Final = 10
+"""With more speakers than this the looks are rarer, because each speaker gets the flows of all others."""
 MAX_QUESTIONS: Final = 64
 """Largest number of questions at one time."""
 
@@ -59,6 +67,7 @@ class Balancing:
         self._dataplane, self._send, self._changed = dataplane, send, changed
         self._planner = SharePlanner()
         self._new = NewPlaces()
+        self._growth = Growth()
         self._node = dataplane.hello.node
         self._kernel = ServiceShares(self._node)
         self._planner.active = self._kernel.are_there()
@@ -68,13 +77,9 @@ class Balancing:
         self._lock = trio.Lock()
         self._wakeup = Wakeup()
         self._reachable: frozenset[str] = frozenset()
-        self._told: object = None
-        """The VIPs of this node, and the flows that do not follow the shares, as the others know them."""
-        self._refresh_at = self._resend_at = -math.inf
-
-    @property
-    def shares(self) -> Shares:
-        return self._planner.shares
+        self._told = ToldFlows(self._node)
+        self._look_at = self._settled_at = -math.inf
+        self._look_soon = Wakeup()
 
     @property
     def problem(self) -> str:
@@ -93,7 +98,7 @@ class Balancing:
 
     def find_portions_of_vips(self) -> dict[str, dict[str, float]]:
         """Do the same for each VIP.  If Services share it, one of them counts."""
-        return {port.address: find_portions(share.weights) for port, share in self.shares.items()}
+        return {port.address: find_portions(share.weights) for port, share in self._planner.shares.items()}
 
     def metrics(self) -> Iterable[Family]:
         """Yield the metrics.  They have no values while this node answers for no VIP."""
@@ -138,7 +143,7 @@ class Balancing:
         return self._dataplane.knows_members and is_new
 
     async def apply(self, plan: L2Plan) -> None:
-        """Write the shares for a new plan.
+        """Write the shares for a new plan, and tell the others the open flows if they need them.
 
         This comes before the data plane gets the plan.  So if a VIP moves, its new owner first learns its
         open flows.  A speaker that starts leaves the kernel as it is until it knows the other nodes.
@@ -151,14 +156,27 @@ class Balancing:
         self._new.update(self._planner.find_places().keys(), trio.current_time())
         if self._new.waiting != before:
             self._planner.plan(plan, able, self._new.waiting)
-        if self.shares != self._written:
+        if self._planner.shares != self._written or self._new.waiting:
+            self._settled_at = trio.current_time() + SETTLE_TIME
+            self._look_at = -math.inf
+            self._look_soon.set()
+        if self._limit_growth() != self._written or self._is_about_to_lose(plan):
             await self._write()
+
+    def _limit_growth(self) -> Shares:
+        return self._growth.limit(self._planner.shares, self._written, trio.current_time())
+
+    def _is_about_to_lose(self, plan: L2Plan) -> bool:
+        """Return whether the plan places a VIP of this node on another one."""
+        ours = {status.address for status in self._dataplane.vip_statuses if status.answering}
+        elsewhere = (vip.address for vip in plan.grouped.vips if vip.placed_on not in ("", self._node))
+        return not ours.isdisjoint(elsewhere)
 
     async def _write(self) -> None:
         try:
             async with self._lock:
-                shares = self.shares
-                moved = await trio.to_thread.run_sync(self._write_to_kernel, shares)
+                shares, answered = self._limit_growth(), self._find_answered()
+                found = await trio.to_thread.run_sync(self._write_to_kernel, shares, answered)
         except OSError as problem:
             if self._problem != problem.strerror:
                 self._problem = str(problem.strerror)
@@ -167,20 +185,13 @@ class Balancing:
         is_first = self._written is None
         self._written, self._problem = shares, ""
         log.info("shares_written", ports=len(shares))
-        self._told = None
-        self._refresh_at = trio.current_time() + REFRESH_INTERVAL
-        if moved or is_first:
-            self._send(MovedFlows(moved))
+        if is_first or any(found.values()):
+            self._send(self._told.tell_all(answered, found, self._kernel.times, trio.current_time()))
 
-    def _write_to_kernel(self, shares: Shares) -> tuple[bytes, ...]:
-        """Write the shares, and return all open flows of the VIPs for which this node answers.
-
-        The others need even those that follow the shares, because they may get the new shares later.
-        """
+    def _write_to_kernel(self, shares: Shares, answered: frozenset[bytes]) -> dict[str, Elements]:
+        """Write the shares, and return the open flows of the VIPs for which this node answers."""
         self._kernel.write(shares)
-        answered = self._find_answered()
-        found = self._kernel.find_flows(answered)
-        return tuple(flows.list_flows(self._node, answered, found)) if any(found.values()) else ()
+        return self._kernel.find_flows(answered, self._most_flows, begun=True)
 
     def _find_answered(self) -> frozenset[bytes]:
         """Return the VIPs whose packets this node gets."""
@@ -190,32 +201,39 @@ class Balancing:
             if status.answering and not status.stand_in_for
         )
 
-    async def _refresh(self) -> None:
-        """Tell the other speakers the flows that do not follow the shares, if these flows have changed.
+    @property
+    def _most_flows(self) -> int:
+        """The largest number of flows to tell.  Those of all speakers fit into half of each kernel's set."""
+        return min(flows.MAX_FLOWS, ruleset.MAX_FLOWS // 2 // max(1, len(self._reachable)))
 
-        Otherwise, a speaker would remember a flow that has ended, and send a new one with the same ports to
-        the same node.
-        """
+    @property
+    def _settles(self) -> bool:
+        """True while other speakers may have other shares."""
+        return trio.current_time() < self._settled_at
+
+    async def _look(self) -> None:
+        """Tell the other speakers which flows have been opened."""
         now = trio.current_time()
         reachable = frozenset(member.name for member in self._dataplane.member_statuses if member.reachable)
         if not reachable <= self._reachable:
-            self._told, self._refresh_at = None, now  # a speaker has started, and may have missed a list
+            self._told.forget()  # a speaker has started, and may have missed a list
+            self._look_at = now
         self._reachable = reachable
-        if now < self._refresh_at:
+        if now < self._look_at:
             return
         answered = self._find_answered()
         async with self._lock:
-            found, took = await trio.to_thread.run_sync(self._find_moved, answered)
-        self._refresh_at = now + max(REFRESH_INTERVAL, REFRESH_FACTOR * took * max(1.0, len(reachable) / 10))
-        if (answered, found) != self._told or now >= self._resend_at:
-            self._told, self._resend_at = (answered, found), now + RESEND_INTERVAL
-            if messages := tuple(flows.list_flows(self._node, answered, found)):
-                self._send(MovedFlows(messages))
+            found, took = await trio.to_thread.run_sync(self._find_open, answered)
+        shortest, factor = (SETTLE_INTERVAL, SETTLE_FACTOR) if self._settles else (LOOK_INTERVAL, LOOK_FACTOR)
+        self._look_at = now + max(shortest, factor * took) * max(1.0, len(reachable) / FEW_SPEAKERS)
+        now, most = trio.current_time(), self._most_flows
+        if message := self._told.update(answered, found, self._kernel.times, now, most):
+            self._send(message)
 
-    def _find_moved(self, answered: frozenset[bytes]) -> tuple[dict[str, Elements], float]:
-        """Return the flows that do not follow the shares, and the processor time that this took."""
+    def _find_open(self, answered: frozenset[bytes]) -> tuple[dict[str, Elements], float]:
+        """Return the open flows of these VIPs, and the processor time that this took."""
         begin = time.thread_time()
-        found = self._kernel.find_flows(answered, only_moved=True)
+        found = self._kernel.find_flows(answered, self._most_flows)
         return found, time.thread_time() - begin
 
     def restore(self) -> None:
@@ -225,9 +243,10 @@ class Balancing:
     # ------------------------------------------------------------------------------------------------ tasks
 
     async def run(self) -> None:
-        """Ask the kube-proxies.  Never returns."""
+        """Ask the kube-proxies, and tell the other speakers the open flows.  Never returns."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._check_own)
+            nursery.start_soon(self._look_regularly)
             nursery.start_soon(self._check_places)
 
     async def _check_own(self) -> None:
@@ -236,12 +255,19 @@ class Balancing:
             await self._kube_proxy.check()
             if (works := self._kube_proxy.works) is not None and works != before:
                 self._send(KubeProxyState(works))
-            if self._written:
-                if not self._kernel.are_there():
-                    await self._write()
-                with suppress(OSError):
-                    await self._refresh()
+            if self._written and not self._kernel.are_there():
+                await self._write()
             await self._wakeup.wait(trio.current_time() + kube_proxy.CHECK_INTERVAL)
+
+    async def _look_regularly(self) -> None:
+        while True:
+            interval = SETTLE_INTERVAL if self._settles else LOOK_INTERVAL
+            await self._look_soon.wait(trio.current_time() + interval)
+            if self._written and self._kernel.are_there():
+                with suppress(OSError):
+                    await self._look()
+                if trio.current_time() >= self._growth.ends_at:
+                    await self._write()
 
     async def _check_places(self) -> None:
         while True:

@@ -3,48 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from types import MappingProxyType
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix
+from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SessionView:
-    """The state of one session, for `/status`, metrics and ServiceBGPStatus."""
-
-    peer: str
-    """The name of the BGPPeer."""
-    address: str
-    """The router's address, or the interface of an unnumbered peer."""
-    port: int = 179
-    vrf: str = ""
-    state: str = "Idle"
-    """Idle, Connect, Active, OpenSent, OpenConfirm or Established (RFC 4271)."""
-    since: float = 0.0
-    """Unix time of the last change of state."""
-    last_error: str = ""
-    """Why the session last failed, or why some routes are not sent to the router; "" if neither applies."""
-    wanted: int = 0
-    """Number of prefixes to announce."""
-    sent: int = 0
-    """Number of prefixes that were sent to the router."""
-    withheld: tuple[int, ...] = ()
-    """IP versions, 4 or 6, whose routes are not sent to the router although the session is up."""
-    bfd: str = ""
-    """Up, Down, Init or AdminDown (RFC 5880); "" without BFD."""
-    bfd_error: str = ""
-    """Why BFD is not up; "" if it is, or if the reason is unknown."""
-    held: str = ""
-    """Why the session still has its old settings although the BGPPeer was changed; "" if it has the new
-    ones."""
-    counters: Mapping[str, int] = field(default_factory=lambda: MappingProxyType({}))
-    """Messages since the start of the process.  The keys are the last parts of MetalLB's metric names, such
-    as `updates_total`."""
+SessionView: TypeAlias = SpeakerBgpSession
 
 
 class BgpBackend(Protocol):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 import trio
+from msgspec.structs import replace
 
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration

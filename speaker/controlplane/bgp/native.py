@@ -6,7 +6,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -26,7 +26,6 @@ from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
 from speaker.controlplane.bgp.routes import differences
-from speaker.controlplane.bgp.turns import needs_new_session
 
 log = logs.get(__name__)
 
@@ -43,6 +42,7 @@ END_TIMEOUT: Final = 2.0
 
 PeerRoutes = Mapping[Prefix, Path]
 _NOTHING: Final[PeerRoutes] = {}
+_NO_BFD: Final = BfdChange("", "", failed=False, counters={})
 
 
 class NativeBackend:
@@ -136,9 +136,8 @@ class _PeerSession:
     rng: random.Random
     changed: Callable[[], None]
     since: float = field(default_factory=time.time)
-    bfd: str = ""
-    bfd_error: str = ""
-    bfd_counters: Mapping[str, int] = field(default_factory=dict)
+    bfd: BfdChange = _NO_BFD
+    """The last report about BFD with this peer."""
     last_error: str = ""
     earlier: Counter[str] = field(default_factory=Counter)
     """The sum of the counters of earlier sessions with this peer."""
@@ -157,11 +156,7 @@ class _PeerSession:
             peer, routes, self.node, self.rng, self.changed, restarted=False, before=self
         )
         successor.last_error, successor.earlier = self.last_error, self._counters()
-        successor.bfd, successor.bfd_error, successor.bfd_counters = (
-            self.bfd,
-            self.bfd_error,
-            self.bfd_counters,
-        )  # BFD goes on
+        successor.bfd = self.bfd  # BFD goes on
         return successor
 
     async def run(self) -> None:
@@ -199,20 +194,13 @@ class _PeerSession:
         """Apply a changed BGPPeer to the running session.  Return False if it needs a new one."""
         if self._session is None or self._session.state is not State.ESTABLISHED:
             return False
-        if needs_new_session(self.peer, peer):
-            try:
-                identifier = "" if peer.router_id is not None else self._session.config.router_id
-                config = peer_config(peer, self.node, restarted=False, identifier=identifier)
-            except (OSError, UsageError):
-                return False
-            if not self._session.change(config):
-                return False
-        else:
-            self._session.config = replace(
-                self._session.config,
-                connect_time=peer.connect_time or CONNECT_TIME,
-                keepalive_time=peer.keepalive_time,
-            )
+        try:
+            identifier = "" if peer.router_id is not None else self._session.config.router_id
+            config = peer_config(peer, self.node, restarted=False, identifier=identifier)
+        except (OSError, UsageError):
+            return False
+        if not self._session.change(config):
+            return False
         log.info("bgp_peer_changed", peer=peer.name)
         self.peer = peer
         return True
@@ -231,11 +219,10 @@ class _PeerSession:
             self._driver.send_changes()
 
     def handle_bfd(self, change: BfdChange) -> None:
-        self.bfd_counters = change.counters
-        if change.state != self.bfd:
-            log.info("bfd_session", peer=self.peer.name, state=change.state, was=self.bfd or None)
-        if (change.state, change.problem) != (self.bfd, self.bfd_error):
-            self.bfd, self.bfd_error = change.state, change.problem
+        before, self.bfd = self.bfd, change
+        if change.state != before.state:
+            log.info("bfd_session", peer=self.peer.name, state=change.state, was=before.state or None)
+        if (change.state, change.problem) != (before.state, before.problem):
             self.changed()
         if change.failed and self._driver is not None:
             log.warning("bgp_session_ended_by_bfd", peer=self.peer.name)
@@ -289,9 +276,9 @@ class _PeerSession:
             wanted=len(self.routes),
             sent=len(self.sent),
             withheld=tuple(_VERSIONS[family] for family in session.withheld_families()) if session else (),
-            bfd=(self.bfd or "Down") if peer.bfd is not None else "",
-            bfd_error=self.bfd_error if peer.bfd is not None else "",
-            counters={**self._counters(), **self.bfd_counters},
+            bfd=(self.bfd.state or "Down") if peer.bfd is not None else "",
+            bfd_error=self.bfd.problem if peer.bfd is not None else "",
+            counters={**self._counters(), **self.bfd.counters},
         )
 
     def _counters(self) -> Counter[str]:
@@ -320,14 +307,8 @@ class _PeerSession:
 
 
 _VERSIONS: Final = {Family.IPV4: 4, Family.IPV6: 6}
-_NAMES: Final = {
-    State.IDLE: "Idle",
-    State.CONNECT: "Connect",
-    State.ACTIVE: "Active",
-    State.OPEN_SENT: "OpenSent",
-    State.OPEN_CONFIRM: "OpenConfirm",
-    State.ESTABLISHED: "Established",
-}
+_NAMES: Final = {state: state.name.title().replace("_", "") for state in State}
+"""The names of RFC 4271, such as OpenSent."""
 
 
 def _keeps_routes(old: BgpPeer, new: BgpPeer) -> bool:
@@ -381,11 +362,5 @@ def _by_name(counters: Counters) -> Counter[str]:
         "keepalives_received": counters.keepalives_received,
     }
     others = counters.notifications_received + counters.refreshes_received
-    return Counter(
-        {
-            **sent,
-            **received,
-            "total_sent": sum(sent.values()),
-            "total_received": sum(received.values()) + others,
-        }
-    )
+    totals = {"total_sent": sum(sent.values()), "total_received": sum(received.values()) + others}
+    return Counter(sent | received | totals)

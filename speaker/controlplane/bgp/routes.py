@@ -173,9 +173,7 @@ class RoutePlanner:
                 continue
             slices = view.slices.get(key, ())
             known = self._decisions.get(key)
-            if known is not None and (
-                (known.service is service and known.slices is slices) or known.is_valid(service, slices)
-            ):
+            if known is not None and (known.service, known.slices) == (service, slices):
                 continue  # unchanged
             decision, grouped_routes = self._decide(service, view)
             self._decisions[key] = _Decision(service, slices, grouped_routes)
@@ -284,9 +282,6 @@ class _Decision:
     service: Service
     slices: tuple[EndpointSlice, ...]
     grouped_routes: _GroupedRoutes
-
-    def is_valid(self, service: Service, slices: tuple[EndpointSlice, ...]) -> bool:
-        return self.service == service and self.slices == slices
 
 
 def _with_changes(old: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K, V]:

@@ -94,6 +94,9 @@ def find(**options):
     found = shares.find_flows(packed, **options)
     return {family: {key.hex(): node.hex() for key, node in flows.items()} for family, flows in found.items()}
 
+def list_known():
+    return [message.hex() for message in flow_exchange.list_known("")]
+
 def store(hexed):
     flow_exchange.store(flows.decode(bytes.fromhex(hexed)))
 

@@ -114,7 +114,7 @@ def test_connections_go_to_the_nodes_of_the_shares_and_stay_there(cluster):
     nodes["a"]("share", {"a": 1})
     assert client("ask_again") == before
     assert {node for _, node in client("connect", VIPS[0], 20)} == {"a"}
-    moved = nodes["a"]("call", "find", {"only_moved": True})
+    moved = nodes["a"]("call", "find", {"most": 0})
     assert len(moved["4"]) == sum(node != "a" for _, node in served[VIPS[0]])
     assert len(moved["6"]) == sum(node != "a" for _, node in served[VIPS[1]])
 
@@ -127,7 +127,7 @@ def test_closed_connections_are_forgotten_soon(cluster):
     assert [len(found) for found in nodes["a"]("find").values()] == [10, 10]
     client("close")
     nodes["a"]("share", {"b": 1})
-    assert [len(found) for found in nodes["a"]("call", "find", {"only_moved": True}).values()] == [0, 0]
+    assert [len(found) for found in nodes["a"]("find").values()] == [0, 0]
 
 
 def test_a_connection_stays_when_another_node_gets_the_address(cluster):
@@ -145,6 +145,18 @@ def test_a_connection_stays_when_another_node_gets_the_address(cluster):
         nodes["b"]("store", message.hex())
     move(stations, "b")
     assert client("ask_again") == before
+
+
+def test_a_connection_stays_when_a_node_without_shares_gets_the_address(cluster):
+    """It boots while the node with the address dies, and node b has sent it the open flows."""
+    client, nodes, stations = cluster
+    nodes["a"]("share", {"a": 1, "b": 1})
+    before = [node for _, node in client("connect", VIPS[0], 30)]
+    for message in nodes["a"]("list_known"):
+        nodes["c"]("store", message)
+    move(stations, "c")
+    assert client("ask_again") == before
+    assert {node for _, node in client("connect", VIPS[0], 5)} == {"c"}
 
 
 def move(stations, node):

@@ -12,10 +12,10 @@ from crier.election.cluster_state import ChangeSet, ClusterView, Configuration, 
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
-from crier.kube.model.errors import strict
 from crier.kube.model.node import EXCLUDE_LABEL, Node, parse_drain
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
+from tests.strict import strict
 
 SPACE = "metallb-system"
 

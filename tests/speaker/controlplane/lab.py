@@ -16,7 +16,8 @@ import trio
 
 from crier.kube import resources
 from crier.kube.access import AnonymousAccess
-from crier.kube.client import AlreadyExists, Api, NotFound
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists, NotFound
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.resources import Resource
 from crier.kube.transport import Transport
@@ -262,6 +263,10 @@ class Speaker:
         self.port = port
         self.gone = trio.Event()
         """Set after the control plane has noticed that the data plane has ended."""
+
+    @property
+    def config_is_stale(self) -> bool:
+        return b"\nmetallb_k8s_client_config_stale_bool 1\n" in self.program.metrics.registry.render()
 
     async def fetch(self, path: str) -> tuple[int, bytes]:
         """Return the HTTP status and the body.  Wait until the port is open."""

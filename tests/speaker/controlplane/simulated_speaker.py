@@ -10,7 +10,7 @@ from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.node import Node
 from crier.kube.model.service import Service
-from crier.kube.watch import Change
+from crier.kube.watch_events import Change
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner
 from speaker.controlplane.l2_plan import L2Plan, L2Planner

@@ -2,11 +2,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR
+from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, find_condition
 from speaker.controlplane.active_config import ActiveConfig
-from speaker.controlplane.configstate import reconciled
+from speaker.controlplane.configstate import CONDITION
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
 
+VALID = find_condition(CONDITION, "")
 GOOD = [pool_object("p", "10.20.30.0/24")]
 OTHER = [pool_object("p", "10.20.31.0/24")]
 BAD = [pool_object("p", "10.20.30.0/24"), pool_object("q", "10.20.30.128/25")]
@@ -43,7 +44,7 @@ def test_a_mistake_is_reported_and_everything_else_changes_as_usual() -> None:
     assert "overlaps with already defined CIDR" in config.condition.message
     config.update(OTHER, [ad_object()], {}, [])
     assert config.in_use is not before
-    assert config.condition == reconciled()
+    assert config.condition == VALID
 
 
 def test_the_condition_has_all_problems() -> None:
@@ -83,7 +84,7 @@ def test_a_configuration_without_the_address_of_an_announced_service_waits() -> 
     # the controller moves it, and nothing else has to change
     config.update(OTHER, [ad_object()], {}, [service("web", "10.20.31.1")])
     assert config.in_use is not before
-    assert config.condition == reconciled()
+    assert config.condition == VALID
 
 
 def test_a_waiting_configuration_can_be_taken_back() -> None:
@@ -92,7 +93,7 @@ def test_a_waiting_configuration_can_be_taken_back() -> None:
     config.update(GOOD, [], {}, [web])
     config.update(OTHER, [], {}, [web])
     config.update(GOOD, [], {}, [web])
-    assert config.condition == reconciled()
+    assert config.condition == VALID
 
 
 def test_the_first_configuration_does_not_wait() -> None:

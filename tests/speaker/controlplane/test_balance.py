@@ -5,15 +5,19 @@ from __future__ import annotations
 from dataclasses import replace
 from ipaddress import ip_address
 
+import pytest
 import trio
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.service import ServicePort
 from speaker.balance import flows
 from speaker.balance.service_shares import Port, Share
-from speaker.controlplane.balance.controller import REFRESH_INTERVAL, Balancing
+from speaker.controlplane.balance import controller
+from speaker.controlplane.balance.controller import LOOK_INTERVAL, SETTLE_INTERVAL, Balancing
+from speaker.controlplane.balance.growth import DELAY, Growth
 from speaker.controlplane.balance.new_places import PATIENCE, NewPlaces
 from speaker.controlplane.balance.plan import Place, SharePlanner
+from speaker.controlplane.balance.told_flows import RESEND_INTERVAL, ToldFlows
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import plan
 from speaker.ipc.messages import Hello, Members, MemberStatus, MovedFlows, VipStatus, VipStatuses
@@ -32,6 +36,7 @@ from tests.speaker.controlplane.builders import (
 IP = "10.20.30.1"
 ALL = frozenset("abc")
 HTTP = Port(IP, "TCP", 80)
+VIP = ip_address(IP).packed
 
 
 def make_plan(*endpoints, local=False, found=None, ads=None, affinity="None", check_port=0, same_node=False):
@@ -134,7 +139,8 @@ class FakeKernel:
 
     def __init__(self) -> None:
         self.shares = None
-        self.open = {"4": {b"moved": b"a", b"follows": b"b"}, "6": {}}
+        self.open = make_flows([1])
+        self.times = {}
 
     def are_there(self):
         return self.shares is not None
@@ -142,10 +148,9 @@ class FakeKernel:
     def write(self, shares):
         self.shares = shares
 
-    def find_flows(self, vips, *, only_moved=False):
-        assert vips == {ip_address(IP).packed}
-        return {name: {key: node for key, node in found.items() if key == b"moved" or not only_moved}
-                for name, found in self.open.items()}  # fmt: skip
+    def find_flows(self, vips, most, *, begun=False):
+        assert vips == {VIP}
+        return self.open
 
 
 class FakeKubeProxy:
@@ -159,9 +164,30 @@ def member(name, *, reachable=True):
     return MemberStatus(name, "10.0.0.1", 7946, "alive", reachable, balances=True)
 
 
-async def test_other_speakers_know_the_flows_that_do_not_follow_the_shares(monkeypatch, autojump_clock):
-    """A list is complete, so they forget the flow that has ended."""
-    monkeypatch.setattr(flows, "list_flows", lambda sender, vips, found: [(sender, dict(found["4"]))])
+def flows_of(message):
+    """Return the IPv4 flows of a message, and the addresses whose flows are complete."""
+    (decoded,) = map(flows.decode, message.messages)
+    return decoded.elements, decoded.addresses
+
+
+def make_flows(numbers):
+    return {"4": {number.to_bytes(20): b"node" for number in numbers}}
+
+
+@pytest.fixture
+def no_real_time(autojump_clock, monkeypatch):
+    """Let nothing depend on the time that a thread or the processor needs."""
+
+    async def call(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", call)
+    monkeypatch.setattr(controller, "LOOK_FACTOR", 0.0)
+    monkeypatch.setattr(controller, "SETTLE_FACTOR", 0.0)
+
+
+async def test_other_speakers_know_all_open_flows(no_real_time):
+    """Also those that follow the shares, because these can change in the moment in which this node dies."""
     state, sent = DataPlaneState(Hello(1, "a", 0, True, 1)), []
     state.record(VipStatuses(1, (VipStatus(IP, "a", True, (), False, 0, 0, 0),)))
     state.record(Members((member("a"), member("b")), joined=False, complete=True))
@@ -169,22 +195,82 @@ async def test_other_speakers_know_the_flows_that_do_not_follow_the_shares(monke
     balancing._kernel = kernel = FakeKernel()
     assert balancing.has_other_nodes()
     await balancing.apply(make_plan(endpoint("a")))
-    all_flows, moved = {b"moved": b"a", b"follows": b"b"}, {b"moved": b"a"}
 
-    def flows_of(messages):
-        return [
-            found for message in messages if isinstance(message, MovedFlows) for _, found in message.messages
-        ]
+    def take():
+        told = [flows_of(message) for message in sent if isinstance(message, MovedFlows)]
+        sent.clear()
+        return told
 
-    assert flows_of(sent) == [all_flows]
+    one, both = make_flows([1])["4"], make_flows([1, 2])["4"]
+    assert take() == [(one, {VIP})]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(balancing.run)
-        await trio.sleep(4 * REFRESH_INTERVAL)
-        assert flows_of(sent) == [all_flows, moved]
-        kernel.open["4"] = {b"follows": b"b"}
-        await trio.sleep(4 * REFRESH_INTERVAL)
-        assert flows_of(sent) == [all_flows, moved, {}]
+        await trio.sleep(4.5 * LOOK_INTERVAL)
+        assert take() == [(one, {VIP})]  # b may have missed the first list
+        kernel.open = make_flows([1, 2])
+        await trio.sleep(4 * LOOK_INTERVAL)
+        assert take() == [(make_flows([2])["4"], set())]
         state.record(Members((member("a"), member("b"), member("c")), joined=True, complete=True))
-        await trio.sleep(4 * REFRESH_INTERVAL)
-        assert flows_of(sent) == [all_flows, moved, {}, {}]  # c may have missed the lists
+        await trio.sleep(4 * LOOK_INTERVAL)
+        assert take() == [(both, {VIP})]
+        await balancing.apply(make_plan(endpoint("a")))
+        for number in range(3, 9):  # b must know them before the shares change
+            kernel.open = make_flows(range(1, number + 1))
+            await trio.sleep(1.5 * SETTLE_INTERVAL)
+            assert take() == [(make_flows([number])["4"], set())]
+        assert kernel.shares[HTTP].weights == (("a", 1), ("b", 1))
+        await trio.sleep(3 * SETTLE_INTERVAL)
+        assert kernel.shares[HTTP].weights == (("a", 1), ("b", 1), ("c", 1))
+        assert take() == [(kernel.open["4"], {VIP})]
         nursery.cancel_scope.cancel()
+
+
+def test_a_share_grows_only_when_open_connections_are_known():
+    def limit(now, **weights):
+        wanted = {HTTP: Share(tuple(weights.items()))}
+        return dict(growth.limit(wanted, written, now)[HTTP].weights)
+
+    growth, written = Growth(), None
+    assert limit(0.0, a=1, b=1) == {"a": 1, "b": 1}, "a speaker that starts does not know the older shares"
+    written = {HTTP: Share((("a", 2), ("b", 1)))}
+    assert limit(1.0, a=1, b=2, c=1) == {"a": 1, "b": 1}, "smaller shares need no delay"
+    assert growth.ends_at == 1.0 + DELAY
+    assert limit(1.5, a=1, b=2, c=2) == {"a": 1, "b": 1}
+    assert limit(1.0 + DELAY, a=1, b=2, c=2) == {"a": 1, "b": 2, "c": 2}
+    assert limit(3.0, c=1) == {"c": 1}, "no other node is left"
+    assert growth.ends_at == float("inf")
+
+
+def test_other_speakers_forget_ended_flows_soon():
+    """Otherwise they would use them for later connections from the same ports."""
+    told = ToldFlows("a")
+    told.tell_all({VIP}, make_flows([1, 2]), {}, 0.0)
+    message = told.update({VIP}, make_flows([2]), {}, 1.0)
+    assert flows_of(message) == (make_flows([1])["4"], frozenset())
+    (decoded,) = map(flows.decode, message.messages)
+    assert set(decoded.times.values()) == {64}
+    assert told.update({VIP}, make_flows([2]), {}, 2.0) is None
+
+
+def test_if_there_are_too_many_flows_a_missing_one_may_still_be_open():
+    told = ToldFlows("a")
+    told.tell_all({VIP}, make_flows([1]), {}, 0.0)
+    assert flows_of(told.update({VIP}, make_flows([2]), {}, 1.0, most=1)) == (
+        make_flows([2])["4"],
+        frozenset(),
+    )
+
+
+def test_all_flows_are_sent_again_before_other_speakers_forget_them():
+    told = ToldFlows("a")
+    told.tell_all({VIP}, make_flows([1]), {}, 0.0)
+    assert told.update({VIP}, make_flows([1]), {}, RESEND_INTERVAL - 1.0) is None
+    assert flows_of(told.update({VIP}, make_flows([1]), {}, RESEND_INTERVAL)) == (make_flows([1])["4"], {VIP})
+
+
+def test_a_flow_from_the_port_of_an_old_one_is_new():
+    told = ToldFlows("a")
+    told.tell_all({VIP}, make_flows([1]), {}, 0.0)
+    message = told.update({VIP}, {"4": {(1).to_bytes(20): b"next"}}, {}, 1.0)
+    assert not message.is_complete
+    assert flows_of(message) == ({(1).to_bytes(20): b"next"}, frozenset())

@@ -12,11 +12,12 @@ from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BASIC_AUTH, BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.node import Node
-from crier.kube.model.pool import parse_pools
+from crier.kube.model.pool import read_pools
 from crier.kube.model.secret import Secret
 from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault
 from tests.speaker.controlplane.builders import configuration, node, pool_object, with_labels
 from tests.speaker.controlplane.test_bgp_routes import ad, octets, peer
+from tests.strict import strict
 
 POOLS = tuple(configuration().pools.pools.values())
 ME = node("a")
@@ -128,7 +129,9 @@ def test_conflicting_advertisements_before_any_good_ones() -> None:
 
 def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> None:
     """A user makes a pool smaller, and an advertisement announces prefixes of its former size."""
-    small = parse_pools([pool_object("default", "10.20.30.0/28"), pool_object("large", "10.20.0.0/20")])
+    small = strict(
+        read_pools([pool_object("default", "10.20.30.0/28"), pool_object("large", "10.20.0.0/20")])
+    )
     config = ActiveBgpConfig()
     old = replace(ad(aggregationLength=24), since="2026-01-01T00:00:00Z")
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)

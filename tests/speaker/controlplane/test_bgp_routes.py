@@ -22,7 +22,6 @@ from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.endpoints import Endpoint
-from crier.kube.model.errors import ConfigError
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
@@ -46,6 +45,7 @@ from tests.speaker.controlplane.builders import (
     view,
     with_labels,
 )
+from tests.strict import ConfigError
 
 WEB4, WEB6 = "10.20.30.1", "fc00:f853:ccd:e799::1"
 ME = node("a")

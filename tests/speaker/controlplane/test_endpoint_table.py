@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from crier.election.candidates import find_local_nodes
 from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
-from crier.kube.watch import Change, Mirror
+from crier.kube.watch import Mirror
+from crier.kube.watch_events import Change
 from speaker.controlplane.balance.plan import count_endpoints
 from speaker.controlplane.endpoint_table import ELSEWHERE, EndpointTable
 from tests.speaker.controlplane.builders import node

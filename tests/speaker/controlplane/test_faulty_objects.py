@@ -24,7 +24,7 @@ from crier.kube.model.community import CommunityObject
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.secret import Secret
-from crier.kube.watch import Change
+from crier.kube.watch_events import Change
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, make_fault
 from speaker.controlplane.bgp.routes import RoutePlanner

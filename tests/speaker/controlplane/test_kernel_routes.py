@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from speaker.controlplane.kernel_routes import MAX_ROUTES, Route, read_routes
+from crier.inspect.speaker_documents import KernelRoute
+from speaker.controlplane.kernel_routes import MAX_ROUTES, read_routes
 
 IPV4 = """\
 Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT
@@ -29,10 +30,10 @@ def test_routes_of_both_families(tmp_path: Path) -> None:
     for name, text in (("route", IPV4), ("arp", ARP), ("ipv6_route", IPV6)):
         (tmp_path / name).write_text(text)
     assert read_routes(tmp_path) == (
-        Route("0.0.0.0/0", "eth0", "192.0.2.1", "02:fc:00:00:00:05"),
-        Route("192.0.2.0/24", "eth0"),
-        Route("2001:db8::/64", "eth0"),
-        Route("::/0", "eth0", "fd00::1"),
+        KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1", "02:fc:00:00:00:05"),
+        KernelRoute("192.0.2.0/24", "eth0"),
+        KernelRoute("2001:db8::/64", "eth0"),
+        KernelRoute("::/0", "eth0", "fd00::1"),
     )
 
 

@@ -64,8 +64,10 @@ endpoints = st.lists(
 )
 found_services = st.lists(
     st.builds(
-        lambda name, ips, local, labels, type_, placed_on: service(
-            name, *ips, local=local, labels=labels, type=type_, placed_on=placed_on
+        # A planner remembers an annotation that a client removes.  Another age makes it another Service.
+        lambda name, ips, local, labels, type_, placed_on: replace(
+            service(name, *ips, local=local, labels=labels, type=type_, placed_on=placed_on),
+            created=placed_on,
         ),
         st.sampled_from(["web", "db", "mail"]),
         st.lists(st.sampled_from(IPS[:2]), min_size=1, max_size=1)

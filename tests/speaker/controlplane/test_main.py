@@ -318,7 +318,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         assert condition["message"] == bad["status"]["errorSummary"]
         assert condition["message"].startswith("configuration error: ")
         assert "overlaps with already defined CIDR" in condition["message"]
-        assert speaker.program.metrics.config_stale.value() == 1
+        assert speaker.config_is_stale
         assert len(speaker.dataplane.desired_states) == before
         # what else changes is still acted upon, by the last good configuration
         await cluster.make_service("db", "10.20.30.3")
@@ -326,8 +326,8 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "overlapping", namespace=SPACE)
         mended = await eventually(*state, result="Valid")
         assert "errorSummary" not in mended["status"]
-        assert speaker.program.metrics.config_stale.value() == 0
-        assert speaker.program.metrics.config_loaded.value() == 1
+        assert not speaker.config_is_stale
+        assert b"\nmetallb_k8s_client_config_loaded_bool 1\n" in speaker.program.metrics.registry.render()
 
 
 async def test_a_speaker_that_starts_leaves_out_only_what_is_invalid(cluster: Cluster) -> None:
@@ -361,11 +361,11 @@ async def test_a_removed_pool_waits_for_the_controller(cluster: Cluster) -> None
     async with announcing(cluster) as speaker:
         await cluster.make_pool("new", "10.20.40.0/24")
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "default", namespace=SPACE)
-        await wait_until(lambda: speaker.program.metrics.config_stale.value() == 1)
+        await wait_until(lambda: speaker.config_is_stale)
         assert speaker.dataplane.addresses == ("10.20.30.2",)
         await cluster.assign("web", "10.20.40.1")
         await wait_until(lambda: speaker.dataplane.addresses == ("10.20.40.1",))
-        assert speaker.program.metrics.config_stale.value() == 0
+        assert not speaker.config_is_stale
         assert not [each for each in speaker.dataplane.desired_states if not each.vips]
 
 

@@ -15,7 +15,8 @@ from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import ConfigurationState
 from crier.kube.transport import Stream, Transport
-from crier.kube.watch import Change, Mirror, watch
+from crier.kube.watch import Mirror, watch
+from crier.kube.watch_events import Change
 from speaker.controlplane.watches import Watches
 from tests.speaker.controlplane.builders import endpoint, node
 from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings, wait_until

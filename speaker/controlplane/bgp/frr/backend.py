@@ -15,6 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+import msgspec
 import trio
 
 from bgp_lite.attributes import Path as RoutePath
@@ -32,16 +33,12 @@ from speaker.controlplane.bgp.frr.changes import (
     BGPD,
     ZEBRA,
     Block,
-    add_profiles,
     after_changes,
     build_config,
     changes,
-    common_blocks,
-    remove_neighbor,
-    remove_profiles,
     render_file,
 )
-from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver, to_blocks
+from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver
 from speaker.controlplane.bgp.frr.reload import Reload, ReloadError
 from speaker.controlplane.bgp.frr.render import NHT, Base, peer_id, render, vrf_of, without_password
 from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, parse_bgpd
@@ -77,17 +74,16 @@ def same_tables(one: Routes, other: Routes) -> bool:
 
 def find_withheld(wanted: Mapping[Prefix, RoutePath], versions: Collection[int]) -> tuple[int, ...]:
     """Return the IP versions that have wanted routes and are not among `versions`."""
-    families = {4: Family.IPV4, 6: Family.IPV6}
     return tuple(
         version
-        for version, family in families.items()
+        for version, family in ((4, Family.IPV4), (6, Family.IPV6))
         if version not in versions and any(prefix.family is family for prefix in wanted)
     )
 
 
 def without_counters(view: SessionView) -> SessionView:
     """Return a copy without counters, for comparisons."""
-    return replace(view, counters={})
+    return msgspec.structs.replace(view, counters={})
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +116,6 @@ class FrrBackend:
         debounce: float = 3.0,
         changed: Callable[[], None] = lambda: None,
         extra_lines: Callable[[], str] = lambda: "",
-        wall: Callable[[], float] = time.time,
     ) -> None:
         """Create a backend without connections.
 
@@ -130,8 +125,7 @@ class FrrBackend:
         `extra_lines`: returns the operator's own lines for frr.conf.
         """
         self._paths, self._log_level, self._debounce = paths, log_level, debounce
-        self._changed, self._wall = changed, wall
-        self._read_extras = extra_lines
+        self._changed, self._read_extras = changed, extra_lines
         self._extras = ExtrasDriver(paths.run_dir)
         self._reload = Reload(paths.config_file, paths.reloader_pid_file)
         self._wakeup = Wakeup()
@@ -145,8 +139,6 @@ class FrrBackend:
 
         self._running = RunningConfig()
         """FRR's configuration after the last commands."""
-        self._profiles: dict[str, tuple[str, ...]] = {}
-        """The BFD profiles that were sent over the present connections."""
         self._refused: dict[str, tuple[str, str]] = {}
         """For each peer that FRR refused, the digest of its settings, and the reason."""
         self._faults: tuple[str, ...] = ()
@@ -155,9 +147,8 @@ class FrrBackend:
         """Why the state of the sessions is unknown; "" while the sockets answer."""
         self._bgp_states: dict[state.Key, NeighborState] = {}
         self._bfd_states: dict[state.Key, BfdState] = {}
-        self._since: dict[str, tuple[str, float]] = {}
-        """For each peer, the state of its session, and the Unix time at which this state began."""
-        self._views: tuple[SessionView, ...] = ()
+        self._views: dict[str, SessionView] = {}
+        """The sessions by the names of the peers."""
 
     def apply(self, peers: Sequence[BgpPeer], routes: Routes, node: Node) -> None:
         """See `BgpBackend`.  The tables in `routes` must not change afterwards."""
@@ -178,7 +169,7 @@ class FrrBackend:
         self._wakeup.set()
 
     def sessions(self) -> Sequence[SessionView]:
-        return self._views
+        return tuple(self._views.values())
 
     def announced_routes(self) -> None:
         return None
@@ -209,7 +200,7 @@ class FrrBackend:
             except VtyError as problem:
                 self._record_problem(str(problem))
                 if not self._paths.socket(BGPD).exists():
-                    await self._write_file()
+                    self._write_file()
         if scope.cancelled_caught:
             log.warning("frr_close_timed_out", seconds=CLOSE_TIMEOUT)
         self._update_views()
@@ -222,8 +213,9 @@ class FrrBackend:
                 daemons[name] = await Vty.open(self._paths.socket(name))
                 stack.push_async_callback(daemons[name].aclose)
         self._refused.clear()
-        self._profiles.clear()
-        await self._send_blocks(daemons, self._logging(daemons))
+        if self._log_level:
+            logging = f"log stdout {self._log_level}"
+            await self._send_blocks(daemons, [Block(name, (), (logging,)) for name in daemons])
         await self._allow_default_routes(daemons)
         await self._read_config(daemons)
         return daemons
@@ -242,7 +234,8 @@ class FrrBackend:
     async def _read_config(self, daemons: Mapping[str, Vty]) -> None:
         self._running = parse_bgpd(await self._show(daemons[BGPD], "show running-config"))
         if BFDD in daemons:
-            self._running.profiles = parse_bfdd(await self._show(daemons[BFDD], "show running-config"))
+            profiles = parse_bfdd(await self._show(daemons[BFDD], "show running-config"))
+            self._running.profiles = dict.fromkeys(profiles)
 
     async def _follow(self, daemons: Mapping[str, Vty]) -> None:
         """Send each change to the daemons, and read the state of the sessions.
@@ -283,15 +276,9 @@ class FrrBackend:
         base = self._without_refused()
         wanted = build_config(base, self._routes)
         started = trio.current_time()
-        blocks = [
-            *add_profiles(base, self._running.profiles, self._profiles),
-            *changes(self._running, wanted),
-            *remove_profiles(base, self._running.profiles),
-        ]
+        blocks = changes(self._running, wanted)
         refusals = await self._send_blocks(daemons, blocks)
         self._running = after_changes(self._running, wanted)
-        self._running.profiles = set(base.profiles)
-        self._profiles = dict(base.profiles)
         self._record_refusals(refusals, base)
         if refusals:
             await self._remove_refused(daemons, base, {refusal.peer for refusal in refusals})
@@ -313,11 +300,6 @@ class FrrBackend:
             )
             routers[vrf] = replace(router, neighbors=kept)
         return replace(self._base, routers=routers)
-
-    def _logging(self, daemons: Mapping[str, Vty]) -> list[Block]:
-        if not self._log_level:
-            return []
-        return [Block(name, (), (f"log stdout {self._log_level}",)) for name in daemons]
 
     async def _send_blocks(self, daemons: Mapping[str, Vty], blocks: Sequence[Block]) -> list[_Refusal]:
         """Send blocks of commands, and return the commands that FRR refused.
@@ -358,11 +340,7 @@ class FrrBackend:
         return refusals[:MAX_REFUSALS]
 
     def _record_refusals(self, refusals: Sequence[_Refusal], base: Base) -> None:
-        digests = {
-            neighbor.peer: neighbor.digest
-            for router in base.routers.values()
-            for neighbor in router.neighbors
-        }
+        digests = {neighbor.peer: neighbor.digest for _, neighbor in base.neighbors}
         for refusal in reversed(refusals):  # keep the first refusal of each peer
             if refusal.peer:
                 self._refused[refusal.peer] = (digests.get(refusal.peer, ""), refusal.text)
@@ -373,10 +351,10 @@ class FrrBackend:
 
         Otherwise a session could start without its password.
         """
-        for router in base.routers.values():
-            for neighbor in router.neighbors:
-                if neighbor.peer in peers:
-                    await self._send_blocks(daemons, [remove_neighbor(router, neighbor)])
+        for router, neighbor in base.neighbors:
+            if neighbor.peer in peers:
+                removal = Block(BGPD, (router.command,), (f"no neighbor {neighbor.id}",))
+                await self._send_blocks(daemons, [removal])
 
     async def _show(self, vty: Vty, command: str) -> str:
         """Run a `show` command in a daemon, and return its output.  Raises VtyError if the command fails."""
@@ -411,10 +389,9 @@ class FrrBackend:
         self._update_views()
 
     def _update_views(self) -> None:
-        views = tuple(map(self._view, self._peers))
-        self._since = {view.peer: (view.state, view.since) for view in views}
-        before, self._views = self._views, views
-        if list(map(without_counters, views)) != list(map(without_counters, before)):
+        before = self.sessions()
+        self._views = {peer.name: self._view(peer) for peer in self._peers}
+        if list(map(without_counters, self.sessions())) != list(map(without_counters, before)):
             self._changed()
 
     def _view(self, peer: BgpPeer) -> SessionView:
@@ -423,12 +400,13 @@ class FrrBackend:
         bgp = None if refused else self._bgp_states.get(key)
         bfd = self._bfd_states.get(key) if peer.bfd is not None and bgp is not None else None
         name = bgp.state if bgp is not None else "Idle"
-        before, since = self._since.get(peer.name, ("", 0.0))
+        before = self._views.get(peer.name)
+        since = before.since if before is not None and before.state == name else None
         if bgp is not None and bgp.established_at is not None:
-            if name != before or abs(bgp.established_at - since) > JITTER:
+            if since is None or abs(bgp.established_at - since) > JITTER:
                 since = bgp.established_at
-        elif name != before:
-            since = self._wall()
+        elif since is None:
+            since = time.time()
         error = refused or self._problem or (bgp.error if bgp is not None else "")
         wanted = self._routes.get(peer.name, {})
         withheld = find_withheld(wanted, bgp.versions) if bgp is not None else ()
@@ -458,13 +436,12 @@ class FrrBackend:
         """
         sent: tuple[object, ...] = ()
         retry_at = float("inf")
-        self._running = RunningConfig()
         while not self._paths.socket(BGPD).exists():
             if self._applied and not are_same(sent, (self._base, self._routes, self._extras.text)):
                 if sent:
                     await trio.sleep(self._debounce)  # wait for further changes
                 sent = (self._base, self._routes, self._extras.text)
-                failure = await self._write_file()
+                failure = self._write_file()
                 retry_at = trio.current_time() + RETRY if failure else float("inf")
                 self._problem = failure or (
                     f"{self._paths.socket(BGPD)} does not exist: FRR is configured by "
@@ -477,23 +454,13 @@ class FrrBackend:
             self._update_views()
             await self._wakeup.wait(trio.current_time() + POLL)
 
-    async def _write_file(self) -> str:
+    def _write_file(self) -> str:
         """Write the configuration file and let FRR read it.  Return the error, or ""."""
-        base = self._base  # `apply` may replace it during the write
-        wanted = build_config(base, self._routes)
-        head = [*common_blocks(), *add_profiles(base, set(), {})]
-        tail = remove_profiles(base, self._running.profiles)
-        undo, lines = self._extras.changes(base)
-        operators = self._extras.render(base)
+        blocks = changes(RunningConfig(), build_config(self._base, self._routes))
         try:
-            await self._reload.put(
-                render_file([*head, *changes(RunningConfig(), wanted)]) + operators,
-                render_file([*head, *changes(self._running, wanted), *tail, *to_blocks(undo)]) + operators,
-            )
+            self._reload.put(render_file([Block(ZEBRA, (), NHT), *blocks]) + self._extras.render(self._base))
         except ReloadError as problem:
             log.warning("frr_not_configured", why=problem)
             return str(problem)
-        self._running = after_changes(self._running, wanted)
-        self._running.profiles = set(base.profiles)
-        self._extras.record_sent(lines)
+        self._extras.record_sent(self._base)
         return ""

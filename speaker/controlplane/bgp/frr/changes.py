@@ -24,8 +24,9 @@ from typing import Final
 
 from bgp_lite.attributes import Path
 from bgp_lite.prefix import Family, Prefix
-from speaker.controlplane.bgp.frr.render import GLOBALS, IN_MAP, NHT, Base, Neighbor, Router
+from speaker.controlplane.bgp.frr.render import GLOBALS, IN_MAP, Base, Neighbor, Router
 from speaker.controlplane.bgp.frr.running import RunningConfig, RunningRouter
+from speaker.controlplane.bgp.turns import needs_new_session
 
 BGPD: Final = "bgpd"
 BFDD: Final = "bfdd"
@@ -96,7 +97,7 @@ def _add_class(
         announced, set_here = [(neighbor, Path()) for neighbor, _ in announced], set_lines(shared)
     else:
         set_here = ()
-    set_there = [(neighbor.out_map, set_lines(path, neighbor.asn)) for neighbor, path in announced]
+    set_there = [(neighbor.out_map, set_lines(path, neighbor.source.asn)) for neighbor, path in announced]
     tag = _digest(repr((vrf, set_there)))
     for out_map, lines_there in set_there:
         entries[out_map][tag] = (f"match tag {tag}", *lines_there)
@@ -186,10 +187,14 @@ def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
 
     First come the route-maps of new classes (groups of prefixes that are announced alike), then the prefixes,
     then the removal of unused classes.  So no prefix is announced to a wrong peer or with wrong attributes
-    while FRR runs the commands.
+    while FRR runs the commands.  BFD profiles are added before bgpd needs them, and removed at the end.
     """
     base = wanted.base
-    blocks: list[Block] = []
+    blocks = [
+        Block(BFDD, ("bfd", f"profile {name}"), lines)
+        for name, lines in base.profiles.items()
+        if running.profiles.get(name) != lines
+    ]
     if base.routers:
         blocks.append(Block(BGPD, (), tuple(line for line in GLOBALS if line not in running.lines)))
         if IN_MAP_ENTRY not in running.lines:
@@ -208,34 +213,10 @@ def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
         blocks += _router(router, current)
         blocks += _networks(router.command, current.networks, wanted.networks[vrf])
     blocks += _old_classes(running, wanted)
+    gone = sorted(running.profiles.keys() - base.profiles.keys())
+    if gone:
+        blocks.append(Block(BFDD, ("bfd",), tuple(f"no profile {name}" for name in gone)))
     return [block for block in blocks if block.lines or block.path]
-
-
-def common_blocks() -> list[Block]:
-    """Return the commands that do not depend on the peers."""
-    return [Block(ZEBRA, (), NHT)]
-
-
-def add_profiles(base: Base, profiles: set[str], known: Mapping[str, tuple[str, ...]]) -> list[Block]:
-    """Return the commands for new and changed BFD profiles.  Send them before the commands for bgpd.
-
-    `profiles`: the names in the running configuration.  `known`: the lines of the profiles that were sent.
-    """
-    blocks = []
-    for name, lines in base.profiles.items():
-        if name not in profiles or known.get(name) != lines:
-            blocks.append(Block(BFDD, ("bfd", f"profile {name}"), lines))
-    return blocks
-
-
-def remove_profiles(base: Base, profiles: set[str]) -> list[Block]:
-    """Return the commands that remove unused BFD profiles.  Send them after the commands for bgpd."""
-    gone = tuple(f"no profile {name}" for name in sorted(profiles - base.profiles.keys()))
-    return [Block(BFDD, ("bfd",), gone)] if gone else []
-
-
-def remove_neighbor(router: Router, neighbor: Neighbor) -> Block:
-    return Block(BGPD, (router.command,), (f"no neighbor {neighbor.id}",))
 
 
 def _is_ours(description: str) -> bool:
@@ -300,23 +281,7 @@ def _lines_in_place(old: Neighbor, new: Neighbor) -> tuple[str, ...]:
     FRR uses changed timers for the next connection, and a changed BFD profile at once.
     """
     added = tuple(line for line in new.lines if line not in old.lines)
-    loses_bfd = any(map(_is_bfd, old.lines)) and not any(map(_is_bfd, new.lines))
-    if (old.peer, old.families, _fixed(old)) != (new.peer, new.families, _fixed(new)) or loses_bfd:
-        return ()
-    return (*added, _description(new)) if added else ()
-
-
-def _fixed(neighbor: Neighbor) -> list[str]:
-    """Return the lines of a neighbor without the words that can change during a session."""
-    timers = f"neighbor {neighbor.id} timers "
-    lines = [
-        line for line in neighbor.lines if not line.startswith(f"{timers}connect ") and not _is_bfd(line)
-    ]
-    return [f"{timers}{line.rsplit(' ', 1)[1]}" if line.startswith(timers) else line for line in lines]
-
-
-def _is_bfd(line: str) -> bool:
-    return line.split()[2] == "bfd"
+    return (*added, _description(new)) if added and not needs_new_session(old.source, new.source) else ()
 
 
 def _description(neighbor: Neighbor) -> str:
@@ -422,7 +387,7 @@ def after_changes(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
         for out_map, entries in wanted.out_maps.items()
     }
     lines = running.lines | {*GLOBALS, IN_MAP_ENTRY} if base.routers else running.lines - {IN_MAP_ENTRY}
-    return RunningConfig(lines, routers, set(wanted.classes), out_maps, running.profiles)
+    return RunningConfig(lines, routers, set(wanted.classes), out_maps, dict(base.profiles))
 
 
 def _other_neighbors(current: RunningRouter | None, router: Router) -> dict[str, str]:

@@ -6,13 +6,14 @@ lines that are no longer in the text.
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from speaker.controlplane.bgp.frr.changes import FAMILY_PATHS
-from speaker.controlplane.bgp.frr.render import Base, Neighbor, Router
+from speaker.controlplane.bgp.frr.render import Base
 
 _OPENS: Final = re.compile(r"(router|route-map|interface|vrf|key chain|nexthop-group|pbr-map) \S.*|bfd")
 """Lines that open a section of FRR's configuration."""
@@ -82,7 +83,7 @@ def attached_route_maps(lines: Iterable[Line], base: Base) -> tuple[Line, ...]:
     """
     maps = {match[1] for line in lines if (match := _ROUTE_MAP.fullmatch(line.text))}
     more: list[Line] = []
-    for router, neighbor in _neighbors(base):
+    for router, neighbor in base.neighbors:
         name = f"{neighbor.id}{f'-{router.vrf}' if router.vrf else ''}-in"
         if name in maps:
             more += [
@@ -108,9 +109,9 @@ def removal_lines(old: Sequence[Line], wanted: Sequence[Line], base: Base) -> tu
     Lines that Crier also uses are not removed.  The incoming route-map of a peer is not removed either,
     because without one FRR would accept all routes.  `restored_lines` replaces it by Crier's route-map.
     """
-    ours = {neighbor.id for _, neighbor in _neighbors(base)}
+    ours = {neighbor.id for _, neighbor in base.neighbors}
     own_lines = {line for router in base.routers.values() for line in router.lines}
-    own_lines |= {line for _, neighbor in _neighbors(base) for line in neighbor.lines}
+    own_lines |= {line for _, neighbor in base.neighbors for line in neighbor.lines}
     gone = _gone(old, wanted)
     sections = {(*line.path, line.text) for line in gone if line.opens and not _STAYS.fullmatch(line.text)}
     out: list[Line] = []
@@ -156,16 +157,7 @@ def _gone(old: Sequence[Line], wanted: Sequence[Line]) -> list[Line]:
     return [line for line in old if line not in kept]
 
 
-def _neighbors(base: Base) -> list[tuple[Router, Neighbor]]:
-    return [(router, neighbor) for router in base.routers.values() for neighbor in router.neighbors]
-
-
 def sections(lines: Iterable[Line]) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
     """Group adjacent lines of the same section."""
-    groups: list[tuple[tuple[str, ...], list[str]]] = []
-    for line in lines:
-        if groups and groups[-1][0] == line.path:
-            groups[-1][1].append(line.text)
-        else:
-            groups.append((line.path, [line.text]))
-    return [(path, tuple(texts)) for path, texts in groups]
+    groups = itertools.groupby(lines, lambda line: line.path)
+    return [(path, tuple(line.text for line in group)) for path, group in groups]

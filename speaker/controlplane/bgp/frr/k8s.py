@@ -14,7 +14,8 @@ import trio
 
 from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix
-from crier.kube.client import AlreadyExists, Api, ApiError, Conflict, NotFound
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.node import Node
@@ -27,6 +28,7 @@ from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables
 from speaker.controlplane.bgp.frr.k8sdocument import FRR_CONFIGURATIONS, Existing, Routes, SessionState
 from speaker.controlplane.bgp.frr.render import peer_id, render, vrf_of
+from speaker.controlplane.bgp.frr.state import STATES
 
 log = logs.get(__name__)
 
@@ -38,8 +40,6 @@ WATCH_DELAY: Final = 0.5
 POLL_INTERVAL: Final = 10.0
 """Seconds between reads of the FRRNodeState."""
 CLOSE_TIMEOUT: Final = 3.0
-
-_STATES: Final = frozenset({"Idle", "Connect", "Active", "OpenSent", "OpenConfirm", "Established"})
 
 
 class FrrK8sBackend:
@@ -94,9 +94,8 @@ class FrrK8sBackend:
         """Why the FRRConfiguration could not be written; "" if it was."""
         self._node_problem = ""
         """The error that FRR-K8s reports for this node."""
-        self._since: dict[str, tuple[str, float]] = {}
-        """For each peer, the state of its session, and the Unix time at which this state began."""
-        self._views: tuple[SessionView, ...] = ()
+        self._views: dict[str, SessionView] = {}
+        """The sessions by the names of the peers."""
 
     def apply(
         self, peers: Sequence[BgpPeer], routes: Mapping[str, Mapping[Prefix, Path]], node: Node
@@ -124,7 +123,7 @@ class FrrK8sBackend:
         self._update_views()
 
     def sessions(self) -> Sequence[SessionView]:
-        return self._views
+        return tuple(self._views.values())
 
     def announced_routes(self) -> None:
         return None
@@ -214,7 +213,7 @@ class FrrK8sBackend:
             if newest.spec == wanted or (wanted, newest.spec) == self._written:
                 self._written = (wanted, newest.spec)
                 return float("inf")
-            made = document.body(self._namespace, self._me, wanted, newest.resource_version)
+            made = document.body(self._namespace, self._me, wanted, newest.metadata.resource_version)
             raw = await self._api.replace(kind, name, made, namespace=self._namespace)
         self._written, self._written_at = (wanted, Existing.decode(raw).spec), now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
@@ -253,18 +252,18 @@ class FrrK8sBackend:
 
     def _update_views(self) -> None:
         seen = {(state.vrf, state.peer): state for state in self._states.objects.values()}
-        views = tuple(
-            self._view(peer, seen.get((vrf_of(peer), document.status_name(peer)))) for peer in self._peers
-        )
-        self._since = {view.peer: (view.state, view.since) for view in views}
+        views = {
+            peer.name: self._view(peer, seen.get((vrf_of(peer), document.status_name(peer))))
+            for peer in self._peers
+        }
         if views != self._views:
             self._views = views
             self._changed()
 
     def _view(self, peer: BgpPeer, seen: SessionState | None) -> SessionView:
         refused = self._refused.get(peer.name, "")
-        state = seen.state if seen is not None and seen.state in _STATES and not refused else "Idle"
-        before, since = self._since.get(peer.name, ("", 0.0))
+        state = seen.state if seen is not None and seen.state in STATES and not refused else "Idle"
+        before = self._views.get(peer.name)
         wanted = len(self._routes.get(peer.name, {}))
         ignored = document.ignored_setting(self._routes.get(peer.name, {}), self._unknown)
         unread = "" if self._mirror.synced else "FRRConfigurations cannot be read (yet)"
@@ -275,7 +274,7 @@ class FrrK8sBackend:
             port=peer.port,
             vrf=peer.vrf,
             state=state,
-            since=since if state == before else self._wall(),
+            since=before.since if before is not None and before.state == state else self._wall(),
             last_error=refused or unread or self._problem or self._node_problem or unknown or ignored,
             wanted=wanted,
             sent=wanted if state == "Established" else 0,

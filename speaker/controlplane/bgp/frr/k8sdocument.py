@@ -18,6 +18,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.wire import MetaWire
 from crier.kube.resources import Resource
 from speaker.controlplane.bgp.frr.render import CONNECT_TIME, peer_id, vrf_of
+from speaker.controlplane.bgp.frr.state import BFD_STATES
 
 GROUP: Final = "frrk8s.metallb.io"
 FRR_CONFIGURATIONS: Final = Resource(GROUP, "v1beta1", "frrconfigurations", "FRRConfiguration")
@@ -101,7 +102,7 @@ def spec(peers: Sequence[BgpPeer], routes: Routes, node: str, *, secrets: bool) 
     return {"bgp": bgp, "nodeSelector": {"matchLabels": {HOSTNAME: node}}}
 
 
-def body(namespace: str, node: str, wanted: Mapping[str, Any], version: str = "") -> dict[str, Any]:
+def body(namespace: str, node: str, wanted: Mapping[str, Any], version: str | None = None) -> dict[str, Any]:
     """Build the whole FRRConfiguration.  `version`: the resourceVersion that the write may replace."""
     metadata = {"name": object_name(node), "namespace": namespace}
     if version:
@@ -155,35 +156,21 @@ def _neighbor(peer: BgpPeer, routes: Mapping[Prefix, Path], secrets: bool) -> di
 
 
 def _advertise(routes: Mapping[Prefix, Path]) -> dict[str, Any]:
-    allowed: list[str] = []
-    communities: dict[str, list[str]] = {}
-    preferences: dict[int, list[str]] = {}
-    prepended: dict[int, list[str]] = {}
-    for prefix, path in routes.items():
-        text = str(prefix)
-        allowed.append(text)
-        for name in _communities(path):
-            communities.setdefault(name, []).append(text)
-        if path.local_pref:
-            preferences.setdefault(path.local_pref, []).append(text)
-        if path.prepend:
-            prepended.setdefault(path.prepend, []).append(text)
-    advertise: dict[str, Any] = {"allowed": {"prefixes": sorted(allowed)}}
-    if communities:
-        advertise["withCommunity"] = [
-            {"community": name, "prefixes": sorted(prefixes)}
-            for name, prefixes in sorted(communities.items())
-        ]
-    if preferences:
-        advertise["withLocalPref"] = [
-            {"localPref": value, "prefixes": sorted(prefixes)}
-            for value, prefixes in sorted(preferences.items())
-        ]
-    if prepended:
-        advertise[PREPEND] = [
-            {"asPathPrepend": count, "prefixes": sorted(prefixes)}
-            for count, prefixes in sorted(prepended.items())
-        ]
+    paths = {str(prefix): path for prefix, path in routes.items()}
+    advertise: dict[str, Any] = {"allowed": {"prefixes": sorted(paths)}}
+    for field, name, values in (
+        ("withCommunity", "community", _communities),
+        ("withLocalPref", "localPref", lambda path: filter(None, [path.local_pref])),
+        (PREPEND, "asPathPrepend", lambda path: filter(None, [path.prepend])),
+    ):
+        prefixes: dict[Any, list[str]] = {}
+        for prefix, path in paths.items():
+            for value in values(path):
+                prefixes.setdefault(value, []).append(prefix)
+        if prefixes:
+            advertise[field] = [
+                {name: value, "prefixes": sorted(some)} for value, some in sorted(prefixes.items())
+            ]
     return advertise
 
 
@@ -205,9 +192,21 @@ def _profile(profile: BfdProfile) -> dict[str, Any]:
     }
 
 
-class _SpecWire(msgspec.Struct, frozen=True):
+class Existing(msgspec.Struct, frozen=True):
+    """The FRRConfiguration in the API.  Its repr omits the spec, which may contain passwords."""
+
     metadata: MetaWire
     spec: dict[str, Any] = {}
+
+    def __repr__(self) -> str:
+        return f"<FRRConfiguration {self.metadata.name}>"
+
+    @classmethod
+    def decode(cls, data: bytes) -> Existing:
+        """Decode an FRRConfiguration.  Raises DecodeError."""
+        configuration = wire.decode(_SPEC, data)
+        wire.named(configuration.metadata, namespaced=True)
+        return configuration
 
 
 class _SessionStatusWire(msgspec.Struct, frozen=True):
@@ -232,35 +231,15 @@ class _NodeWire(msgspec.Struct, frozen=True):
     status: _NodeStatusWire = _NodeStatusWire()
 
 
-_SPEC: Final = msgspec.json.Decoder(_SpecWire)
+_SPEC: Final = msgspec.json.Decoder(Existing)
 _SESSION: Final = msgspec.json.Decoder(_SessionWire)
 _NODE: Final = msgspec.json.Decoder(_NodeWire)
-
-
-@dataclass(frozen=True, slots=True)
-class Existing:
-    """The FRRConfiguration in the API.  Its repr omits the spec, which may contain passwords."""
-
-    name: str
-    resource_version: str
-    spec: Mapping[str, Any]
-
-    def __repr__(self) -> str:
-        return f"<FRRConfiguration {self.name}>"
-
-    @classmethod
-    def decode(cls, data: bytes) -> Existing:
-        """Decode an FRRConfiguration.  Raises DecodeError."""
-        configuration = wire.decode(_SPEC, data)
-        meta = wire.named(configuration.metadata, namespaced=True)
-        return cls(meta.name, meta.resource_version or "", configuration.spec)
 
 
 @dataclass(frozen=True, slots=True)
 class SessionState:
     """The state of one BGP session, from a BGPSessionState object of FRR-K8s."""
 
-    name: str
     peer: str
     """Name of the neighbor, in the format of `status_name`."""
     vrf: str
@@ -273,11 +252,10 @@ class SessionState:
         """Decode a BGPSessionState.  Raises DecodeError."""
         session = wire.decode(_SESSION, data)
         status = session.status
-        bfd = {"up": "Up", "init": "Init", "shutdown": "AdminDown", "down": "Down"}.get(
-            status.bfd.lower(), ""
-        )
+        bfd = BFD_STATES.get(status.bfd.lower(), "")
         vrf = "" if status.vrf == "default" else status.vrf
-        return cls(wire.named(session.metadata, namespaced=True).name, status.peer, vrf, status.bgp, bfd)
+        wire.named(session.metadata, namespaced=True)
+        return cls(status.peer, vrf, status.bgp, bfd)
 
 
 def status_name(peer: BgpPeer) -> str:

@@ -9,17 +9,15 @@ from __future__ import annotations
 
 import hashlib
 import re
-import struct
-import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address
 from typing import Final
 
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from speaker.controlplane.bgp.frr.vty import printable
+from speaker.controlplane.bgp.router_id import from_name
 
 CONNECT_TIME: Final = 30
 """Seconds between attempts to connect, if the BGPPeer has no value.  FRR's default of 120 s would delay the
@@ -53,8 +51,7 @@ class Neighbor:
     lines: tuple[str, ...] = field(repr=False)
     families: tuple[int, ...]
     """The IP versions of the routes that the neighbor gets."""
-    asn: int = 0
-    """Crier's AS number in this session."""
+    source: BgpPeer = field(repr=False)
 
     @property
     def out_map(self) -> str:
@@ -104,6 +101,11 @@ class Base:
     """The lines of BFD profiles, by their names in FRR."""
     refused: Mapping[str, str]
     """Why FRR does not support a peer, by the peer's name."""
+
+    @property
+    def neighbors(self) -> list[tuple[Router, Neighbor]]:
+        """The neighbors of all VRFs, each with its section."""
+        return [(router, neighbor) for router in self.routers.values() for neighbor in router.neighbors]
 
 
 def own_name(kind: str, name: str) -> str:
@@ -175,19 +177,18 @@ def _router(vrf: str, peers: Sequence[BgpPeer], node: Node) -> Router:
         "bgp graceful-restart preserve-fw-state",
     ]
     router_id = first.router_id or _router_id(node)
-    if router_id is not None:
+    if router_id:
         lines.append(f"bgp router-id {router_id}")
     return Router(vrf, first.my_asn, tuple(lines), tuple(map(_neighbor, peers)))
 
 
-def _router_id(node: Node) -> IPv4Address | None:
+def _router_id(node: Node) -> str:
     """Return a router ID for a node without an IPv4 address, as in MetalLB's native mode.
 
-    Return None for other nodes, because FRR chooses the router ID there.
+    Return "" for other nodes, because FRR chooses the router ID there.
     """
-    if not node.internal_ips or any(":" not in address for address in node.internal_ips):
-        return None
-    return IPv4Address(struct.pack("<I", zlib.crc32(node.name.encode()) or 1))
+    has_ipv4 = any(":" not in address for address in node.internal_ips)
+    return from_name(node.name) if node.internal_ips and not has_ipv4 else ""
 
 
 def _neighbor(peer: BgpPeer) -> Neighbor:
@@ -217,7 +218,7 @@ def _neighbor(peer: BgpPeer) -> Neighbor:
         add(f"bfd profile {own_name('bfd', peer.bfd.name)}")
     if _needs_no_check(peer):
         add("disable-connected-check")
-    return Neighbor(peer.name, name, tuple(lines), tuple(sorted(peer.versions)), peer.asn)
+    return Neighbor(peer.name, name, tuple(lines), tuple(sorted(peer.versions)), peer)
 
 
 def _needs_no_check(peer: BgpPeer) -> bool:

@@ -48,8 +48,8 @@ class RunningConfig:
     out_maps: dict[str, dict[int, int]] = field(default_factory=dict)
     """For each outgoing route-map, the sequence numbers of its entries, and the tag that each entry
     matches."""
-    profiles: set[str] = field(default_factory=set)
-    """The names of Crier's BFD profiles."""
+    profiles: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
+    """The lines of Crier's BFD profiles by their names; None for those that this process has not sent."""
 
 
 def parse_bgpd(text: str) -> RunningConfig:

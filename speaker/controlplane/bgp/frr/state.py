@@ -41,8 +41,8 @@ _BFD_COUNTERS: Final = {
     "session-down": "session_down_events",
     "zebra-notifications": "zebra_notifications",
 }
-_BFD_STATES: Final = {"up": "Up", "down": "Down", "init": "Init", "shutdown": "AdminDown"}
-_STATES: Final = ("Idle", "Connect", "Active", "OpenSent", "OpenConfirm", "Established")
+BFD_STATES: Final = {"up": "Up", "down": "Down", "init": "Init", "shutdown": "AdminDown"}
+STATES: Final = ("Idle", "Connect", "Active", "OpenSent", "OpenConfirm", "Established")
 _NEVER_UP: Final = ("Waiting for peer OPEN", "No AFI/SAFI activated for peer")
 """FRR's reasons for a session that was never established."""
 _RECEIVED: Final = "BGP Notification received"
@@ -98,7 +98,7 @@ def decode_bfd(peers: str, counters: str) -> dict[str, BfdState]:
     for entry in _list(_json(peers)):
         session = _object(entry)
         address = _text(session, "peer")
-        state = _BFD_STATES.get(_text(session, "status"), "Down")
+        state = BFD_STATES.get(_text(session, "status"), "Down")
         states[address] = BfdState(state, counts.get(address, {}))
         if interface := _text(session, "interface"):
             states.setdefault(interface, states[address])
@@ -111,7 +111,7 @@ def _decode_neighbor(fields: Mapping[str, Any]) -> NeighborState:
     state = _text(fields, "bgpState")
     epoch = _number(fields, "bgpTimerUpEstablishedEpoch")
     return NeighborState(
-        state=state if state in _STATES else "Idle",  # FRR also has Clearing and Deleted
+        state=state if state in STATES else "Idle",  # FRR also has Clearing and Deleted
         established_at=float(epoch) if state == "Established" and epoch else None,
         error=_error(fields),
         sent=sum(_number(_object(family), "sentPrefixCounter") for family in families),

@@ -1,0 +1,125 @@
+"""Checks whether the cluster's admission policies limit the controller's permission to change pods.
+
+Without them, a stolen token of the controller could change any field of a pod's status.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from allocator.settings import Settings
+from crier.kube import resources
+from crier.kube.client import Api, PatchType, decode_document
+from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.model.wire import decode_meta
+from crier.kube.pages import decode_page
+from crier.kube.resources import PODS
+from crier.ops import logs
+from crier.ops.backoff import backoff
+
+log = logs.get(__name__)
+
+POLICY_PATIENCE: Final = 30.0
+"""Seconds after the start from which on a missing admission policy is a problem.  `kubectl apply` may create
+them last."""
+POLICY_INTERVAL: Final = 1.0
+"""Seconds between two checks of the admission policies while they have no effect."""
+RECHECK_INTERVAL: Final = 30.0
+"""Replaces `POLICY_INTERVAL` while they have an effect."""
+POLICIES: Final = ("crier-controller", "crier-speaker")
+"""Names of the admission policies, without the namespace."""
+FORBIDDEN_CHANGE: Final = {"status": {"message": "Crier tries whether its admission policy has an effect."}}
+"""A change of a pod that the policy `crier-controller` refuses."""
+
+
+class PolicyCheck:
+    """Checks the policies regularly, because an administrator can delete or change them."""
+
+    def __init__(self, api: Api, settings: Settings, changed: Callable[[], None]) -> None:
+        """`changed` is called when `problem` has changed."""
+        self.problem = ""
+        """Why the policies have no effect; "" if they have one.  Without an effect no pod may be changed."""
+        self._api = api
+        self._settings = settings
+        self._changed = changed
+
+    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        """Check again and again whether the admission policies have an effect.  Never returns.
+
+        Calls `task_status.started` when they have one for the first time.
+        """
+        deadline, failures, has_started = trio.current_time() + POLICY_PATIENCE, 0, False
+        while True:
+            try:
+                why = await self._find_problem()
+            except ApiError as problem:
+                failures += 1
+                log.warning("policies_not_checked", error=problem)
+                if has_started:
+                    await trio.sleep(backoff(failures))
+                    continue  # a node with an API server may have failed, and its pods must become unready
+                why = f"the admission policies cannot be checked: {problem.message}"
+            else:
+                failures = 0
+            if not why and not has_started:
+                has_started = True
+                task_status.started()
+            if why != self.problem and (has_started or trio.current_time() > deadline):
+                self.problem = why
+                self._changed()
+                if why:
+                    log.error("pod_failover_stopped", why=why)
+            pause = POLICY_INTERVAL if why else RECHECK_INTERVAL
+            await trio.sleep(max(pause, backoff(failures)))
+
+    async def _find_problem(self) -> str:
+        """Return why the policies do not limit the permission to change pods; "" if they do.
+
+        Raises ApiError.
+        """
+        for policy in POLICIES:
+            name = f"{policy}.{self._settings.namespace}"
+            for kind in (resources.ADMISSION_POLICIES, resources.ADMISSION_POLICY_BINDINGS):
+                try:
+                    found = decode_document(await self._api.get(kind, name))
+                except NotFound:
+                    return (
+                        f"there is no {kind.kind} {name}, which limits the permission to "
+                        "change pods; install Crier's manifests for pod-failover, on Kubernetes 1.30 or newer"
+                    )
+            actions = (found.get("spec") or {}).get("validationActions", ["Deny"])
+            if "Deny" not in actions:
+                return (
+                    f"the {kind.kind} {name} forbids nothing; "
+                    f"its spec.validationActions is {actions} and must be [Deny]"
+                )
+        return await self._api.in_thread(self._try_forbidden_change)
+
+    def _try_forbidden_change(self) -> str:
+        """Try to change a pod in a forbidden way, as a dry run.  Return why that is possible, or "".
+
+        Blocks the thread.  Raises ApiError.
+        """
+        path = PODS.path(self._settings.namespace, self._settings.pod_name)
+        try:
+            self._api.call("GET", path)
+        except NotFound:  # this controller does not run in a pod
+            page = decode_page(self._api.call("GET", PODS.path(), query={"limit": "1"}))
+            if not page.items:
+                return "there is no pod with which the admission policy can be tried"
+            pod = decode_meta(page.items[0])
+            path = PODS.path(pod.namespace, pod.name)
+        kind, query = PatchType.MERGE.value, {"dryRun": "All"}
+        try:
+            self._api.call("PATCH", f"{path}/status", query=query, body=FORBIDDEN_CHANGE, content_type=kind)
+        except Forbidden as problem:
+            if POLICIES[0] in problem.message:
+                return ""
+            return f"the controller may not change pods: {problem.message}"
+        return (
+            "the API server accepts a change of a pod that the ValidatingAdmissionPolicy "
+            f"{POLICIES[0]}.{self._settings.namespace} forbids; apply Crier's manifests again"
+        )

@@ -1,0 +1,95 @@
+"""Writes log lines to a pipe, a socket or a file, with or without waiting for the reader."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import stat
+from typing import Protocol
+
+
+class Sink(Protocol):
+    """Writes log lines to a file descriptor."""
+
+    dropped: int
+    """Number of lines that were lost."""
+
+    def write(self, line: bytes) -> None: ...
+
+    def close(self) -> None:
+        """Close the sink. The file descriptor that was passed to it stays open."""
+
+
+class BlockingSink:
+    """Writes every line. If the pipe is full, it waits until the reader has read something."""
+
+    def __init__(self, fd: int) -> None:
+        self._fd = fd
+        self.dropped = 0
+
+    def write(self, line: bytes) -> None:
+        rest = memoryview(line)
+        try:
+            while rest:
+                rest = rest[os.write(self._fd, rest) :]
+        except OSError:  # the pipe has no reader, or another process has made it non-blocking
+            self.dropped += 1
+
+    def close(self) -> None:
+        pass
+
+
+class NonBlockingSink:
+    """Writes a line if this is possible without waiting. Otherwise drops the line and counts it.
+
+    O_NONBLOCK on stdout would also change the parent's and children's stdout, because they share it. So a
+    pipe is opened a second time, and a socket gets the flag with each write.
+    """
+
+    def __init__(self, fd: int) -> None:
+        self.dropped = 0
+        self._fd = fd
+        self._own = False
+        self._socket: socket.socket | None = None
+        self._rest = b""
+        self._poll_first = False
+        kind = os.fstat(fd).st_mode
+        if stat.S_ISFIFO(kind) or os.isatty(fd):
+            try:
+                self._fd = os.open(
+                    f"/proc/self/fd/{fd}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+                )
+                self._own = True
+            except OSError:
+                # There is no /proc, or the pipe belongs to another user. Then check before each line if the
+                # pipe is writable. If it is, it has room for a whole line (pipe(7), PIPE_BUF).
+                self._poll_first = True
+        elif stat.S_ISSOCK(kind):
+            self._socket = socket.socket(fileno=os.dup(fd))
+
+    def write(self, line: bytes) -> None:
+        try:
+            if self._rest:  # the end of a line that was sent only in part
+                self._rest = self._rest[self._put(self._rest) :]
+            if self._rest:
+                raise BlockingIOError
+            self._rest = line[self._put(line) :]
+        except OSError:
+            self.dropped += 1
+
+    def close(self) -> None:
+        if self._own:
+            os.close(self._fd)
+        if self._socket is not None:
+            self._socket.close()
+
+    def _put(self, data: bytes) -> int:
+        if self._socket is not None:
+            return self._socket.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+        if self._poll_first:
+            poll = select.poll()
+            poll.register(self._fd, select.POLLOUT)
+            if not poll.poll(0):
+                raise BlockingIOError
+        return os.write(self._fd, data)
