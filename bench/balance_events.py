@@ -169,14 +169,17 @@ async def play(cluster: Cluster, options: argparse.Namespace) -> None:
             output, _ = await trio.to_thread.run_sync(client.communicate)
             result = json.loads(output.splitlines()[0])
             dead = stage.node if event in ("owner", "other") else ""
-            served = {name: re.findall(r"node-\d+", name)[-1:] for name in result["ended"]}
-            result["elsewhere"] = sum(
-                number for name, number in result["ended"].items() if served[name] != [dead]
-            )
+            elsewhere = {
+                name: number
+                for name, number in result["ended"].items()
+                if re.findall(r"node-\d+", name)[-1:] != [dead]
+            }
+            result["elsewhere"] = sum(elsewhere.values())
             results[event].append(result)
             print(
                 f"{time.strftime('%T')} run {run}, {event} {stage.node}: {sum(result['ended'].values())} of "
-                f"{result['open']} ended {result['reasons'] or ''}, {result['elsewhere']} elsewhere, "
+                f"{result['open']} ended {result['reasons'] or ''}, {result['elsewhere']} elsewhere "
+                f"{elsewhere or ''}, "
                 f"pause {result['pause']} s, "
                 f"{result['failed']} new ones failed until {result['outage']} s, event {took:.1f} s, "
                 f"load {result['load']}",

@@ -25,7 +25,7 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from tests.speaker.balance.nodes import VIPS, Program, balancing_nodes
 from tests.speaker.lan import Station
 
-PORT: Final = 5001
+PORT: Final = 5002
 SMALL_MTU: Final = 1300
 FAR: Final = ("10.78.0.2", "fd78::2")
 """The addresses of the client behind the router."""
@@ -59,7 +59,7 @@ def serve(sock):
 for vip in sys.argv[1:]:
     for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
         sock = socket.socket(socket.AF_INET6 if ":" in vip else socket.AF_INET, kind)
-        sock.bind((vip, 5001))
+        sock.bind((vip, 5002))
         threading.Thread(target=serve, args=[sock], daemon=True).start()
 print(json.dumps(True), flush=True)
 sys.stdin.read()
@@ -73,7 +73,7 @@ BLOCK = bytes(1 << 20)
 def transfer(vip, size, upload):
     "Transfer as many MB.  Return the Mbit/s."
     begin = time.monotonic()
-    with socket.create_connection((vip, 5001), timeout=20) as connection:
+    with socket.create_connection((vip, 5002), timeout=20) as connection:
         connection.sendall(b"%16d" % (0 if upload else size))
         for _ in range(size if upload else 0):
             connection.sendall(BLOCK)
@@ -93,7 +93,7 @@ def datagrams(vip, size, count):
     for number in range(count):
         with socket.socket(socket.AF_INET6 if ":" in vip else socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.settimeout(2)
-            sock.connect((vip, 5001))
+            sock.connect((vip, 5002))
             data = (number % 251).to_bytes() * size
             sock.send(data)
             try:

@@ -1,15 +1,8 @@
-"""Decides which node owns a VIP, and whose speaker answers ARP and NDP requests for it.
+"""Finds the first candidate for a VIP that works.
 
-The owner is the node that gets the packets for the VIP.  Normally its own speaker answers.  If this speaker
-does not run but its node still works, the node keeps the VIP.  Meanwhile the speaker of the next candidate,
-the stand-in, answers with the owner's hardware address.
-
-All speakers have the same candidates from the API and the same members from gossip, so they find the same
-owner without asking each other.  `Availability.find_owner` is the only place with this rule.  The speaker's
-two processes, `crier simulate` and `crier why` call it; the status page shows what the speakers found.
-
-A node that returns after a failure takes no VIP back, because a second move would reset all connections
-again.  It *yields*: the new owners say in their gossip metadata that they keep its VIPs.
+The data plane keeps records of which node has each VIP (`dataplane/vip_record.py`).  `crier simulate`, `crier
+why` and the control plane do not know them, and ask this module instead.  So it must know which nodes do not
+get their VIPs back.
 """
 
 from __future__ import annotations
@@ -55,15 +48,6 @@ class Availability:
                 return node
         return None
 
-    def find_responder(
-        self, candidates: Sequence[str], restriction: int = 0, tiers: Sequence[int] = ()
-    ) -> str | None:
-        """Return the node whose speaker answers for the VIP: the owner or its stand-in."""
-        for node in self._sort(candidates, tiers):
-            if self.is_reachable(node) and self.has_interface(node, restriction):
-                return node
-        return None
-
     def _sort(self, candidates: Sequence[str], tiers: Sequence[int]) -> Iterable[str]:
         """Return the candidates in the order in which they get the VIP: in each tier, yielding nodes last."""
         if not tiers or not self.yielding:
@@ -99,14 +83,3 @@ def split(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[
         if tier := candidates[start : start + size]:
             yield tier
         start += size
-
-
-def find_equals_before(node: str, candidates: Sequence[str], tiers: Sequence[int]) -> Sequence[str]:
-    """Return the candidates that are as preferred as `node` and come before it.
-
-    Without `tiers`, no two candidates are equal.
-    """
-    if tiers and node in candidates:
-        tier = next(tier for tier in split(candidates, tiers) if node in tier)
-        return tier[: tier.index(node)]
-    return ()

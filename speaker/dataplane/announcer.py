@@ -9,19 +9,22 @@ for the remaining VIPs until `busy` is False, and can do other work between the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
 from typing import Final
 
-from speaker.dataplane.effects import Announce, Effect
-from speaker.dataplane.handover import JOIN_TIMEOUT, RETURN_DELAY
+from speaker.dataplane.early_records import EarlyRecords
+from speaker.dataplane.effects import Announce, Effect, TellRecord
+from speaker.dataplane.handover import JOIN_TIMEOUT
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.owner_election import Cause
+from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.timers import TimerQueue, WorkQueue
 from speaker.dataplane.vip import NEVER, Sender, VipState
 from speaker.dataplane.vip_decisions import VipDecisions
 from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
@@ -33,8 +36,19 @@ SAMPLE: Final = 128
 LONGEST_WAIT: Final = 30.0
 """Longest time in seconds that a node with `--balance` waits for the shares.  Others have its VIPs then."""
 LEARN_TIME: Final = 0.2
-"""Seconds after the first contact with another member in which a speaker gives no answer to others.  If two
-speakers start at the same time, they may know only each other, and not yet the owner of a VIP."""
+"""Seconds after the first contact with another member in which a speaker waits for records.  If two speakers
+start at the same time, they may know only each other, and not yet the node that has a VIP."""
+RETURN_DELAY: Final = 0.2
+"""Seconds from the return of a member until an owner announces its VIPs again, for the hosts near it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """The reason to decide about a VIP again."""
+
+    why: str
+    returned: frozenset[str] = frozenset()
+    """Names of the members that have become reachable."""
 
 
 class Announcer:
@@ -58,11 +72,11 @@ class Announcer:
         self._announce_again = TimerQueue()
         """For each VIP that a returned member may have answered for, the time of the next announcement."""
         self._may_answer_at = float("inf") if membership else NEVER
-        self._joined_at = float("inf")
         self._waits = False
         """True after a call of `wait`."""
         self._complete = False
         """True after the first complete desired state has arrived."""
+        self._early = EarlyRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
 
@@ -80,11 +94,11 @@ class Announcer:
 
     def joined(self, now: float) -> list[Effect]:
         """Handle the first contact with another member.  From now on, the list of members is reliable."""
-        return [] if self.may_answer else self._join(now, "this speaker has started", is_start=True)
+        return [] if self.may_answer else self._join(now, "this speaker has started")
 
-    def _join(self, now: float, why: str, *, is_start: bool = False) -> list[Effect]:
-        self._decisions.may_answer, self._joined_at = True, now
-        return self._decide_all(now, why, is_start=is_start)
+    def _join(self, now: float, why: str) -> list[Effect]:
+        self._decisions.may_answer, self._decisions.listens_until = True, now + LEARN_TIME
+        return self._decide_all(now, why)
 
     def apply_changes(
         self, changes: Mapping[str, tuple[Vip, ...]], now: float, *, more: bool = False
@@ -108,28 +122,43 @@ class Announcer:
         now: float,
         unable: Mapping[str, AbstractSet[int]] | None = None,
         away: Mapping[str, AbstractSet[str]] | None = None,
-        passed_over: AbstractSet[int] = frozenset(),
-        speakers: AbstractSet[str] = frozenset(),
-        confirming: AbstractSet[str] | None = None,
+        speakers: Mapping[str, Ability] | None = None,
     ) -> list[Effect]:
         """Apply the newest state of the gossip members.  See `OwnerElection.update`.
 
-        `confirming` None: all speakers confirm hand-overs.
+        `speakers` None: all members are speakers of this version.
         """
-        election, kept = self._decisions.election, self._decisions.kept
-        had_majority = election.has_majority
-        confirming = speakers if confirming is None else confirming
-        change = election.update(reachable, unable or {}, away or {}, passed_over, speakers, confirming)
-        if had_majority and not election.has_majority:
-            kept.lost_majority(self._vips)
-        kept.update_members(now)
+        if speakers is None:
+            speakers = dict.fromkeys(reachable, ABILITIES)
+        change = self._decisions.election.update(reachable, unable or {}, away or {}, speakers, now)
         if not change:
             return []
         if self._waits and change.lost:
             self._may_answer_at = now
-        cause = Cause(change.why, frozenset(change.returned))
-        self._decide_later([vip.address for vip in self._vips.values() if change.concerns(vip.nodes)], cause)
+        worse = change.worse
+        self._decide_later(
+            [vip.address for vip in self._vips.values() if _is_concerned(vip, worse)],
+            Cause(change.why, frozenset(change.returned)),
+        )
         return self._work(now)
+
+    def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:
+        """Handle records of other speakers.  `speaker`: the one that has sent them, if it needs a reply."""
+        changed: list[str] = []
+        effects: list[Effect] = []
+        for address, record in records:
+            vip = self._vips.get(address)
+            if vip is None:
+                self._early.put(address, record, now)
+            elif vip.record is None or record > vip.record:
+                vip.replace(record)
+                is_late = speaker == record.speaker and not self._decisions.election.is_reachable(speaker)
+                vip.told_at = now if is_late else NEVER
+                changed.append(address)
+            elif speaker and record < vip.record:
+                effects.append(TellRecord(address, speaker))
+        self._decide_later(changed, Cause("there is a new record"))
+        return effects + self._work(now)
 
     def node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself.  `addresses`: the interface of each address.
@@ -168,10 +197,10 @@ class Announcer:
     ) -> tuple[list[str] | None, list[Effect]]:
         """Handle the question of another speaker.  Return the VIPs for which this node answers, and effects.
 
-        Return None instead of the VIPs if this speaker has just started and may not know all members.
+        Return None instead of the VIPs if this speaker has just started and may not know who has them.
         `takes_over`: False if the other speaker wants to stop answering, True if it wants to begin.
         """
-        if now < self._joined_at + LEARN_TIME:
+        if takes_over and now < self._decisions.listens_until:
             return None, []
         answered: list[str] = []
         effects: list[Effect] = []
@@ -236,14 +265,14 @@ class Announcer:
         return self._decisions.answering > 0
 
     @property
-    def passed_over(self) -> frozenset[str]:
-        """The nodes from which this node keeps VIPs.  See `MemberMetadata.passed_over`."""
-        return self._decisions.kept.passed_over
-
-    @property
     def yielding(self) -> AbstractSet[str]:
-        """Nodes that have returned, and whose former VIPs stay with other nodes."""
-        return self._decisions.election.yielding
+        """The nodes that have lost all their VIPs to others, and do not get them back."""
+        owners = {vip.owner for vip in self._vips.values()}
+        return {vip.entry.candidates[0] for vip in self._vips.values() if vip.entry.tiers} - owners
+
+    def records(self) -> Iterator[tuple[str, Record]]:
+        """Yield the address and the record of each VIP that has one."""
+        return ((vip.address, vip.record) for vip in self._vips.values() if vip.record is not None)
 
     @property
     def decided(self) -> int:
@@ -291,10 +320,13 @@ class Announcer:
 
         With more than `SAMPLE` VIPs, a node that would get only a few of them may be missing.
         """
-        vips = [vip for vip in self._vips.values() if node in vip.responders]
-        entries = (entry for vip in vips[:: 1 + len(vips) // SAMPLE] for entry in vip.entries)
-        successors = {self._decisions.election.find_successor(node, entry) for entry in entries}
-        return {successor for successor in successors if successor is not None}
+        vips = [
+            vip
+            for vip in self._vips.values()
+            if node == vip.owner or (vip.record is not None and node == vip.record.speaker)
+        ]
+        find = self._decisions.election.find_speaker
+        return {find(vip.entry, without=node) for vip in vips[:: 1 + len(vips) // SAMPLE]} - {""}
 
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
         """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""
@@ -306,8 +338,8 @@ class Announcer:
 
     # ---------------------------------------------------------------------------------- work, in slices
 
-    def _decide_all(self, now: float, why: str, *, is_start: bool = False) -> list[Effect]:
-        self._decide_later(list(self._vips), Cause(why, is_start=is_start))
+    def _decide_all(self, now: float, why: str) -> list[Effect]:
+        self._decide_later(list(self._vips), Cause(why))
         return self._work(now)
 
     def _decide_later(self, addresses: Iterable[str], cause: Cause) -> None:
@@ -316,11 +348,9 @@ class Announcer:
             self._undecided.put_all(addresses, cause)
             return
         for address in addresses:
-            before, both = self._undecided.get(address), cause
-            if before is not None:
-                returned = before.returned | cause.returned
-                both = Cause(cause.why, returned, before.is_start or cause.is_start)
-            self._undecided.put(address, both)
+            before = self._undecided.get(address)
+            returned = cause.returned | before.returned if before is not None else cause.returned
+            self._undecided.put(address, Cause(cause.why, returned))
 
     def _work(self, now: float) -> list[Effect]:
         """Decide about at most `SLICE` VIPs.
@@ -346,13 +376,11 @@ class Announcer:
 
     def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
         was_owned = vip.phase is Phase.OWNED
-        self._decisions.decide(vip, cause, now, effects)
-        if not cause.returned or not vip.phase.answering:
-            return
+        self._decisions.decide(vip, cause.why, now, effects)
         # A returned member may have answered for the VIP, too, for example during a partition.
-        candidates = {node for entry in vip.entries for node in entry.candidates}
-        if returned := cause.returned & candidates:
-            self._decisions.handovers.meet(vip, returned & self._decisions.election.confirming, now)
+        returned = cause.returned.intersection(vip.entry.candidates) if vip.phase.answering else ()
+        if returned:
+            effects += [TellRecord(vip.address, name) for name in sorted(returned)]
             if was_owned and vip.phase is Phase.OWNED:  # hosts near it must learn the owner
                 self._announce_again.set(vip.address, now + RETURN_DELAY)
 
@@ -367,9 +395,19 @@ class Announcer:
                 del self._vips[address]
             return
         if vip is None:
-            vip = self._vips[address] = VipState(address)
+            vip = self._vips[address] = VipState(address, entries, entries[0])
             vip.is_new = self._decisions.detection.remember(address) and self.may_answer
+            if (record := self._early.pop(address, now)) is not None:
+                vip.replace(record)
         vip.entries = entries
-        self._decisions.decide(vip, Cause("the API has other candidates"), now, effects)
+        self._decisions.decide(vip, "the API has other candidates", now, effects)
         if vip.phase is not Phase.PROBING:
             vip.is_new = False  # another node sends the probes, and a take-over needs none
+
+
+def _is_concerned(vip: VipState, worse: AbstractSet[str]) -> bool:
+    """Return whether a change of the members can affect a VIP.  `worse`: the nodes that may have failed."""
+    record = vip.record
+    if vip.phase is not Phase.IDLE or not vip.is_held or record is None:
+        return True
+    return record.node in worse or record.speaker in worse

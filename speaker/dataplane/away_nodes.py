@@ -26,8 +26,9 @@ from speaker.dataplane.member_metadata import Ability
 
 FIRST_QUERIES: Final = 3
 """Number of queries before the first decision whether a node works."""
-MAX_UNANSWERED: Final = 5
-"""Number of unanswered queries in a row after which a kernel that has answered before counts as dead."""
+MAX_UNANSWERED: Final = 6
+"""Number of unanswered queries in a row after which a kernel that has answered before counts as dead.  If the
+LAN loses 3 % of the frames, this happens to a living one once in eight days without its speaker."""
 MAX_EARLY_QUERIES: Final = 25
 """Largest number of queries to a node while gossip only suspects that its speaker has failed."""
 FIRST_INTERVAL: Final = 0.008
@@ -35,7 +36,7 @@ FIRST_INTERVAL: Final = 0.008
 when gossip decides that the speaker is unreachable, which is at least 28 ms after the first query."""
 SHORT_INTERVAL: Final = 0.01
 """Seconds between two queries after one without an answer."""
-INTERVAL: Final = 0.04
+INTERVAL: Final = 0.03
 """Seconds between two queries to a kernel that answers."""
 LATE: Final = 0.02
 """If this process is late by more seconds than this, it reads the waiting frames before it decides."""
@@ -182,6 +183,8 @@ class AwayNodes:
         """Apply the newest gossip members.  `leaving`: nodes that keep no VIP without their speaker."""
         known = {peer.name: peer for peer in peers if peer.name != self._me}
         speakers = {peer.name for peer in known.values() if peer.reachable}
+        if not speakers <= self._speakers:  # after a partition, a speaker that returns may know more
+            self._known &= speakers | self._nodes.keys() | {self._me}
         self._speakers = frozenset(speakers | {self._me})
         self.vips_can_stay = self._stand_in_time > 0 and all(
             peer.stands_in for peer in known.values() if peer.reachable

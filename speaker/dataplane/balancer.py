@@ -183,6 +183,11 @@ class Balancer:
 
     async def run(self) -> None:
         """Renew the lease of the rules regularly, and restore them if they are gone.  Never returns."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self.flows.run)
+            nursery.start_soon(self._renew_regularly)
+
+    async def _renew_regularly(self) -> None:
         renewed = trio.current_time()
         while True:
             await trio.sleep(CHECK_INTERVAL)
@@ -227,10 +232,14 @@ class Balancer:
             for name in away.nodes
             if away.targets(name)
         }
+        speakers: set[str] = set()
         for member in members:
             metadata = member_metadata.read(member.meta)
+            if member.reachable and Ability.STORES_FLOWS in member_metadata.find_abilities(member.meta):
+                speakers.add(member.name)
             if member.name != self._node and metadata.macs:
                 neighbours[member.name] = Neighbour(metadata.macs, metadata.addresses)
+        self.flows.update_members(speakers)
         alive = {*away.present, *away.nodes}
         has_died = not self._alive <= alive
         before, self._alive = self.outdated, alive
@@ -254,9 +263,12 @@ class Balancer:
                     return  # try again at the next change
         self._attached = wanted
 
-    async def tell(self, gossip: Gossip, messages: Sequence[bytes]) -> None:
-        """Tell the other speakers the open flows.  See `FlowExchange.send`."""
-        await self.flows.send(gossip, messages)
+    async def tell(self, gossip: Gossip, messages: Sequence[bytes], is_complete: bool) -> None:
+        """Tell the other speakers open flows.  Wait until they know them only if these are all."""
+        if is_complete:
+            await self.flows.send(gossip, messages)
+        else:
+            self.flows.send_later(gossip, messages)
 
     def hear(
         self, payload: bytes, owned: Callable[[], Iterable[str]], answer: Callable[[str, bytes], None]

@@ -14,6 +14,7 @@ import gc
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -31,25 +32,14 @@ from memberlist import (
     Suspected,
     UserMessage,
 )
-from speaker.dataplane import bfd, member_metadata
+from speaker.dataplane import bfd, handover_messages, member_metadata
 from speaker.dataplane.announcer import Announcer
 from speaker.dataplane.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.desired_state_decoder import DecodedState, DesiredStateDecoder
-from speaker.dataplane.effects import (
-    Announce,
-    AskPredecessor,
-    AskSuccessor,
-    Effect,
-    QueryVip,
-    ReportEvent,
-    SendProbe,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
-)
+from speaker.dataplane.effects import Effect, TellRecord
 from speaker.dataplane.event_log import MEMBER_EVENTS
 from speaker.dataplane.gossip import Gossip
-from speaker.dataplane.handover_messages import BadHandoverMessage, HandoverDialogue
+from speaker.dataplane.handover_messages import BadHandoverMessage, HandoverDialogue, Records
 from speaker.dataplane.l2.bpf import block
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.ethernet import render_mac
@@ -61,9 +51,11 @@ from speaker.dataplane.mac_table import MacTable, MemberMacs, find_macs
 from speaker.dataplane.member_metadata import Ability, MemberMetadata
 from speaker.dataplane.no_balancer import NoBalancer
 from speaker.dataplane.own_metadata import describe_away_nodes, describe_interfaces
+from speaker.dataplane.performer import Performer
 from speaker.dataplane.status_reports import StatusReports
 from speaker.dataplane.vip_checks import VipChecks
 from speaker.dataplane.vip_monitor import CheckResult, Finding, VipMonitor
+from speaker.dataplane.vip_record import Record, group
 from speaker.ipc.messages import (
     AskLan,
     KubeProxyState,
@@ -84,8 +76,6 @@ _CHUNK: Final = 32
 """Number of VIPs that are checked before other tasks run."""
 _MANY: Final = 1000
 """If at least this many VIPs have changed, garbage collections ignore all objects that exist then."""
-_FLUSH_FIRST: Final = 16
-"""Number of effects after which the first frames are sent, so that they do not wait for all effects."""
 
 
 class DataPlane:
@@ -135,6 +125,16 @@ class DataPlane:
         self._handover_dialogue = HandoverDialogue(
             node, self, send=self._send_to_member, rng=random.SystemRandom()
         )
+        self._away = AwayNodes(node, stand_in_time)
+        self._performer = Performer(
+            self.announcer,
+            self.l2,
+            self._away,
+            self._handover_dialogue,
+            keepers=self._list_keepers,
+            report=self._report,
+            on_answering=on_answering,
+        )
         self.bfd = bfd.Sessions(
             changed=lambda: self.reports.outbox.mark("bfd"),
             happened=self._report,
@@ -144,13 +144,12 @@ class DataPlane:
         self._members: Mapping[str, MemberMacs] = {}
         self._members_changed = False
         """True if `_update_members` must be called soon."""
-        self._away = AwayNodes(node, stand_in_time)
         self._leaving: frozenset[str] = frozenset()
         """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker does not run."""
         self._stopping = False
         """True if this speaker is about to stop and its node keeps its VIPs."""
-        self._sent_nodes: tuple[AbstractSet[str], AbstractSet[str]] = frozenset(), frozenset()
-        """The nodes that the metadata names: those whose speaker is away, and those that were passed over."""
+        self._sent_nodes: AbstractSet[str] = frozenset()
+        """The nodes without a speaker that the metadata names."""
         self._queried: frozenset[bytes] = frozenset()
         """IP addresses of other nodes for which this one sends queries."""
         self.reports = StatusReports(
@@ -184,8 +183,7 @@ class DataPlane:
             opened=self._on_gossip_open,
             joined=self._on_joined,
             on_event=self._on_gossip_event,
-            reconnecting=self._on_reconnecting,
-            inform_first=self.announcer.list_successors,
+            hooks=self,
         )
 
     # ------------------------------------------------------------------------ from the control plane
@@ -203,10 +201,10 @@ class DataPlane:
             case KubeProxyState(works):
                 self._balancer.serves = works
                 self._update_metadata()
-            case MovedFlows(messages):
+            case MovedFlows(messages, is_complete):
                 if self.gossip is not None:
-                    await self._balancer.tell(self.gossip, messages)
-                    if self.reports.knows_members:
+                    await self._balancer.tell(self.gossip, messages, is_complete)
+                    if is_complete and self.reports.knows_members:
                         self._on_joined()
 
     async def _apply_desired_state(self, message: LazyDesiredState) -> None:
@@ -294,10 +292,7 @@ class DataPlane:
         if isinstance(event, UserMessage):
             if self._balancer.hear(event.payload, self.announcer.list_owned, self._send_to_member):
                 return
-            try:
-                self._handover_dialogue.receive(event.payload, trio.current_time())
-            except BadHandoverMessage as problem:
-                log.debug("handover_message_unreadable", why=str(problem))
+            self._on_user_message(event.payload)
             return
         if isinstance(event, Silent):
             others = self._query_silent(event.node)
@@ -315,6 +310,12 @@ class DataPlane:
         elif not isinstance(event, Lagged) and (what := MEMBER_EVENTS.get(type(event))):
             self._report(what, event.node.name, f"{event.node.address}:{event.node.port}")
         self._update_members()
+
+    def _on_user_message(self, payload: bytes) -> None:
+        try:
+            self._handover_dialogue.receive(payload, trio.current_time())
+        except BadHandoverMessage as problem:
+            log.debug("handover_message_unreadable", why=str(problem))
 
     def _query_silent(self, node: Node) -> AbstractSet[str]:
         """Send queries to a node whose speaker is silent.  Return the speakers that should do the same."""
@@ -346,16 +347,13 @@ class DataPlane:
         if len(self._away.present) < self._minimum_members:
             unable[self._node] = frozenset(self._decoded.restrictions)
         away = {name: macs.keys() for name, macs in self._away.nodes.items()}
-        passed_over = member_metadata.find_passed_over(nodes)
-        speakers = {node.name for node in nodes if member_metadata.is_crier(node.meta)}
-        confirming = {
-            node.name for node in nodes if Ability.HANDS_OVER in member_metadata.find_abilities(node.meta)
+        speakers = {
+            node.name: member_metadata.find_abilities(node.meta)
+            for node in nodes
+            if member_metadata.is_crier(node.meta)
         }
-        self._perform(
-            self.announcer.update_members(
-                self._away.present, trio.current_time(), unable, away, passed_over, speakers, confirming
-            )
-        )
+        now = trio.current_time()
+        self._perform(self.announcer.update_members(self._away.present, now, unable, away, speakers))
         self.reports.outbox.mark("members")
         if self._away.addresses != self._queried:  # after the take-over, because it takes 0.3 ms
             self._queried = self._away.addresses
@@ -409,9 +407,33 @@ class DataPlane:
             if node.name == name:
                 self._query_silent(node)
 
-    def _on_reconnecting(self, address: str) -> None:
+    def reconnecting(self, address: str) -> None:
         with contextlib.suppress(ValueError):
             self.l2.refresh_neighbour(pack(address), self._macs.macs(address))
+
+    def inform_first(self, name: str) -> AbstractSet[str]:
+        return self.announcer.list_successors(name)
+
+    def get_state(self, *, join: bool) -> bytes:
+        """Return the records of all VIPs.
+
+        Speakers that run know them already, and a long list takes milliseconds to compress.
+        """
+        records = dict(self.announcer.records())
+        if not join and len(records) > _MANY:
+            return b""
+        packed = {pack(address): record for address, record in records.items()}
+        return handover_messages.encode(Records("", group(packed)))
+
+    def merge_state(self, state: bytes) -> None:
+        """Handle the records of another speaker."""
+        self._on_user_message(state)
+
+    def on_records(self, records: Iterable[tuple[bytes, Record]], speaker: str) -> None:
+        """Handle records of another speaker.  See `Announcer.learn`."""
+        texts = self._decoded.texts
+        known = ((texts.get(address) or str(ip_address(address)), record) for address, record in records)
+        self._perform(self.announcer.learn(known, trio.current_time(), speaker))
 
     def _send_to_member(self, name: str, payload: bytes) -> None:
         if self.gossip is not None:
@@ -484,7 +506,6 @@ class DataPlane:
             away_nodes=describe_away_nodes(self._node, self._away),
             ranks=self._ranks,
             follows_placement=not self._metallb_election,
-            passed_over=member_metadata.number_nodes(self.announcer.passed_over),
             abilities=int(member_metadata.ABILITIES | self._balancer.abilities),
         )
 
@@ -504,20 +525,14 @@ class DataPlane:
         self._report_decisions()
         if not effects:
             return
-        questions: dict[tuple[str, bool], list[bytes]] = {}
-        for number, effect in enumerate(effects, 1):
-            if isinstance(effect, AskSuccessor):
-                questions.setdefault((effect.successor, False), []).append(pack(effect.address))
-            elif isinstance(effect, AskPredecessor):
-                questions.setdefault((effect.predecessor, True), []).append(pack(effect.address))
-            else:
-                self._perform_one(effect)
-            if number == _FLUSH_FIRST:
-                self.l2.flush()
-        self.l2.flush()
-        for (speaker, takes_over), addresses in questions.items():
-            self._handover_dialogue.ask(speaker, addresses, trio.current_time(), takes_over=takes_over)
+        self._performer.perform(effects)
         self.reports.outbox.mark("vips")
+        if any(isinstance(effect, TellRecord) for effect in effects):
+            self.reports.outbox.mark("members")  # they name the nodes that do not get their VIPs back
+
+    def _list_keepers(self) -> set[str]:
+        nodes = self.gossip.nodes() if self.gossip is not None else ()
+        return member_metadata.find_able(nodes, Ability.KEEPS_RECORDS) - {self._node}
 
     def _report_decisions(self) -> None:
         """Report new decisions to the control plane, and update the metadata if it must name other nodes."""
@@ -525,32 +540,9 @@ class DataPlane:
         if (generation, self.announcer.decided) != (self.reports.generation, self._reported_decisions):
             self.reports.generation, self._reported_decisions = generation, self.announcer.decided
             self.reports.outbox.mark("vips")
-        if self._sent_nodes != (nodes := (self._away.nodes.keys(), self.announcer.passed_over)):
+        if self._sent_nodes != (nodes := self._away.nodes.keys()):
             self._sent_nodes = nodes
             self._update_metadata()
-
-    def _perform_one(self, effect: Effect) -> None:
-        match effect:
-            case StartAnswering(address, interfaces, ""):
-                if self._on_answering is not None:
-                    self._on_answering(address, True)
-                self.l2.start_answering(pack(address), interfaces)
-            case StartAnswering(address, interfaces, away):
-                self.l2.start_answering(pack(address), interfaces, self._away.nodes.get(away, {}))
-            case StopAnnouncing(address):
-                self.l2.stop_announcing(pack(address))
-            case StopAnswering(address):
-                self.l2.stop_answering(pack(address))
-                if self._on_answering is not None:
-                    self._on_answering(address, False)
-            case SendProbe(address, interfaces):
-                self.l2.probe(pack(address), interfaces)
-            case QueryVip(address, interfaces):
-                self.l2.query(pack(address), interfaces)
-            case Announce(address, rounds):
-                self.l2.announce(pack(address), rounds)
-            case ReportEvent(what, subject, why, mac):
-                self._report(what, subject, why, mac)
 
     # ----------------------------------------------------------------------------------------- tasks
 

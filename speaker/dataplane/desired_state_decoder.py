@@ -153,7 +153,7 @@ def _check(vip: Vip) -> _Entry:
         raise MessageError(f"{vip.address}: a tier without candidates")
     _check_names((*vip.candidates, *(vip.interfaces or ())), vip.address)
     _check_subnets(vip.subnets)
-    return _Entry(vip, _pack(vip.address))
+    return _Entry(vip if vip.candidates else None, _pack(vip.address))
 
 
 def _check_names(names: Iterable[str], where: str) -> None:

@@ -47,7 +47,7 @@ class DuplicateAddressDetection:
 
     def start(self, vip: VipState, now: float, effects: list[Effect]) -> None:
         """Send the first probe, or send it soon if there are many new addresses."""
-        vip.advance(Event.MUST_PROBE)
+        vip.advance(Event.IS_NEW)
         vip.probes_left = PROBES
         delay = len(self.due) // _GROUP * _GROUP_INTERVAL
         if delay:

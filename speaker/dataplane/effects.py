@@ -63,7 +63,7 @@ class QueryVip:
 
 @dataclass(frozen=True, slots=True)
 class AskSuccessor:
-    """Ask the new owner by gossip whether it answers for the VIP."""
+    """Ask another speaker by gossip whether it answers for the VIP, so that this one can stop."""
 
     address: str
     successor: str
@@ -71,10 +71,19 @@ class AskSuccessor:
 
 @dataclass(frozen=True, slots=True)
 class AskPredecessor:
-    """Ask another speaker by gossip whether it still answers for the VIP, which this node owns now."""
+    """Ask another speaker by gossip whether it answers for the VIP, because this one wants to begin."""
 
     address: str
     predecessor: str
+
+
+@dataclass(frozen=True, slots=True)
+class TellRecord:
+    """Send the record of the VIP to a speaker."""
+
+    address: str
+    speaker: str = ""
+    """"" stands for all speakers that keep records."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,5 +105,6 @@ Effect: TypeAlias = (
     | QueryVip
     | AskSuccessor
     | AskPredecessor
+    | TellRecord
     | ReportEvent
 )

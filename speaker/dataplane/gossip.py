@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -40,16 +40,30 @@ UPDATE_TIMEOUT: Final = 0.1
 it."""
 
 
+class Hooks(Protocol):
+    """Connects gossip with the data plane."""
+
+    def reconnecting(self, address: str) -> None:
+        """See `Delegate`."""
+
+    def inform_first(self, name: str) -> Collection[str]:
+        """See `Delegate`."""
+
+    def get_state(self, *, join: bool) -> bytes:
+        """Return what another member must know after a push/pull.  `join`: one of both has just started."""
+
+    def merge_state(self, state: bytes) -> None:
+        """Receive the same from another member."""
+
+
 class _GossipDelegate(Delegate):
     """Provides this node's metadata to memberlist, and receives its calls."""
 
-    def __init__(
-        self, reconnecting: Callable[[str], None], inform_first: Callable[[str], Collection[str]]
-    ) -> None:
+    def __init__(self, hooks: Hooks) -> None:
         self.metadata: bytes | None = None
         self.got_list = trio.Event()
         """Set when another member has sent its list of members."""
-        self._reconnecting, self._inform_first = reconnecting, inform_first
+        self._hooks = hooks
 
     def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `member_metadata` keeps the limit
         return self.metadata
@@ -59,10 +73,17 @@ class _GossipDelegate(Delegate):
         return None
 
     def reconnecting(self, address: str) -> None:
-        self._reconnecting(address)
+        self._hooks.reconnecting(address)
 
     def inform_first(self, name: str) -> Collection[str]:
-        return self._inform_first(name)
+        return self._hooks.inform_first(name)
+
+    def local_state(self, join: bool) -> bytes:
+        return self._hooks.get_state(join=join)
+
+    def merge_remote_state(self, state: bytes, join: bool) -> None:  # noqa: ARG002
+        # later, because gossip must not wait for decisions about thousands of VIPs
+        trio.lowlevel.current_trio_token().run_sync_soon(self._hooks.merge_state, state)
 
     def decrypts_all_forms(self, node: Node) -> bool:
         return Ability.ALL_KEY_FORMS in find_abilities(node.meta)
@@ -76,21 +97,16 @@ class Gossip:
         opened: Callable[[], None],
         joined: Callable[[], None],
         on_event: Callable[[Event], None],
-        reconnecting: Callable[[str], None] = lambda _: None,
-        inform_first: Callable[[str], Collection[str]] = lambda _: (),
+        hooks: Hooks,
     ) -> None:
-        """`on_event` is called for each event of memberlist, `joined` when the other members are known.
-
-        `reconnecting` is called with the IP address of a lost speaker before memberlist connects to it.
-        `inform_first`: see `Delegate`.
-        """
+        """`on_event` is called for each event of memberlist, `joined` when the other members are known."""
         self._config = config
         self._opened, self._joined, self._on_event = opened, joined, on_event
         self._wanted = trio.Event()
         self._member: Member | None = None
         self._seeds: tuple[str, ...] = ()
         self._members_changed = Wakeup()
-        self._delegate = _GossipDelegate(reconnecting, inform_first)
+        self._delegate = _GossipDelegate(hooks)
         self._metadata_changed = Wakeup()
 
     # --------------------------------------------------------------------------------------- requests

@@ -9,13 +9,17 @@ attacker cannot send a recorded answer again.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Annotated, Final, Protocol, TypeAlias
 
 import msgspec
 
+from speaker.dataplane.vip_record import MAX_RECORDS, Record, RecordGroup, group, ungroup
+
 MAX_ADDRESSES: Final = 64
 """Largest number of VIPs in one message, so that it fits into a datagram."""
+MAX_TOLD: Final = 32
+"""The same for records, which contain names."""
 ANSWER_TIMEOUT: Final = 1.0
 """Seconds after a question for which its answer is accepted."""
 
@@ -63,7 +67,15 @@ class SilentSpeaker(msgspec.Struct, frozen=True, array_like=True, tag=4):
     name: str
 
 
-HandoverMessage: TypeAlias = Question | Confirmation | Unanswered | SilentSpeaker
+class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """The sender knows these records."""
+
+    sender: str
+    """Member name of the sender; "" in a push/pull, which needs no reply."""
+    groups: Annotated[tuple[RecordGroup, ...], msgspec.Meta(max_length=MAX_RECORDS)]
+
+
+HandoverMessage: TypeAlias = Question | Confirmation | Unanswered | SilentSpeaker | Records
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final[msgspec.msgpack.Decoder[HandoverMessage]] = msgspec.msgpack.Decoder(HandoverMessage)
@@ -104,6 +116,9 @@ class Listener(Protocol):
     def on_silent(self, name: str) -> None:
         """Handle a report of another speaker: it gets no answer from the speaker with this name."""
 
+    def on_records(self, records: Iterable[tuple[bytes, Record]], speaker: str) -> None:
+        """Handle records of another speaker.  `speaker`: see `Records.sender`."""
+
 
 class HandoverDialogue:
     """Asks other speakers by gossip whether they answer for VIPs, and answers such questions."""
@@ -124,6 +139,15 @@ class HandoverDialogue:
         number, addresses = self._rng.getrandbits(63), tuple(vips)
         self._questions[number] = speaker, addresses, now
         self._send(speaker, encode(Question(number, self._me, addresses, takes_over)))
+
+    def tell(self, speakers: Iterable[str], records: Mapping[bytes, Record]) -> None:
+        """Send records to other speakers."""
+        vips = list(records)
+        for start in range(0, len(vips), MAX_TOLD):
+            part = {address: records[address] for address in vips[start : start + MAX_TOLD]}
+            payload = encode(Records(self._me, group(part)))
+            for speaker in speakers:
+                self._send(speaker, payload)
 
     def report_unanswered(self, speaker: str, owner: str) -> None:
         """Report to another speaker that the LAN gets no answer for the VIPs of `owner`."""
@@ -147,6 +171,8 @@ class HandoverDialogue:
                 self._listener.on_unanswered(owner)
             case SilentSpeaker(name):
                 self._listener.on_silent(name)
+            case Records(sender, groups):
+                self._listener.on_records(ungroup(groups), sender)
             case Confirmation(number, addresses):
                 speaker, asked, at = self._questions.pop(number, ("", (), -float("inf")))  # counts once
                 if now - at < ANSWER_TIMEOUT:

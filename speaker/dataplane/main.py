@@ -13,7 +13,7 @@ import trio
 
 from crier.ops import gc_tuning, logs
 from crier.ops.flags import USAGE_STATUS, SettingsError
-from crier.ops.lifecycle import stop_on_signal
+from crier.ops.lifecycle import watch_stop_signals
 from memberlist import Config, Keyring
 from speaker.dataplane import gossip_config, key_rotation, realtime
 from speaker.dataplane.child_process import ChildProcess
@@ -60,16 +60,8 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
     controlplane = Supervisor(
         command, os.environ, reports.outbox, hello=reports.hello, handle=dataplane.handle, first=first
     )
-    asked_to_stop = trio.Event()
-
     async with trio.open_nursery() as program:
-
-        def stop(_: object) -> None:
-            if asked_to_stop.is_set():  # the second signal: stop without hand-overs
-                program.cancel_scope.cancel()
-            asked_to_stop.set()
-
-        await program.start(stop_on_signal, stop)
+        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without hand-overs
         await start_tasks(program, dataplane)
         if dataplane.gossip is not None:
             assert config is not None

@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import msgspec
 
 from crier.ops import logs
-from memberlist import Node
+from memberlist import Node, State
 from speaker.dataplane.l2.links import Link
 from speaker.vip_owner import ALL_BUT
 
@@ -53,9 +53,17 @@ class Ability(enum.IntFlag):
     """It reads the facts about other nodes from Leases (`crier/kube/model/node_record.py`)."""
     STORES_FLOWS = 32
     """It stores lists of open flows, and says when its kernel knows them (`flow_exchange`)."""
+    KEEPS_RECORDS = 64
+    """It knows which node has each VIP (`vip_record`)."""
 
 
-ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN | Ability.ALL_KEY_FORMS | Ability.READS_RECORDS
+ABILITIES: Final = (
+    Ability.HANDS_OVER
+    | Ability.STANDS_IN
+    | Ability.ALL_KEY_FORMS
+    | Ability.READS_RECORDS
+    | Ability.KEEPS_RECORDS
+)
 """The abilities of this version."""
 UNNAMED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
 """The abilities of speakers that are older than the field `MemberMetadata.abilities`."""
@@ -115,8 +123,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     passed_over: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_PASSED_OVER)
     ] = ()
-    """The nodes from which this node has taken VIPs over, by `node_number`.  It keeps these VIPs when the
-    nodes return."""
+    """Only older speakers use this."""
     abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(UNNAMED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
 
@@ -128,14 +135,11 @@ _decoder: Final = msgspec.msgpack.Decoder(MemberMetadata)
 def encode(metadata: MemberMetadata) -> bytes:
     """Encode the metadata.
 
-    If it is too long, leave out nodes whose speaker is away first, then nodes that were passed over, then the
-    IP addresses.
+    If it is too long, leave out nodes whose speaker is away first, then the IP addresses.
     """
     encoded = _MAGIC + _encoder.encode(metadata)
     if len(encoded) > MAX_SIZE and metadata.away_nodes:
         return encode(msgspec.structs.replace(metadata, away_nodes=metadata.away_nodes[:-1]))
-    if len(encoded) > MAX_SIZE and metadata.passed_over:
-        return encode(msgspec.structs.replace(metadata, passed_over=metadata.passed_over[:-1]))
     if len(encoded) > MAX_SIZE and metadata.addresses:
         return encode(msgspec.structs.replace(metadata, addresses=()))
     return encoded
@@ -151,6 +155,12 @@ def find_abilities(data: bytes | None) -> Ability:
     if not is_crier(data) or data is None or data.startswith(_FIRST_FORMAT, len(_MAGIC)):
         return Ability(0)
     return Ability(read(data).abilities)
+
+
+def find_able(members: Iterable[Node], ability: Ability) -> set[str]:
+    """Return the members with this ability, also those that hang or are cut off at the moment."""
+    known = (node for node in members if node.state is not State.LEFT)
+    return {node.name for node in known if ability in find_abilities(node.meta)}
 
 
 def decode(data: bytes | None) -> MemberMetadata:
@@ -205,18 +215,5 @@ def list_unable(failed: AbstractSet[int], restrictions: AbstractSet[int]) -> tup
 
 @functools.lru_cache(maxsize=4096)
 def node_number(name: str) -> int:
-    """Return the 32-bit number that stands for a node in `passed_over`, because names may be long."""
+    """Return a 32-bit number that stands for a node."""
     return zlib.crc32(name.encode("utf-8", "surrogateescape"))
-
-
-def number_nodes(names: Iterable[str]) -> tuple[int, ...]:
-    """Return the value of `passed_over` for these nodes."""
-    return tuple(sorted(map(node_number, names)))[:MAX_PASSED_OVER]
-
-
-def find_passed_over(members: Iterable[Node]) -> frozenset[int]:
-    """Return the nodes that at least one member has passed over, by `node_number`.
-
-    Members that have failed count, too, so that their failure does not change the owners of other VIPs.
-    """
-    return frozenset(number for member in members for number in read(member.meta).passed_over)

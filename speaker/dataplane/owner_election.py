@@ -1,16 +1,19 @@
-"""Finds the owner of each VIP from the gossip members, and the VIPs whose owner may change with them."""
+"""Knows which speakers and nodes work, and finds the node that should have a VIP."""
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import TypeGuard
+from typing import Final
 
-from speaker.dataplane.member_metadata import node_number
+from speaker.dataplane.member_metadata import Ability
+from speaker.dataplane.vip import VipState
 from speaker.ipc.messages import Vip
-from speaker.vip_owner import Availability
+from speaker.vip_owner import Availability, split
+
+SETTLED: Final = 1.0
+"""Seconds after which a speaker that has returned counts in `OwnerElection.had_majority`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,13 +24,11 @@ class MembershipChange:
     returned: AbstractSet[str]
     other_interfaces: AbstractSet[str]
     """Nodes whose working interfaces have changed."""
-    silent: AbstractSet[str] = frozenset()
+    silent: AbstractSet[str]
     """Nodes that had kept their VIPs without their speaker, and have lost them now."""
-    yielding: AbstractSet[str] = frozenset()
-    """Available nodes that have begun or ceased to yield.  See `Availability.yielding`."""
 
     def __bool__(self) -> bool:
-        return bool(self.lost or self.returned or self.other_interfaces or self.silent or self.yielding)
+        return bool(self.lost or self.returned or self.other_interfaces or self.silent)
 
     @property
     def why(self) -> str:
@@ -37,40 +38,20 @@ class MembershipChange:
             ("a new answer from", self.returned),
             ("no answer from the kernel of", self.silent),
             ("other interfaces work at", self.other_interfaces),
-            ("other nodes keep, or no longer keep, VIPs of", self.yielding),
         ):
             if names:
                 return f"{text} {', '.join(sorted(names))}"
         return ""
 
-    def concerns(self, owners: Iterable[str | None]) -> bool:
-        """Return True if the owner of a VIP, or the node that answers for it, may change.
-
-        `owners`: the present owners and answering nodes of the VIP.  The loss of other nodes has no effect.
-        """
-        gone = self.lost | self.silent
-        may_gain = self.returned or self.other_interfaces or self.yielding
-        return bool(may_gain) or not gone.isdisjoint(owners)
-
-
-@dataclass(frozen=True, slots=True)
-class Cause:
-    """The reason to determine the owner of a VIP again."""
-
-    why: str
-    returned: frozenset[str] = frozenset()
-    """Names of the members that have become reachable."""
-    is_start: bool = False
-    """True if this speaker has just joined the others."""
-    is_free: bool = False
-    """True if the speaker that answered for the VIP before does not answer any more."""
+    @property
+    def worse(self) -> AbstractSet[str]:
+        """The nodes that may have lost their VIPs."""
+        return self.lost | self.silent | self.other_interfaces
 
 
 class OwnerElection:
-    """Finds the owners of VIPs for the data plane, and what changed since the last update of the members."""
-
     def __init__(self, me: str, *, membership: bool) -> None:
-        """`membership`: False if gossip is disabled."""
+        """`membership`: False if gossip is disabled.  Then every candidate counts as reachable."""
         self.me = me
         self.membership = membership
         self.leaving = False
@@ -79,41 +60,34 @@ class OwnerElection:
         """True if this node keeps its VIPs while `leaving` is True."""
         self.away: Mapping[str, AbstractSet[str]] = {}
         """For each node whose speaker is away, the interfaces of this node that reach it."""
-        self._members = Availability(frozenset({me}))
-        self.has_majority = False
-        """True if more than half of the speakers work, or at least their nodes."""
-        self._passed_over: AbstractSet[int] = frozenset()
-        self.confirming: AbstractSet[str] = frozenset()
-        """The speakers that confirm hand-overs, including those that have failed recently.  MetalLB's and the
-        oldest ones of Crier do not."""
-        self._seen: AbstractSet[str] = frozenset()
-        """Members that were reachable since this speaker started, or since it last had no majority."""
+        self._members = Availability(frozenset({me}) if membership else None)
+        self._speakers: Mapping[str, Ability] = {}
+        self._since: dict[str, float] = {me: -float("inf")}
+        """The time since which each node has worked, with or without its speaker."""
 
     def update(
         self,
         reachable: AbstractSet[str],
         unable: Mapping[str, AbstractSet[int]],
         away: Mapping[str, AbstractSet[str]],
-        passed_over: AbstractSet[int],
-        speakers: AbstractSet[str],
-        confirming: AbstractSet[str],
+        speakers: Mapping[str, Ability],
+        now: float,
     ) -> MembershipChange:
         """Store which members are available.  This node always counts as reachable.  See `Availability`.
 
-        `passed_over`: the nodes whose VIPs other nodes keep.  See `MemberMetadata.passed_over`.
-        `speakers`: all of Crier's speakers that gossip knows, including those that have failed recently.
-        `confirming`: see the attribute.
+        `speakers`: the abilities of all of Crier's speakers that gossip knows, including those that have
+        failed recently.
         """
-        before, known = self._members, self._reachable
-        names = frozenset(reachable) | {self.me}
-        available = names | away.keys()
-        silent = self.away.keys() - available
-        self.away, self._passed_over, self.confirming = away, passed_over, confirming
-        self.has_majority = 2 * len(speakers & available) > len(speakers)
-        self._seen = self._seen | names if self.has_majority else names
-        yielding = frozenset(filter(self.is_passed_over, available)) if passed_over else frozenset()
+        none = frozenset[str]()
+        if not self.membership:
+            return MembershipChange(none, none, none, none)
+        before, names = self._members, frozenset(reachable) | {self.me}
+        known = before.reachable or none
+        silent = self.away.keys() - names - away.keys()
+        self.away, self._speakers = away, speakers
+        self._since = {name: self._since.get(name, now) for name in names | away.keys()}
         unable = {name: restrictions for name, restrictions in unable.items() if restrictions}
-        self._members = Availability(names, unable, frozenset(away), yielding)
+        self._members = Availability(names, unable, frozenset(away))
         return MembershipChange(
             lost=known - names,
             returned=names - known,
@@ -123,85 +97,62 @@ class OwnerElection:
                 if before.unable.get(name) != unable.get(name)
             },
             silent=silent,
-            yielding=(before.yielding ^ yielding) & known & names,
         )
 
-    @property
-    def yielding(self) -> AbstractSet[str]:
-        return self._members.yielding
+    def had_majority(self, now: float) -> bool:
+        """Return whether more than half of the speakers have worked for some time, or at least their nodes.
 
-    def is_passed_over(self, node: str) -> bool:
-        """Return whether another node keeps VIPs of this node."""
-        return node_number(node) in self._passed_over
-
-    def has_failed(self, node: str) -> bool:
-        """Return whether a node has lost its VIPs.
-
-        A node that this one has never reached may just start later.  One that this node has lost together
-        with the majority may still work.
+        After a partition, this is only true for those that were on the larger side.
         """
-        return node in self._seen and not self._members.is_reachable(node) and node not in self.away
+        speakers = self._speakers.keys() | {self.me}
+        return 2 * sum(not self.has_returned(name, now) for name in speakers) > len(speakers)
 
-    @property
-    def _reachable(self) -> AbstractSet[str]:
-        return self._members.reachable or frozenset()
-
-    def _availability(self) -> Availability:
-        members = self._members
-        if not self.membership:
-            return Availability()
-        if not self.leaving:
-            return members
-        away = members.away | ({self.me} if self.staying else set())
-        return dataclasses.replace(members, reachable=self._reachable - {self.me}, away=away)
-
-    def decide(self, vip: Vip) -> tuple[str | None, str | None]:
-        """Return the owner, and the node whose speaker answers for the VIP."""
-        available, restriction = self._availability(), vip.restriction if self.membership else 0
-        responder = available.find_responder(vip.candidates, restriction, vip.tiers)
-        if not available.away:
-            return responder, responder
-        return available.find_owner(vip.candidates, restriction, vip.tiers), responder
-
-    def find_successor(self, node: str, vip: Vip) -> str | None:
-        """Return the node whose speaker would answer for the VIP if that of `node` did not run."""
-        others = dataclasses.replace(self._members, reachable=self._reachable - {node})
-        return others.find_responder(vip.candidates, vip.restriction, vip.tiers)
-
-    def can_answer(self, speaker: str | None, vip: Vip) -> TypeGuard[str]:
-        """Return whether another speaker may answer for the VIP, and can tell whether it does."""
-        return (
-            speaker is not None
-            and speaker in self.confirming
-            and self.is_reachable(speaker)
-            and self._members.has_interface(speaker, vip.restriction)
-        )
-
-    def find_answering(self, vip: Vip, speakers: Iterable[str | None]) -> frozenset[str]:
-        """Return those of these speakers that may answer for the VIP at the moment, without this one."""
-        return frozenset(each for each in speakers if each != self.me and self.can_answer(each, vip))
-
-    def may_check(self, successor: str | None, vip: Vip, responders: Iterable[str | None]) -> TypeGuard[str]:
-        """Return whether a candidate should check that `successor` answers for a VIP whose owner has failed.
-
-        The successor may know another order of the candidates, and not consider itself the owner.
-        `responders`: the speakers that answered before.
-        """
-        return (
-            not self.leaving
-            and self.me in vip.candidates
-            and any(node is not None and not self.is_reachable(node) for node in responders)
-            and self.can_answer(successor, vip)
-        )
-
-    def must_check(self, successor: str, vip: Vip) -> bool:
-        """Return whether this node is the next candidate after `successor`.  Only this one checks."""
-        others = (node for node in vip.candidates if node != successor)
-        return next((node for node in others if node == self.me or self.is_reachable(node)), "") == self.me
+    def can(self, speaker: str, ability: Ability) -> bool:
+        return ability in self._speakers.get(speaker, Ability(0))
 
     def is_reachable(self, speaker: str) -> bool:
         return self._members.is_reachable(speaker)
 
-    def can_announce(self, entries: Iterable[Vip]) -> bool:
+    def has_returned(self, speaker: str, now: float) -> bool:
+        """Return whether a node has come back only a moment ago, or does not work."""
+        return now - self._since.get(speaker, now) < SETTLED
+
+    def can_answer(self, speaker: str, vip: Vip) -> bool:
+        """Return whether a speaker runs, and an interface of its node works for the VIP."""
+        is_leaving = speaker == self.me and self.leaving
+        return (
+            not is_leaving
+            and self.is_reachable(speaker)
+            and self._members.has_interface(speaker, vip.restriction)
+        )
+
+    def works(self, node: str, vip: Vip) -> bool:
+        """Return whether a node can get the packets for the VIP, with or without its speaker."""
+        is_away = node in self.away or (node == self.me and self.staying)
+        return self.can_answer(node, vip) or (is_away and self._members.has_interface(node, vip.restriction))
+
+    def has_interface(self, entries: Iterable[Vip]) -> bool:
         """Return whether an interface of this node works for one of these entries."""
         return any(self._members.has_interface(self.me, entry.restriction) for entry in entries)
+
+    def find_speaker(self, vip: Vip, without: str = "") -> str:
+        """Return the first candidate whose speaker can answer for the VIP; "" if there is none."""
+        return next((name for name in vip.candidates if name != without and self.can_answer(name, vip)), "")
+
+    def find_place(self, state: VipState) -> str:
+        """Return the node that should have a VIP; "" if none can.
+
+        It is the one in the record, unless this node has failed, is no candidate any more, or the API now
+        names another one.  Then it is the first candidate that works.
+        """
+        vip, node = state.entry, state.record.node if state.record is not None else ""
+        first = vip.candidates[0]
+        for tier in split(vip.candidates, vip.tiers) if vip.tiers else ((name,) for name in vip.candidates):
+            if node in tier and self.works(node, vip):
+                is_asked_to_move = first != state.wish and first in tier and self.can_answer(first, vip)
+                return first if is_asked_to_move else node
+            # Without a record, a node may have the VIP although its speaker does not run.
+            works = self.works if state.record is None else self.can_answer
+            if found := next((name for name in tier if works(name, vip)), ""):
+                return found
+        return ""

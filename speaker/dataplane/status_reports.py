@@ -129,12 +129,10 @@ class VipReport:
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
-        if not vip.phase.answering:
+        me = self._announcer.me
+        if not vip.phase.answering or vip.owner != me:
             return ()
-        entries = zip(vip.entries, vip.owners, strict=True)
-        return tuple(
-            service for entry, owner in entries if owner == self._announcer.me for service in entry.services
-        )
+        return tuple(service for entry in vip.entries if me in entry.candidates for service in entry.services)
 
     def _claimed_by(self, vip: VipState) -> str:
         """Return the hardware address of another host that has used the VIP recently; "" if there is none."""
@@ -216,6 +214,7 @@ class StatusReports:
     async def _members(self) -> Members:
         nodes = self._gossip.nodes() if self._gossip is not None else ()
         present, away = self._away.present, self._away.nodes
+        yielding = self._announcer.yielding & (present | away.keys())
 
         def report(node: Node) -> MemberStatus:
             metadata = self.metadata if node.name == self._node else member_metadata.read(node.meta)
@@ -229,7 +228,7 @@ class StatusReports:
                 away=node.name in away,
                 metallb_election=node.state not in (State.DEAD, State.LEFT)
                 and not metadata.follows_placement,
-                yields=node.name in self._announcer.yielding,
+                yields=node.name in yielding,
                 balances=Ability.BALANCES in Ability(metadata.abilities),
                 needs_annotations=node.state not in (State.DEAD, State.LEFT)
                 and member_metadata.is_crier(node.meta)

@@ -7,6 +7,7 @@ from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.vip_phases import TRANSITIONS, Event, Phase
+from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import Vip
 
 NEVER: Final = -float("inf")
@@ -37,15 +38,22 @@ class VipState:
     """The state of one VIP in the announcer."""
 
     address: str
-    entries: tuple[Vip, ...] = ()
+    entries: tuple[Vip, ...]
     """The VIP's entries in the desired state."""
-    owners: tuple[str | None, ...] = ()
-    """For each of `entries`, the node that owns the VIP."""
-    responders: tuple[str | None, ...] = ()
-    """For each of `entries`, the node whose speaker answers: the owner, or another one in its place."""
-    former_responders: tuple[str | None, ...] = ()
-    """The previous, different value of `responders`.  Empty if this speaker has just joined the others, or
-    has checked that one of `responders` answers."""
+    entry: Vip
+    """The one of `entries` whose candidates count."""
+    record: Record | None = None
+    """The highest record that this speaker knows."""
+    wish: str = ""
+    """The first candidate when the VIP came to its node.  If the API names another one, the VIP moves."""
+    written_at: float = NEVER
+    """The time at which this speaker last changed the record."""
+    told_at: float = NEVER
+    """The time at which the speaker in the record has sent it itself, before gossip reached this speaker."""
+    is_held: bool = False
+    """True if the record names another speaker, which works."""
+    owner: str | None = None
+    """The node that has the VIP, or will have it soon; None if no candidate works."""
     phase: Phase = Phase.IDLE
     interfaces: Interfaces = None
     """The interfaces on which this node answers or sends probes.  Not used while idle."""
@@ -58,16 +66,22 @@ class VipState:
     answers."""
     probes_left: int = 0
     successor: str = ""
-    """During a hand-over or a check: the new owner."""
+    """During a hand-over: the speaker that must answer."""
+    offered_by: str = ""
+    """The speaker that has asked this one to answer."""
+    offered: Record | None = None
+    """The record at that time."""
     others: frozenset[str] = frozenset()
-    """Other speakers that may answer for the VIP, too."""
+    """Other speakers without a record that may answer for the VIP."""
     ask_until: float = NEVER
     """The time at which this node stops asking other speakers.  Then it ends a hand-over without a
     confirmation, or answers for a VIP for which it has waited."""
     asked_at: float = NEVER
-    """The time of the last question to other speakers."""
+    """The time of the last question or record that was sent to one speaker."""
     questions: int = 0
     """Number of these questions since the last event."""
+    lost_at: float | None = None
+    """The time since which this speaker misses the one that should answer."""
     defended_at: float = NEVER
     """The time at which this node last announced the VIP because of another sender."""
     conflicting_sender: Sender = Sender()
@@ -80,18 +94,14 @@ class VipState:
         """Change the phase.  Raises KeyError if the event is impossible in the present phase."""
         self.phase = TRANSITIONS[self.phase][event]
 
-    @property
-    def nodes(self) -> tuple[str | None, ...]:
-        """The nodes whose loss changes the state of the VIP."""
-        return (*self.owners, *self.responders, *self.former_responders, *self.others)
+    def replace(self, record: Record) -> None:
+        """Replace the record."""
+        if self.record is None or self.record.node != record.node:
+            self.wish = self.entry.candidates[0]
+        self.record = record
 
     @property
-    def asked(self) -> tuple[str, ...]:
+    def asked(self) -> frozenset[str]:
         """The speakers that this node asks whether they answer for the VIP."""
-        asks_successor = self.phase in (Phase.HANDING_OVER, Phase.CHECKING) and self.successor
-        return tuple(sorted(self.others | {self.successor} if asks_successor else self.others))
-
-    @property
-    def owner(self) -> str | None:
-        """The node that owns the VIP.  If Services share it but have different owners, one of them."""
-        return next((owner for owner in self.owners if owner is not None), None)
+        is_asked = self.phase is Phase.HANDING_OVER and self.successor
+        return self.others | {self.successor} if is_asked else self.others

@@ -13,13 +13,12 @@ from typing import Final
 
 class Phase(Enum):
     IDLE = "this node does not answer"
-    WAITING = "this node owns the VIP, but another speaker still answers; ask it until it stops"
-    CHECKING = "another node owns the VIP after a failure; this node checks that it answers"
-    PROBING = "this node owns the VIP, and asks whether another host has the address"
-    IN_USE = "this node owns the VIP, but another host has the address; probe again later"
-    OWNED = "this node owns the VIP and answers"
-    STANDING_IN = "the owner's speaker is away; this node answers with the owner's hardware address"
-    HANDING_OVER = "another node owns the VIP; this node answers until that node confirms that it does"
+    WAITING = "no record says who has the VIP; this node asks the other speakers"
+    PROBING = "the VIP is new; this node asks whether another host has the address"
+    IN_USE = "another host has the address; probe again later"
+    OWNED = "this node has the VIP and answers"
+    STANDING_IN = "the speaker of the VIP's node is away; this node answers with that node's hardware address"
+    HANDING_OVER = "another speaker must answer; this one goes on until that one does"
 
     @property
     def answering(self) -> bool:
@@ -27,23 +26,26 @@ class Phase(Enum):
 
 
 class Event(Enum):
-    MUST_PROBE = "the address must be probed"
+    IS_NEW = "the VIP is new"
     HAS_HOST = "another host has the address"
-    IS_ANSWERED = "another speaker may answer"
+    HAS_NO_RECORD = "there is no record"
     MAY_ANSWER = "this node may answer"
-    OWNER_IS_AWAY = "the owner's speaker is away"
-    OWNER_FAILED = "the owner failed, another node is next"
-    MOVES = "another node gets it"
+    NODE_IS_KEPT = "the speaker of the VIP's node is away"
+    MOVES = "another speaker must answer"
     ENDS = "nothing is left to do"
 
 
 TRANSITIONS: Final[Mapping[Phase, Mapping[Event, Phase]]] = {
     Phase.IDLE: {
-        Event.MUST_PROBE: Phase.PROBING,
-        Event.IS_ANSWERED: Phase.WAITING,
+        Event.IS_NEW: Phase.PROBING,
+        Event.HAS_NO_RECORD: Phase.WAITING,
         Event.MAY_ANSWER: Phase.OWNED,
-        Event.OWNER_IS_AWAY: Phase.STANDING_IN,
-        Event.OWNER_FAILED: Phase.CHECKING,
+        Event.NODE_IS_KEPT: Phase.STANDING_IN,
+    },
+    Phase.WAITING: {
+        Event.MAY_ANSWER: Phase.OWNED,
+        Event.NODE_IS_KEPT: Phase.STANDING_IN,
+        Event.ENDS: Phase.IDLE,
     },
     Phase.PROBING: {
         Event.MAY_ANSWER: Phase.OWNED,
@@ -51,18 +53,7 @@ TRANSITIONS: Final[Mapping[Phase, Mapping[Event, Phase]]] = {
         Event.ENDS: Phase.IDLE,
     },
     Phase.IN_USE: {
-        Event.MUST_PROBE: Phase.PROBING,
-        Event.ENDS: Phase.IDLE,
-    },
-    Phase.WAITING: {
-        Event.MAY_ANSWER: Phase.OWNED,
-        Event.OWNER_IS_AWAY: Phase.STANDING_IN,
-        Event.ENDS: Phase.IDLE,
-    },
-    Phase.CHECKING: {
-        Event.IS_ANSWERED: Phase.WAITING,
-        Event.MAY_ANSWER: Phase.OWNED,
-        Event.OWNER_IS_AWAY: Phase.STANDING_IN,
+        Event.IS_NEW: Phase.PROBING,
         Event.ENDS: Phase.IDLE,
     },
     Phase.OWNED: {
@@ -76,7 +67,7 @@ TRANSITIONS: Final[Mapping[Phase, Mapping[Event, Phase]]] = {
     },
     Phase.HANDING_OVER: {
         Event.MAY_ANSWER: Phase.OWNED,
-        Event.OWNER_IS_AWAY: Phase.STANDING_IN,
+        Event.NODE_IS_KEPT: Phase.STANDING_IN,
         Event.MOVES: Phase.HANDING_OVER,
         Event.ENDS: Phase.IDLE,
     },

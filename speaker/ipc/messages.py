@@ -201,6 +201,9 @@ class MovedFlows(_Message, frozen=True):
 
     messages: tuple[bytes, ...]
     """Messages of `speaker/balance/flows.py`."""
+    is_complete: bool = True
+    """False if these are only flows that have been opened since.  Then the data plane does not wait until the
+    other speakers know them."""
 
 
 class AskLan(_Message, frozen=True):

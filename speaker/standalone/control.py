@@ -38,7 +38,8 @@ from speaker.ipc.messages import (
 from speaker.settings import ConflictPolicy
 from speaker.standalone.accepted_vips import AcceptedVips
 from speaker.standalone.election import Election, Machine, name_machine
-from speaker.standalone.settings import Address, Settings, VipSettings
+from speaker.standalone.kernel import Address
+from speaker.standalone.settings import Settings, VipSettings
 
 log = logs.get(__name__)
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from speaker.ipc.messages import Vip
-from speaker.standalone.settings import Address
+from speaker.standalone.kernel import Address
 
 RESTRICTION = 1
 """`Vip.restriction` of all VIPs, because all have the same interface."""

@@ -15,7 +15,6 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
@@ -98,8 +97,9 @@ def close_connections(address: Address) -> int:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as sock:
         for family in (socket.AF_INET, socket.AF_INET6):
             query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, _ALL_BUT_LISTENING, bytes(48))
-            sock.send(netlink.encode(_DIAG_BY_FAMILY, netlink.DUMP, query))
-            found = [identity for identity in _sockets(sock) if {identity[4:20], identity[20:36]} & wanted]
+            answer = netlink.dump(sock, _DIAG_BY_FAMILY, query)
+            identities = (_DIAG_SOCKET.unpack_from(message.body)[2] for message in answer)
+            found = [each for each in identities if {each[4:20], each[20:36]} & wanted]
             if found:
                 accept(address)  # the kernel sends the resets from it
             for identity in found:
@@ -109,18 +109,6 @@ def close_connections(address: Address) -> int:
                     check_answer(sock)
                     closed += 1
     return closed
-
-
-def _sockets(sock: socket.socket) -> Iterator[bytes]:
-    """Yield the identity (`struct inet_diag_sockid`) of each connection in a dump."""
-    while True:
-        for kind, _, _, body in netlink.messages(sock.recv(_MAX_DATAGRAM)):
-            if kind == netlink.DONE:
-                return
-            if kind == netlink.ERROR:
-                number = -_ERRNO.unpack_from(body)[0]
-                raise OSError(number, os.strerror(number))
-            yield _DIAG_SOCKET.unpack_from(body)[2]
 
 
 def _mapped(address: Address) -> bytes:

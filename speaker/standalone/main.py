@@ -17,7 +17,7 @@ import trio
 from crier.ops import gc_tuning, logs
 from crier.ops.flags import SettingsError, exit_with_usage_error
 from crier.ops.http import serve_when_free
-from crier.ops.lifecycle import stop_on_signal
+from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.subnet_edge import subnet_edge
 from memberlist import Config, Keyring
 from speaker.dataplane import gossip_config, key_rotation, realtime
@@ -28,7 +28,8 @@ from speaker.settings import PROGRAM
 from speaker.standalone import kernel
 from speaker.standalone.control import Standalone
 from speaker.standalone.election import name_machine
-from speaker.standalone.settings import Address, Settings, VipSettings, parse
+from speaker.standalone.kernel import Address
+from speaker.standalone.settings import Settings, VipSettings, parse
 
 log = logs.get(__name__)
 
@@ -43,15 +44,8 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
     """
     if not keyring:
         log.warning("gossip_not_encrypted", why="no --key-file: any host on the LAN can move the VIPs")
-    asked_to_stop = trio.Event()
     async with trio.open_nursery() as program:
-
-        def stop(_: object) -> None:
-            if asked_to_stop.is_set():  # the second signal: stop without hand-overs
-                program.cancel_scope.cancel()
-            asked_to_stop.set()
-
-        await program.start(stop_on_signal, stop)
+        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without hand-overs
         found = await _find_own_address(settings.peers, asked_to_stop)
         if found is None:
             program.cancel_scope.cancel()

@@ -5,16 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from bgp_lite.health_checks import Check, parse_check
 from crier.ops import flags, logs
 from crier.ops.flags import SettingsError
 from speaker.settings import PROGRAM
-
-Address: TypeAlias = IPv4Address | IPv6Address
+from speaker.standalone.kernel import Address
 
 GOSSIP_PORT: Final = 7947
 """The DaemonSet's speaker on the same machine uses the port before this one."""
@@ -60,12 +59,6 @@ def _host_address(text: str) -> Address:
 def _optional(parse: Callable[[str], Any]) -> Callable[[str], Any]:
     """Return a function that parses a text, and returns None for the empty text."""
     return lambda text: parse(text) if text else None
-
-
-def _quorum(text: str) -> bool:
-    if text not in ("true", "false"):
-        raise ValueError(f"{text!r} is neither true nor false")
-    return text == "true"
 
 
 def _interface(text: str) -> str:
@@ -116,7 +109,7 @@ class Settings:
     )
     quorum: bool | None = flags.setting(
         "--quorum",
-        _optional(_quorum),
+        _optional(flags.boolean),
         metavar="BOOL",
         help="give the VIPs up while no majority of the peers is reachable; empty: true from three peers on",
     )

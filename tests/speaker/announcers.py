@@ -9,9 +9,12 @@ from speaker.dataplane.effects import (
     Effect,
     QueryVip,
     ReportEvent,
+    TellRecord,
 )
+from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_record import NOBODY, Record
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
 
@@ -19,6 +22,8 @@ VIP = "192.0.2.1"
 MAC = "02:00:00:00:00:99"
 OTHER_HOST, SPEAKER_B, UNKNOWN = Sender(MAC), Sender(MAC, "b"), Sender(MAC, certain=False)
 SENDERS = (OTHER_HOST, SPEAKER_B, UNKNOWN)
+OLDER = ABILITIES & ~Ability.KEEPS_RECORDS
+"""The abilities of speakers that keep no records, but answer questions."""
 
 
 def desired(
@@ -46,19 +51,41 @@ def member(
     others: Iterable[str] = (),
     now: float = 0.0,
     policy: ConflictPolicy = ConflictPolicy.DEFEND,
+    tiers: tuple[int, ...] = (),
+    abilities: Ability = ABILITIES,
 ) -> Announcer:
-    """Return the announcer of a speaker that has joined the others and has a desired state."""
+    """Return the announcer of a speaker that has joined the others and has a desired state.
+
+    `abilities`: those of the other speakers.
+    """
     announcer = Announcer(me, membership=True, policy=policy)
-    announcer.open(now)
-    announcer.update_members(set(others), now)
-    announcer.joined(now)
-    apply(announcer, desired(*(candidates or (me,))), now)
+    announcer.open(now - 1.0)
+    announcer.update_members(set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
+    announcer.joined(now - 1.0)
+    apply(announcer, desired(*(candidates or (me,)), tiers=tiers), now)
     return announcer
 
 
+def take(announcer: Announcer, speaker: str, now: float, address: str = VIP) -> list[Effect]:
+    """Let the announcer learn that another speaker answers for the VIP."""
+    before = record(announcer, address) or NOBODY
+    after = Record(before.version + 1, speaker, speaker)
+    return announcer.learn([(address, after)], now, speaker)
+
+
+def record(announcer: Announcer, address: str = VIP) -> Record | None:
+    vip = announcer.vip(address)
+    return vip.record if vip is not None else None
+
+
 def acts(effects: Iterable[Effect]) -> list[Effect]:
-    """Leave out the reported events, and the queries that only speakers of MetalLB need."""
-    return [effect for effect in effects if not isinstance(effect, ReportEvent | QueryVip)]
+    """Leave out the reported events, the records, and the queries that only speakers of MetalLB need."""
+    return [effect for effect in effects if not isinstance(effect, ReportEvent | QueryVip | TellRecord)]
+
+
+def told(effects: Iterable[Effect]) -> list[str]:
+    """Return the speakers that get the record of the VIP; "" stands for all."""
+    return [effect.speaker for effect in effects if isinstance(effect, TellRecord)]
 
 
 def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:

@@ -9,6 +9,7 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from ipaddress import ip_address
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -30,11 +31,15 @@ from speaker.dataplane.effects import (
     StartAnswering,
     StopAnnouncing,
     StopAnswering,
+    TellRecord,
 )
 from speaker.dataplane.gossip import LIST_TIMEOUT
+from speaker.dataplane.handover_messages import Records, decode, encode
 from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
-from speaker.dataplane.member_metadata import AwayNode, MemberMetadata
+from speaker.dataplane.l2.layer2 import pack
+from speaker.dataplane.member_metadata import ABILITIES, AwayNode, MemberMetadata
 from speaker.dataplane.vip import Sender
+from speaker.dataplane.vip_record import Record, group, ungroup
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply
 
@@ -50,21 +55,30 @@ _View: TypeAlias = tuple[str, frozenset[str]]
 """A VIP, and the side of a partition from which hosts ask for it."""
 
 
-class _Metadata(Delegate):
-    def __init__(self, name: str) -> None:
-        self._name = name
+class _Gossip(Delegate):
+    """Gives gossip a speaker's metadata and records."""
+
+    def __init__(self, name: str, learn: Callable[[dict[str, Record]], None]) -> None:
+        self._name, self._learn = name, learn
         self.stopping = False
-        self.nodes: tuple[frozenset[str], frozenset[str]] = frozenset(), frozenset()
-        """Those whose speaker is away, and those that were passed over."""
+        self.away_nodes: frozenset[str] = frozenset()
+        self.announcer: Announcer | None = None
 
     def node_meta(self, limit: int = 512) -> bytes:
         mac = _mac(self._name)
-        away_nodes, passed_over = self.nodes
-        away = tuple(AwayNode(name, _mac(name), _mac(name)) for name in sorted(away_nodes))
-        numbers = member_metadata.number_nodes(passed_over)
+        away = tuple(AwayNode(name, _mac(name), _mac(name)) for name in sorted(self.away_nodes))
         return member_metadata.encode(
-            MemberMetadata((mac,), (), (mac,), self.stopping, away, passed_over=numbers)
+            MemberMetadata((mac,), (), (mac,), self.stopping, away, abilities=int(ABILITIES))
         )
+
+    def local_state(self, join: bool) -> bytes:
+        records = self.announcer.records() if self.announcer is not None else ()
+        return encode(Records("", group({pack(address): record for address, record in records})))
+
+    def merge_remote_state(self, state: bytes, join: bool) -> None:
+        message = decode(state)
+        assert isinstance(message, Records)
+        self._learn({str(ip_address(address)): record for address, record in ungroup(message.groups)})
 
 
 @dataclass(eq=False)
@@ -137,15 +151,20 @@ class SpeakerSimulation(Simulation):
                 for vip in addresses
             ),
         )
-        self._metadata: dict[str, _Metadata] = {}
+        self._metadata: dict[str, _Gossip] = {}
         settings = {"watch": True, "ping_hosts": True, **settings}
         super().__init__(seed=seed, size=size, delegate=self._make_delegate, **settings)
         for speaker in self.speakers.values():
             self._reach(speaker)
 
     def _make_delegate(self, name: str) -> Delegate:
-        self._metadata[name] = _Metadata(name)
+        self._metadata[name] = _Gossip(name, partial(self._learn, name))
         return self._metadata[name]
+
+    def _learn(self, name: str, records: dict[str, Record]) -> None:
+        speaker = self.speakers.get(name)
+        if speaker is not None and speaker.host.running:
+            self._act(speaker, speaker.announcer.learn(records.items(), self.now))
 
     def start(self, name: str, address: str | None = None, **settings: Any) -> Host:
         host = super().start(name, address, **settings)
@@ -153,6 +172,7 @@ class SpeakerSimulation(Simulation):
         speaker = self.speakers[name] = Speaker(
             host, Announcer(name, membership=True), AwayNodes(name, self.stand_in_time), self.leaving
         )
+        self._metadata[name].announcer = speaker.announcer
         self._act(speaker, apply(speaker.announcer, self.state, self.now))
         speaker.announcer.open(self.now)
         self._view(speaker)
@@ -310,8 +330,9 @@ class SpeakerSimulation(Simulation):
             if self.now < speaker.host.frozen_until:
                 self._at(speaker.host.frozen_until, receive)
             elif speaker.host.running:
-                nodes = {node.name: node for node in speaker.host.core.nodes()}
-                speaker.away.speaker_silent(Peer.of(nodes[silent]), self.now)
+                for node in speaker.host.core.nodes():
+                    if node.name == silent:
+                        speaker.away.speaker_silent(Peer.of(node), self.now)
                 self._apply_members(speaker)
 
         if self._chance.random() >= self.network.loss and (sender, receiver) not in self.network.cut:
@@ -324,12 +345,8 @@ class SpeakerSimulation(Simulation):
     def _apply_members(self, speaker: Speaker) -> None:
         away = {name: macs.keys() for name, macs in speaker.away.nodes.items()}
         members, nodes = speaker.away.present, speaker.host.core.nodes()
-        speakers = {node.name for node in nodes}
-        passed_over = member_metadata.find_passed_over(nodes)
-        self._act(
-            speaker,
-            speaker.announcer.update_members(members, self.now, None, away, passed_over, speakers),
-        )
+        speakers = dict.fromkeys((node.name for node in nodes), ABILITIES)
+        self._act(speaker, speaker.announcer.update_members(members, self.now, None, away, speakers))
 
     def _query_nodes(self, speaker: Speaker) -> None:
         """Send queries to the kernels of nodes whose speaker is away."""
@@ -374,6 +391,8 @@ class SpeakerSimulation(Simulation):
                     self._ask(speaker, vip, successor, takes_over=False)
                 case AskPredecessor(vip, predecessor):
                     self._ask(speaker, vip, predecessor, takes_over=True)
+                case TellRecord(vip, to):
+                    self._tell(speaker, vip, to)
                 case Announce(vip, rounds):
                     speaker.announcements.start(vip, self.now, rounds or ROUNDS)
         self._announce(speaker)
@@ -383,9 +402,26 @@ class SpeakerSimulation(Simulation):
             self.crash(speaker.host.name)
         self._arm(speaker)
         metadata = self._metadata[speaker.host.name]
-        if metadata.nodes != (nodes := (frozenset(speaker.away.nodes), speaker.announcer.passed_over)):
-            metadata.nodes = nodes
+        if metadata.away_nodes != (nodes := frozenset(speaker.away.nodes)):
+            metadata.away_nodes = nodes
             self._send_metadata(speaker)
+
+    def _tell(self, speaker: Speaker, vip: str, to: str) -> None:
+        """Simulate the gossip messages with a record."""
+        sender, state = speaker.host.name, speaker.announcer.vip(vip)
+        if state is None or state.record is None:
+            return
+        for name in [to] if to else [name for name in self.speakers if name != sender]:
+            lost = self._chance.random() < self.network.loss
+            if not lost and (sender, name) not in self.network.cut:
+                arrive = partial(self._told, self.speakers[name], vip, state.record, sender)
+                self._at(self.now + self._delay(), arrive)
+
+    def _told(self, speaker: Speaker, vip: str, record: Record, sender: str) -> None:
+        if self.now < speaker.host.frozen_until:
+            self._at(speaker.host.frozen_until, partial(self._told, speaker, vip, record, sender))
+        elif speaker.host.running and self.speakers[speaker.host.name] is speaker:
+            self._act(speaker, speaker.announcer.learn([(vip, record)], self.now, sender))
 
     def _announce(self, speaker: Speaker) -> None:
         sender = speaker.host.name
@@ -406,8 +442,8 @@ class SpeakerSimulation(Simulation):
             other = self.speakers[to]
             if not other.host.running or not passes(to, asker):
                 return
-            if self.now < other.host.frozen_until:
-                self._at(other.host.frozen_until, question)
+            if self.now < other.host.frozen_until:  # if it restarts, the question is lost
+                self._at(other.host.frozen_until, lambda: question() if self.speakers[to] is other else None)
                 return
             answered, effects = other.announcer.asked([vip], asker, self.now, takes_over=takes_over)
             self._act(other, effects)
@@ -496,7 +532,14 @@ class SpeakerSimulation(Simulation):
                 self._reach(speaker)
 
         plain = super()._exchange
-        self._at(self.now + self._repeats(), lambda: plain(host, to, request, told))
+
+        def begin() -> None:
+            if self.now < host.frozen_until:  # the kernel connects, but the process sends nothing
+                self._at(host.frozen_until, begin)
+            else:
+                plain(host, to, request, told)
+
+        self._at(self.now + self._repeats(), begin)
 
     def _repeats(self) -> float:
         """Return the delay that lost segments cause in a TCP exchange."""

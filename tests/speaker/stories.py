@@ -22,11 +22,15 @@ NOT_READY_AFTER: Final = 40.0
 """Seconds after which Kubernetes reports a silent node as not ready."""
 BOOT_TIME: Final = 5.0
 """Shortest time in seconds from a power-off until the node's kernel answers ARP again."""
+NOTICE_TIME: Final = 0.1
+"""Seconds until a speaker notices that another one goes on after a pause, or that a partition has ended."""
 UPDATE_TIME: Final = 0.5
 """Longest time in seconds until a speaker receives a change from the API server."""
 RECORD_AFTER: Final = 3.0
 """Seconds after which the controller records the node that has a VIP, if it is not the first candidate."""
 RECORD_INTERVAL: Final = 0.5
+START_TIME: Final = 1.0
+"""Longest time in seconds in which speakers that start together find the node of a VIP."""
 CONNECT_TIME: Final = 5.0
 """Longest time in seconds until a speaker reaches the API server again after a partition."""
 PAUSES: Final = (0.05, 0.15, 0.3, 0.5, 1.0, 2.0, 5.0, 12.0)
@@ -44,6 +48,9 @@ class Story(SpeakerSimulation):
         self.booting: set[str] = set()
         """Nodes whose kernel answers ARP, but forwards no packets yet."""
         self.cordoned: set[str] = set()
+        self._left_while_away: set[str] = set()
+        """Nodes that were cordoned while their speaker stopped or did not run.  They may lose their VIPs
+        until it runs again."""
         self._uncordoned: dict[str, float] = {}
         """Time at which each node was uncordoned last."""
         self.diary: list[tuple[float, str]] = []
@@ -53,10 +60,18 @@ class Story(SpeakerSimulation):
         """Time, VIP and first candidate of each order that the API server got."""
         self._came: dict[tuple[str, str], float] = {}
         """The time at which each VIP came to each of its owners."""
-        self._forgotten: set[str] = set()
-        """The VIPs whose owner no speaker remembers: none ran, or only a minority of the nodes worked."""
+        self._forgotten: dict[tuple[str, frozenset[str]], float] = {}
+        """For each VIP and side whose node no speaker remembers, the time since which one can answer."""
+        self._healed_at = -math.inf
+        """The end of the last partition."""
+        self._rivals: dict[str, set[str]] = {}
+        """The nodes that had each VIP on both sides of the last partition.  Only one of them keeps it."""
         self._gone: dict[str, float] = {}
         """The time at which the speaker of each node failed or stopped last."""
+        self._hung_at: dict[str, float] = {}
+        """The time at which the speaker of each node hung last."""
+        self._came_up: dict[str, float] = {}
+        """The time at which the speaker of each node started last."""
         size = self.rng.choice((2, 3, 3, 3, 4, 5))
         self.api_side = frozenset(f"n{number}" for number in range(size))
         """The nodes on the side of a partition where the API server is."""
@@ -91,6 +106,7 @@ class Story(SpeakerSimulation):
     def _repair(self) -> None:
         if len(self.sides) > 1:
             self.heal()
+        self._uncordoned.update(dict.fromkeys(self.cordoned, self.now))
         self.cordoned.clear()
         self._return_api()
         for name in sorted(self.away):
@@ -132,16 +148,26 @@ class Story(SpeakerSimulation):
 
     def _kill(self, name: str) -> None:
         self.away.add(name)
-        self._gone[name] = self.now
+        self._note_absence(name)
         self.crash(name)
 
     def _terminate(self, name: str) -> None:
         self.away.add(name)
-        self._gone[name] = self.now
+        self._note_absence(name)
+        if name in self.cordoned:
+            self._left_while_away.add(name)
         self.stop(name)
+
+    def _note_absence(self, name: str) -> None:
+        """Record that a speaker is away.  The others may not have noticed a short return."""
+        if self.now - self._came_up.get(name, -math.inf) >= START_TIME:
+            hangs = self.now < self.hosts[name].frozen_until
+            self._gone[name] = self._hung_at[name] if hangs else self.now
 
     def _pause(self, name: str) -> None:
         seconds = self.rng.choice((0.1, 0.4, 1.0, 3.0))
+        if self.now >= self.hosts[name].frozen_until:
+            self._hung_at[name] = self.now
         self.freeze(name, seconds)
         self._look()
         self.at(seconds, self._look)
@@ -160,6 +186,14 @@ class Story(SpeakerSimulation):
         self.partition(names[:middle], names[middle:])
 
     def heal(self) -> None:
+        self._healed_at = self.now
+        for vip in self.state.vips:
+            claims = {
+                one.answering.get(vip.address, "")
+                for name, one in self.speakers.items()
+                if one.host.running or not self._has_failed(name)
+            }
+            self._rivals[vip.address] = claims - {""}
         super().heal()
         self.api_side = frozenset(self._names)
         for name in sorted(self.disconnected):
@@ -187,9 +221,13 @@ class Story(SpeakerSimulation):
         """Open gossip, which needs a desired state from the API server."""
         powered = name not in self.dead_nodes or name in self.booting
         if self._reaches_api(name) and powered and name in self.away and not self.hosts[name].running:
+            if name in self.booting:  # Kubernetes reports that it is ready again
+                self._uncordoned[name] = self.now
+                self._publish()
             self.away.discard(name)
+            self._left_while_away.discard(name)
             self.booting.discard(name)
-            self._gone.pop(name, None)
+            self._came_up[name] = self.now
             self.diary.append((self.now, f"{name} is up"))
             self.start(name)
         elif name in self.away and powered:
@@ -209,6 +247,8 @@ class Story(SpeakerSimulation):
 
     def _cordon(self, name: str) -> None:
         self.cordoned ^= {name}
+        if name in self.away:
+            self._left_while_away.add(name)
         if name not in self.cordoned:
             self._uncordoned[name] = self.now
         self._publish()
@@ -267,14 +307,17 @@ class Story(SpeakerSimulation):
         before = self._last.get((address, side), set())
         super()._look_from(address, side)
         after = self._last[address, side]
-        if not self._expects_answer(side) or 2 * len(side - self.dead_nodes) <= len(self._names):
-            self._forgotten.add(address)
-        if before and before.isdisjoint(after) and address not in self._forgotten:
+        view = address, side
+        if not self._expects_answer(side):
+            self._forgotten[view] = math.inf
+        elif self._forgotten.get(view) == math.inf:
+            self._forgotten[view] = self.now
+        elif self.now >= self._forgotten.get(view, math.inf) + START_TIME:
+            del self._forgotten[view]
+        if before and before.isdisjoint(after) and view not in self._forgotten:
             self.lost_for_no_reason += [
                 (address, self.now, node) for node in before if not self._may_lose(node, address)
             ]
-        if before != after:
-            self._forgotten.discard(address)
         for node in before - after:
             self._came.pop((address, node), None)
         for node in after - before:
@@ -289,21 +332,24 @@ class Story(SpeakerSimulation):
         is_sticky = next(bool(vip.tiers) for vip in self.state.vips if vip.address == address)
         since = self._came.get((address, node), 0.0) - UPDATE_TIME
         moves = any(vip == address and first != node and at > since for at, vip, first in self._orders)
-        return not is_sticky or moves or self._has_failed(node)
+        is_rival = node in self._rivals.get(address, ()) and len(self._rivals.pop(address)) > 1
+        was_cut_off = self.now < self._healed_at + NOTICE_TIME
+        return not is_sticky or moves or self._has_failed(node) or is_rival or was_cut_off
 
     def _has_failed(self, node: str) -> bool:
         """Return whether a node keeps no VIP: it has no power, or must not keep VIPs without its speaker."""
         is_cordoned = node in self.leaving or self.now - self._uncordoned.get(node, -math.inf) < UPDATE_TIME
         return (
             node in self.dead_nodes
-            or self.now - self._gone.get(node, math.inf) >= self.stand_in_time
+            or node in self._left_while_away
+            or (node in self.away and self.now - self._gone.get(node, math.inf) >= self.stand_in_time)
             or (is_cordoned and self._is_absent(node))
         )
 
     def _is_absent(self, name: str) -> bool:
-        """Return whether a speaker does not run, is stopping or hangs."""
+        """Return whether a speaker does not run, is stopping, or hangs, or did a moment ago."""
         speaker = self.speakers[name]
-        return not speaker.host.running or speaker.stops or self.now < speaker.host.frozen_until
+        return not speaker.host.running or speaker.stops or self.now < speaker.host.frozen_until + NOTICE_TIME
 
     def _expects_answer(self, side: frozenset[str]) -> bool:
         """Return whether a speaker on this side could answer."""

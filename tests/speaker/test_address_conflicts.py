@@ -11,7 +11,18 @@ from speaker.dataplane.announcer import RETURN_DELAY
 from speaker.dataplane.effects import Announce, Effect
 from speaker.dataplane.vip import Sender
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import MAC, OTHER_HOST, SENDERS, SPEAKER_B, UNKNOWN, VIP, acts, member, reported
+from tests.speaker.announcers import (
+    MAC,
+    OTHER_HOST,
+    SENDERS,
+    SPEAKER_B,
+    UNKNOWN,
+    VIP,
+    acts,
+    member,
+    reported,
+    take,
+)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
@@ -76,13 +87,16 @@ def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() 
     announcer = member("a", "b", "a")
     announcer.heard(VIP, SPEAKER_B, 10.0)
     announcer.update_members({"b"}, 10.001)
-    announcer.replied([VIP], "b", 10.002, answers=True)
+    take(announcer, "b", 10.002)
+    for now in (10.2, 10.4, 11.0):
+        assert acts(announcer.tick(now)) == []
     assert announcer.next_deadline() == float("inf")
 
 
 def test_the_owner_announces_again_when_a_competitor_returns() -> None:
     announcer = member("a", "a", "b")
-    assert announcer.update_members({"b"}, 5.0) == []
+    announcer.tick(1.0)
+    assert acts(announcer.update_members({"b"}, 5.0)) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
     assert announcer.tick(5.0 + RETURN_DELAY) == [Announce(VIP, None)]
     assert announcer.update_members({"b", "no candidate"}, 6.0) == []

@@ -7,11 +7,10 @@ import copy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.handover import HANDOVER_TIMEOUT
-from speaker.dataplane.member_metadata import number_nodes
+from speaker.dataplane.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.vip_record import NOBODY, Record
 from speaker.ipc.messages import DesiredState, Vip
-from speaker.vip_owner import Availability
+from speaker.vip_owner import split
 from tests.speaker.announcers import VIP, apply, member
 
 NAMES = st.sampled_from("abcde")
@@ -22,16 +21,19 @@ TIERS = st.sampled_from([(), (5,), (2, 3), (1, 3, 1)])
 @given(
     st.lists(st.tuples(RANKINGS, TIERS), min_size=1, max_size=4),
     st.sets(NAMES, min_size=1),
-    st.sets(NAMES),
+    st.dictionaries(st.integers(0, 3), NAMES),
     st.data(),
 )
 def test_nodes_with_the_same_view_agree_on_one_owner(
     rankings: list[tuple[list[str], tuple[int, ...]]],
     alive: set[str],
-    returned: set[str],
+    holders: dict[int, str],
     data: st.DataObject,
 ) -> None:
-    """The result does not depend on earlier states.  `returned`: nodes whose VIPs stay with others."""
+    """The result depends on the newest records, and not on earlier states.
+
+    `holders`: the nodes of some VIPs, as the records say.
+    """
     wanted = DesiredState(
         9,
         tuple(
@@ -39,36 +41,44 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
             for n, (ranking, tiers) in enumerate(rankings)
         ),
     )
-    passed_over = frozenset(number_nodes(returned))
-    owners: dict[str, list[str]] = {vip.address: [] for vip in wanted.vips}
+    records = {
+        vip.address: Record(99, holders[number], holders[number])
+        for number, vip in enumerate(wanted.vips)
+        if number in holders
+    }
+    announcers: dict[str, Announcer] = {}
+    now = 0.0
     for name in sorted(alive):
-        announcer = Announcer(name, membership=True)
+        announcer = announcers[name] = Announcer(name, membership=True)
         announcer.open(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):
             now += 0.3
-            others = frozenset(number_nodes(data.draw(st.sets(NAMES))))
-            announcer.update_members(data.draw(st.sets(NAMES)), now, passed_over=others)
+            announcer.update_members(data.draw(st.sets(NAMES)), now)
             if data.draw(st.booleans()):
                 apply(
                     announcer,
                     DesiredState(1, data.draw(st.sampled_from([wanted.vips, (), wanted.vips[:1]]))),
                     now,
                 )
+    now = 2.0
+    for announcer in announcers.values():
         apply(announcer, wanted, now)
-        announcer.update_members(alive, now, passed_over=passed_over)
+        announcer.update_members(alive, now)
+        announcer.learn(records.items(), now)
         announcer.joined(now)
-        for address in owners:
-            vip_state = announcer.vip(address)
-            assert vip_state is not None
-            if announcer.owns(address):
-                owners[address].append(name)
-            assert (vip_state.owner == name) is announcer.owns(address)
-        announcer.tick(now + HANDOVER_TIMEOUT)
-        assert announcer.answering is any(name in found for found in owners.values())
-    speakers = Availability(frozenset(alive), yielding=frozenset(returned))
+        announcer.tick(now + LEARN_TIME)
     for vip in wanted.vips:
-        assert owners[vip.address] == [speakers.find_owner(vip.candidates, 0, vip.tiers)]
+        holder = records.get(vip.address, NOBODY).node
+        best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
+        first = next(name for name in best if name in alive)
+        owner = holder if holder in alive else first
+        assert [name for name in announcers if announcers[name].vip(vip.address).phase.answering] == [owner]
+        stays = holder in best and vip.tiers
+        assert {each.vip(vip.address).owner for each in announcers.values()} <= {
+            owner,
+            owner if stays else first,
+        }
 
 
 @given(RANKINGS, st.sets(NAMES), NAMES, NAMES)

@@ -11,10 +11,9 @@ from speaker.dataplane.announcer import SLICE, Announcer
 from speaker.dataplane.effects import Announce, Effect, StartAnswering, StopAnnouncing, StopAnswering
 from speaker.dataplane.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.timers import TimerQueue, WorkQueue
-from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_phases import Phase
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply
+from tests.speaker.announcers import apply, take
 
 MANY = 10_000
 
@@ -30,7 +29,7 @@ def plan(*candidates: str, generation: int = 1, count: int = MANY) -> DesiredSta
 def cluster_of_two(me: str, other: str, *candidates: str) -> Announcer:
     announcer = Announcer(me, membership=True)
     announcer.open(0.0)
-    announcer.update_members({other}, 0.0)
+    announcer.update_members({other}, 0.0, speakers={})
     announcer.joined(0.0)
     apply(announcer, plan(*candidates), 0.0)
     drain(announcer, 0.0)
@@ -89,16 +88,14 @@ def test_ten_thousand_unconfirmed_hand_overs_end_in_slices() -> None:
     assert not announcer.answering
 
 
-def test_a_confirmation_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
+def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
     announcer = cluster_of_two("b", "a", "b", "a")
+    announcer.update_members({"a"}, 0.5)  # a speaker that keeps records
     apply(announcer, plan("a", "b", generation=2), 1.0)
     last = address(MANY - 1)
     assert announcer.owns(last), "its turn has not come yet"
-    effects = announcer.replied([last], "a", 1.0, answers=True)
-    assert [e for e in effects if isinstance(e, StopAnnouncing | StopAnswering)] == [
-        StopAnnouncing(last),
-        StopAnswering(last),
-    ]
+    effects = take(announcer, "a", 1.0, last)
+    assert StopAnswering(last) in effects
 
 
 @settings(max_examples=25, deadline=None)
@@ -122,8 +119,8 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
             apply(patient, news, now)
         else:
             alive = {name for name in names if rng.random() < 0.6}
-            hurried.update_members(alive, now)
-            patient.update_members(alive, now)
+            hurried.update_members(alive, now, speakers={})
+            patient.update_members(alive, now, speakers={})
         drain(patient, now)
         if rng.random() < 0.5:
             hurried.tick(now)
@@ -176,22 +173,3 @@ def test_a_work_queue_keeps_the_newest_value_and_the_order(steps: list[tuple[str
     assert dict(queue.take(99)) == model
     queue.put_all("xy", 1)
     assert [key for key, _ in queue.take(99)] == ["x", "y"]
-
-
-def test_a_failure_is_noticed_for_a_vip_although_others_still_wait_for_the_first_decision() -> None:
-    """`c` has just started.  If `a` fails, it must check that `b` answers."""
-    speakers = {"a", "b", "c"}
-    announcer = Announcer("c", membership=True)
-    announcer.open(0.0)
-    apply(announcer, plan("a", "b", "c", count=SLICE + 2), 0.0)
-    drain(announcer, 0.0)
-    announcer.update_members(speakers, 0.0, speakers=speakers)
-    drain(announcer, 0.0)
-    announcer.joined(1.0)
-    last = address(SLICE + 1)
-    announcer.heard(last, Sender("02:00:00:00:00:01", "a"), 1.0)  # it is decided before the one that waits
-    announcer.update_members({"b", "c"}, 1.0, speakers=speakers)
-    drain(announcer, 1.0)
-    vip = announcer.vip(last)
-    assert vip is not None
-    assert vip.phase is Phase.CHECKING

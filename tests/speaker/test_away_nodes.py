@@ -8,10 +8,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.away_nodes import LATE, MAX_EARLY_QUERIES, AwayNodes, Peer, Target
+from speaker.dataplane.away_nodes import (
+    INTERVAL,
+    LATE,
+    MAX_EARLY_QUERIES,
+    MAX_UNANSWERED,
+    AwayNodes,
+    Peer,
+    Target,
+)
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
-SOON = 0.2
+SOON = MAX_UNANSWERED * INTERVAL + 0.02
 """Seconds after which a dead node must be known."""
 
 

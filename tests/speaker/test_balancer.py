@@ -76,7 +76,7 @@ print("the same")
 
 
 @pytest.mark.netns
-def test_deleted_rules_return_with_the_flows_that_do_not_follow_the_shares():
+def test_deleted_rules_return_with_the_open_flows():
     script = """
 import subprocess, trio
 from speaker.balance.nftables import Kernel, Transaction
@@ -98,7 +98,7 @@ async def main():
     transaction.add("alive", {node_id("c"): b""})
     transaction.add("flows4", {flow: node_id("c")}, OPEN_TIME)
     Kernel().commit(transaction)
-    assert shares.find_flows({vip}, only_moved=True)["4"] == {flow: node_id("c")}
+    assert shares.find_flows({vip})["4"] == {flow: node_id("c")}
     async with trio.open_nursery() as nursery:
         nursery.start_soon(balancer.run)
         subprocess.run(["nft", "flush", "ruleset"], check=True)

@@ -20,8 +20,8 @@ from speaker.dataplane.l2 import driver as module
 from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.l2.link_watch import read_messages
-from speaker.dataplane.l2.links import Excluded, Link, LinkFollower, LinkTable
+from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from tests.speaker.lan import lan
 from tests.speaker.running import until

@@ -24,6 +24,7 @@ from tests.speaker.announcers import (
     desired,
     phase,
     reported,
+    take,
 )
 
 TIME = 0.6
@@ -92,7 +93,7 @@ def test_a_take_over_never_waits_for_probes() -> None:
         else:
             assert acts(announcer.update_members(change, 1.1)) == ANSWERS
             announcer.update_members({"b"}, 2.0)
-            assert acts(announcer.replied([VIP], "b", 2.1, answers=True)) == [StopAnswering(VIP)]
+            assert acts(take(announcer, "b", 2.1)) == [StopAnswering(VIP)]
             assert acts(announcer.update_members(change, 7.0)) == ANSWERS
 
 

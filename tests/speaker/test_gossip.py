@@ -9,14 +9,30 @@ from tests.places import free_port
 PATIENCE = 60
 
 
+class Hooks:
+    def __init__(self) -> None:
+        self.dialled: list[str] = []
+        self.states: list[bytes] = []
+
+    def reconnecting(self, address: str) -> None:
+        self.dialled.append(address)
+
+    def inform_first(self, name: str) -> tuple[str, ...]:
+        return ()
+
+    def get_state(self, *, join: bool) -> bytes:
+        return b"records"
+
+    def merge_state(self, state: bytes) -> None:
+        self.states.append(state)
+
+
 async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
     opened, joined = trio.Event(), trio.Event()
     events: list[Event] = []
-    dialled: list[str] = []
+    hooks = Hooks()
     config = Config.local(name="node-1", bind=("127.0.0.1", 0))
-    gossip = Gossip(
-        config, opened=opened.set, joined=joined.set, on_event=events.append, reconnecting=dialled.append
-    )
+    gossip = Gossip(config, opened=opened.set, joined=joined.set, on_event=events.append, hooks=hooks)
     late = ("127.0.0.1", free_port())
 
     async def until_known(name: str) -> None:
@@ -36,5 +52,5 @@ async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
             await until_known("first")
             async with open_member(Config.local(name="late", bind=late)):
                 await until_known("late")
-            assert "127.0.0.1" in dialled
+            assert "127.0.0.1" in hooks.dialled
             nursery.cancel_scope.cancel()

@@ -11,7 +11,8 @@ import pytest
 
 from bgp_lite.netlink import encode_attribute
 from speaker.dataplane.l2.layer2 import Layer2
-from speaker.dataplane.l2.links import Excluded, Link, LinkFollower, LinkTable
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.netlink import AddressGone, AddressSeen, LinkSeen
 from speaker.dataplane.member_metadata import list_macs
 from tests.speaker.lan import lan
@@ -129,8 +130,8 @@ def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on
 COMMON = """
 import json, socket, subprocess, sys
 from speaker.dataplane.l2 import netlink
-from speaker.dataplane.l2.link_watch import _GROUPS, read_addresses, read_messages
-from speaker.dataplane.l2.links import Excluded, LinkFollower, LinkTable
+from speaker.dataplane.l2.link_watch import _GROUPS, LinkFollower, read_addresses, read_messages
+from speaker.dataplane.l2.links import Excluded, LinkTable
 from speaker.dataplane.l2.routes import read_routes
 
 def ip(text):

@@ -17,7 +17,8 @@ from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
 
 from bgp_lite.netlink import DONE, BadNetlink, encode
 from speaker.dataplane.l2 import netlink
-from speaker.dataplane.l2.links import Excluded, Link, LinkFollower, LinkTable
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.netlink import (
     AddressGone,
     AddressSeen,
@@ -290,7 +291,8 @@ def test_an_interrupted_dump_is_requested_again() -> None:
 
 FOLLOW = """
 import socket, sys
-from speaker.dataplane.l2.links import Excluded, LinkFollower, LinkTable
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, LinkTable
 table = LinkTable(Excluded(["^veth"]))
 follower = LinkFollower(table)
 sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)

@@ -48,16 +48,6 @@ def test_metadata_that_is_too_long_contains_fewer_living_nodes() -> None:
     assert read.addresses == made.addresses
 
 
-def test_metadata_that_is_too_long_names_fewer_nodes_that_were_passed_over() -> None:
-    names = [f"node{number}" for number in range(100)]
-    made = MemberMetadata(
-        (b"123456",) * MAX_MACS, (), (bytes(16),) * MAX_MACS, passed_over=member_metadata.number_nodes(names)
-    )
-    read = member_metadata.decode(member_metadata.encode(made))
-    assert 0 < len(read.passed_over) < len(made.passed_over) < len(names)
-    assert read.addresses == made.addresses
-
-
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
 def test_all_members_learn_which_vips_lose_their_interfaces(failing: int, working: int) -> None:
     """One interface can have hundreds of VLANs, each with VIPs of its own."""

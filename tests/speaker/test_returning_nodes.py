@@ -12,9 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.kept_vips import RETURN_TIME
 from speaker.ipc.messages import Members, MemberStatus
-from speaker.vip_owner import Availability, find_equals_before, split
+from speaker.vip_owner import Availability, split
 from tests.speaker.speaker_simulation import SpeakerSimulation
 from tests.speaker.test_kills import seeds
 
@@ -168,32 +167,42 @@ def test_a_node_that_was_cut_off_takes_nothing_if_the_new_owners_speaker_crashes
     lan.run(2.0)
     lan.start(second)
     lan.run(3.0)
-    for speaker in lan.speakers.values():
-        assert owner in speaker.announcer.yielding, f"seed {seed}: it still knows only the old order"
+    assert owner != second
     assert lan.owners(vip) == {second}, f"seed {seed}"
 
 
 @seeds
-def test_without_a_majority_and_in_metallbs_election_the_vips_move_back(seed: int) -> None:
-    for lan in (cluster(seed, 2), cluster(seed, 3, equal=False)):
-        before = owners(lan)
-        lan.power_off("n0")
-        lan.run(6.0)
-        lan.start("n0")
-        lan.run(6.0)
-        assert owners(lan) == before, f"seed {seed}"
+def test_with_two_nodes_the_vips_stay_too(seed: int) -> None:
+    lan = cluster(seed, 2)
+    lan.power_off("n0")
+    lan.run(6.0)
+    lan.moves.clear()
+    lan.start("n0")
+    lan.run(6.0)
+    assert lan.moves == [], f"seed {seed}"
 
 
 @seeds
-def test_a_new_order_of_the_api_ends_the_memory(seed: int) -> None:
-    """The controller records the new owners, so the returned node can get VIPs again."""
+def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
+    lan = cluster(seed, 3, equal=False)
+    before = owners(lan)
+    lan.power_off("n0")
+    lan.run(6.0)
+    lan.start("n0")
+    lan.run(6.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+@seeds
+def test_a_returned_node_yields_until_the_api_names_the_new_owners(seed: int) -> None:
     lan = cluster(seed, 3)
     lan.power_off("n0")
     lan.run(6.0)
     lan.start("n0")
     lan.run(3.0)
+    assert {name for speaker in lan.speakers.values() for name in speaker.announcer.yielding} == {"n0"}
     lan.record_owners()
-    lan.run(RETURN_TIME + 1.0)
+    lan.run(1.0)
     assert {name for speaker in lan.speakers.values() for name in speaker.announcer.yielding} == set()
 
 
@@ -216,14 +225,6 @@ def test_a_yielding_node_owns_a_vip_only_if_no_equal_candidate_can(
     able = [node for node in best if node in reachable]
     assert owner == next((node for node in able if node not in yielding), able[0])
     assert speakers.find_owner(candidates) == next(node for node in candidates if node in reachable)
-
-
-@given(NODES, st.integers(1, 5))
-def test_only_equal_candidates_are_passed_over(candidates: list[str], size: int) -> None:
-    for tier in (candidates[:size], candidates[size:]):
-        for place, node in enumerate(tier):
-            assert list(find_equals_before(node, candidates, (size, 6 - size))) == tier[:place]
-    assert find_equals_before(candidates[-1], candidates, ()) == ()
 
 
 def test_both_processes_of_the_speaker_see_the_same_yielding_nodes() -> None:

@@ -19,13 +19,14 @@ import msgspec
 import pytest
 
 from speaker.dataplane.effects import (
-    AskPredecessor,
     AskSuccessor,
     Effect,
     ReportEvent,
     StartAnswering,
     StopAnswering,
+    TellRecord,
 )
+from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState
 from tests.speaker.announcers import apply
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
@@ -47,17 +48,13 @@ class Scenario(SpeakerSimulation):
         self.lines.clear()
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        lines = [f"{speaker.host.name} {line}" for line in self._describe(effects)]
+        vip = speaker.announcer.vip(self.state.vips[0].address)
+        lines = [f"{speaker.host.name} {line}" for line in self._describe(effects, vip and vip.record)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
         super()._act(speaker, effects)
 
-    def _describe(self, effects: Sequence[Effect]) -> Iterator[str]:
-        # The answer to a question and the question of the other speaker can arrive in any order.
-        reasons = [
-            re.sub("hands it over|does not answer for it", "agrees", effect.why)
-            for effect in effects
-            if isinstance(effect, ReportEvent)
-        ]
+    def _describe(self, effects: Sequence[Effect], record: Record | None) -> Iterator[str]:
+        reasons = [effect.why for effect in effects if isinstance(effect, ReportEvent)]
         for effect in effects:
             match effect:
                 case StartAnswering(_, _, away):
@@ -65,8 +62,16 @@ class Scenario(SpeakerSimulation):
                     yield f"answers {who}: {reasons[0]}"
                 case StopAnswering():
                     yield f"stops answering: {reasons[0]}"
-                case AskSuccessor(_, other) | AskPredecessor(_, other):
-                    yield f"asks {other} whether it answers"
+                case AskSuccessor(_, other):
+                    yield f"asks {other} to answer"
+                case TellRecord(_, ""):
+                    yield f"writes the record: {self._render(record)}"
+
+    def _render(self, record: Record | None) -> str:
+        if record is None or not record.node:
+            return "no node has the VIP"
+        answers = f", the speaker of {record.speaker} answers" if record.speaker != record.node else ""
+        return f"{record.node} has the VIP{answers}"
 
     def happen(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops import flags
+from crier.ops import common_settings
 from crier.ops.flags import SettingsError
 from speaker.settings import BgpType, parse
 
@@ -160,7 +160,7 @@ BAD = [
 def test_bad_settings_are_one_line_that_names_them(
     argv: list[str], environ: dict[str, str], named: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(flags, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")
+    monkeypatch.setattr(common_settings, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")
     with pytest.raises(SettingsError) as caught:
         parse(argv, {**MANIFEST, **environ})
     text = str(caught.value)

@@ -132,8 +132,8 @@ def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_
             nodes[name].process.wait(PATIENCE)
             until(partial(nodes[successor].happened, "stands_in"), f"{successor} stands in")
         nodes["b"].start()
-        until(lambda: nodes["b"].vip(V4)["stand_in_for"] == "a", "b stands in again")
-        until(lambda: not nodes["c"].vip(V4)["answering"], "c has handed over")
+        until(lambda: nodes["b"].vip(V4)["owner"] == "a", "b knows that a has the VIPs")
+        until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a", "c still stands in")
         assert ask_v6(client) == mac["a"]
         assert {name: len(node.happened("took_over")) for name, node in nodes.items()} == before
 

@@ -13,9 +13,8 @@ from tests.speaker.stories import Story
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "20"))
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
-SILENT = 1.5
-"""Longest time in seconds without an answer after each event.  A speaker hangs, and only one other watches
-it."""
+SILENT = 2.0
+"""Longest time in seconds without an answer after each event.  A speaker hangs twice in a row."""
 SHARED = 1.0
 """Longest time in seconds for which two nodes answer after each event, if packets are lost."""
 

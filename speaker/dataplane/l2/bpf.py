@@ -11,7 +11,7 @@ import heapq
 import itertools
 import socket
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
 _LOAD_BYTE, _LOAD_HALF, _LOAD_WORD, _RETURN = 0x30, 0x28, 0x20, 0x06
@@ -35,6 +35,8 @@ MAX_RANGES: Final = 32
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]
 """Sorted ranges of addresses: the first and the last value of the last 32 bits."""
+_Instruction: TypeAlias = tuple[int, int, str | None, str | None]
+"""Code, operand, jump if true, jump if false.  A jump is a label, or None for the next instruction."""
 
 
 def block(address: bytes) -> int:
@@ -83,22 +85,18 @@ def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) ->
     `new`, `deleted`: the types of the messages about routes.  `kind`, `protocols`: the type and the origins
     of the routes to keep.  The program keeps all other messages, and all answers to requests.
     """
-    drop = 8 + len(protocols)
-    accept = drop + 1
-    program = [
-        (_LOAD_HALF, 0, 0, 4),  # the message's type
-        (_EQUAL, 1, 0, _native(new)),
-        (_EQUAL, 0, accept - 3, _native(deleted)),
-        (_LOAD_HALF, 0, 0, 6),  # its flags
-        (_HAS_BIT, accept - 5, 0, _native(_MULTIPART)),
-        (_LOAD_BYTE, 0, 0, 23),  # the route's type
-        (_EQUAL, 0, drop - 7, kind),
-        (_LOAD_BYTE, 0, 0, 21),  # its origin
-        *((_EQUAL, accept - at - 1, 0, protocol) for at, protocol in enumerate(protocols, 8)),
-        (_RETURN, 0, 0, 0),
-        (_RETURN, 0, 0, _WHOLE),
+    code: list[_Instruction] = [
+        (_LOAD_HALF, 4, None, None),  # the message's type
+        (_EQUAL, _native(new), "route", None),
+        (_EQUAL, _native(deleted), "route", "take"),
+        (_LOAD_HALF, 6, None, None),  # its flags
+        (_HAS_BIT, _native(_MULTIPART), "take", None),
+        (_LOAD_BYTE, 23, None, None),  # the route's type
+        (_EQUAL, kind, None, "drop"),
+        (_LOAD_BYTE, 21, None, None),  # its origin
+        *((_EQUAL, protocol, "take", None) for protocol in protocols),
     ]
-    return b"".join(_INSTRUCTION.pack(*instruction) for instruction in program)
+    return _assemble(code, {"route": 3})
 
 
 def _native(number: int) -> int:
@@ -121,8 +119,7 @@ def _program(
     interfaces on top of its own interface.  It drops frames for other hosts.  The kernel marks a frame of an
     unknown VLAN in the same way.
     """
-    # Code, operand, jump if true, jump if false.  A jump is a label, or None for the next instruction.
-    code: list[tuple[int, int, str | None, str | None]] = [
+    code: list[_Instruction] = [
         (_LOAD_WORD, _INTERFACE, None, None),
         (_EQUAL, interface, None, "drop"),
         (_LOAD_WORD, _PACKET_TYPE, None, None),
@@ -145,14 +142,19 @@ def _program(
             code.append((_GREATER, last, next_range, "take"))
             labels[next_range] = len(code)
         labels[over] = len(code)
-    labels["drop"] = len(code)
-    code.append((_RETURN, 0, None, None))
-    labels["take"] = len(code)
-    code.append((_RETURN, _WHOLE, None, None))
+    return _assemble(code, labels)
 
+
+def _assemble(code: Sequence[_Instruction], labels: Mapping[str, int]) -> bytes:
+    """Return a program that ends at one of the labels `drop` and `take`, which this function adds.
+
+    `labels`: the number of the instruction at each other label.
+    """
+    ends: list[_Instruction] = [(_RETURN, 0, None, None), (_RETURN, _WHOLE, None, None)]
+    at = {**labels, "drop": len(code), "take": len(code) + 1}
     return b"".join(
-        _INSTRUCTION.pack(op, *(labels[to] - at - 1 if to else 0 for to in (if_true, if_false)), operand)
-        for at, (op, operand, if_true, if_false) in enumerate(code)
+        _INSTRUCTION.pack(op, *(at[to] - here - 1 if to else 0 for to in (if_true, if_false)), operand)
+        for here, (op, operand, if_true, if_false) in enumerate((*code, *ends))
     )
 
 

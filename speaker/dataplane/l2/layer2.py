@@ -121,7 +121,7 @@ class Layer2:
     def set_vips(self, addresses: Iterable[bytes]) -> None:
         """Set all VIPs of the cluster.  The driver reports when other senders use them."""
         wanted = set(addresses)
-        self._vips.difference_update(self._vips - wanted)
+        self._vips.clear()  # `AnswerTables.vips` is this object
         self._vips.update(wanted)
         for address in [
             known for known in self.counters if known not in wanted and known not in self._answered

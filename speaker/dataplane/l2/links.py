@@ -19,12 +19,9 @@ from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
 
 from crier.ops import go_regexp
-from speaker.dataplane.l2 import netlink
 from speaker.dataplane.l2.netlink import (
     AddressGone,
     AddressSeen,
-    DumpDone,
-    DumpInterrupted,
     LinkGone,
     LinkSeen,
     NetlinkMessage,
@@ -303,75 +300,6 @@ class LinkTable:
             seen.address for seen in self._addresses.get(index, {}).values() if not seen.flags & unusable
         )
         return min(filter(_is_link_local, addresses), default=b"")
-
-
-class LinkFollower:
-    """Keeps a `LinkTable` up to date.  Does no I/O.
-
-    It requests a dump, applies the kernel's events, and requests another dump if events were lost.
-    """
-
-    def __init__(self, table: LinkTable) -> None:
-        self._table = table
-        self._sequence = 0
-        self._links_asked = self._addresses_asked = 0
-        """Sequence numbers of the requests that are not answered completely; 0 if there is none."""
-        self._interrupted = False
-        """True if something changed during the answer that arrives now."""
-        self.has_lost_events = False
-        """True if a new dump is necessary.  The kernel drops further events, without saying so, until the
-        socket is empty.  So call `ask` when all waiting messages have been read."""
-
-    @property
-    def synced(self) -> bool:
-        """Return whether the table is complete."""
-        asked = self._links_asked or self._addresses_asked
-        return self._sequence > 0 and not asked and not self.has_lost_events
-
-    def lose_events(self) -> None:
-        """Record that events were lost.  Answers to earlier requests do not matter any more."""
-        self.has_lost_events = True
-        self._links_asked = self._addresses_asked = 0
-
-    def ask(self) -> bytes:
-        """Return the request that starts a new dump."""
-        self._table.begin_dump()
-        self.has_lost_events = self._interrupted = False
-        self._links_asked, self._addresses_asked = self._next(), 0
-        return netlink.ask_links(self._links_asked)
-
-    def handle(self, datagram: bytes) -> bytes | None:
-        """Apply the kernel's messages.  Return the next request to send, or None.
-
-        Raises BadNetlink if a message is invalid.
-        """
-        request: bytes | None = None
-        for message in netlink.decode(datagram):
-            match message:
-                case DumpInterrupted(sequence) if self._is_asked(sequence):
-                    self._interrupted = True
-                case DumpDone(sequence, intact) if self._is_asked(sequence):
-                    request = self._done(intact and not self._interrupted)
-                case _:
-                    self._table.handle(message)
-        return request
-
-    def _is_asked(self, sequence: int) -> bool:
-        return sequence > 0 and sequence in (self._links_asked, self._addresses_asked)
-
-    def _done(self, intact: bool) -> bytes | None:
-        if not intact:
-            return self.ask()
-        if self._links_asked:
-            self._links_asked, self._addresses_asked = 0, self._next()
-            return netlink.ask_addresses(self._addresses_asked)
-        self._addresses_asked = 0
-        self._table.end_dump()
-        return None
-
-    def _next(self) -> int:
-        self._sequence += 1
-        return self._sequence
 
 
 def _complete(link: LinkSeen, known: LinkSeen | None) -> LinkSeen:
