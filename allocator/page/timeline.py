@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from itertools import pairwise
 from typing import Final
 
 from crier.inspect.overview import Overview
@@ -111,30 +110,42 @@ def _bar(
 
 
 def find_announcements(overview: Overview, now: float) -> dict[str, list[Announcement]]:
-    """Return who served each layer 2 Service that moved, or that no node served, within the last hour."""
-    changes: dict[str, dict[float, str]] = {}
-    """For each Service, the node that served it from a time on."""
+    """Return who served each layer 2 Service that moved, or that no node served, within the last hour.
+
+    Events have whole seconds.  So an announcement or an outage can begin and end at the same time.
+    """
+    rows: dict[str, list[Announcement]] = {}
     for move in reversed(overview.moves):
         at = _parse(move.at)
         if move.protocol == "layer2" and now - HOUR <= at <= now:
-            changes.setdefault(move.service, {})[at] = move.node
+            row = rows.setdefault(move.service, [])
+            if row:
+                row[-1] = replace(row[-1], end=at)
+            row.append(Announcement(move.node, at, now))
     owners = {service: vip.owner for vip in overview.vips if vip.owner for service in vip.services}
     for outage in overview.outages:
-        begin, end = _parse(outage.begin), min(now, _parse(outage.end) if outage.end else now)
+        begin, end = _parse(outage.begin), _parse(outage.end) if outage.end else now
         if end >= now - HOUR and begin <= now:
-            known = changes.get(outage.service) or {now - HOUR: owners.get(outage.service) or "?"}
-            after = next((node for at, node in reversed(known.items()) if at <= end), "?")
-            others = {at: node for at, node in known.items() if not begin <= at <= end}
-            changes[outage.service] = dict(sorted({**others, end: after, begin: NONE}.items()))
-    rows = {
-        service: [
-            Announcement(node, begin, end)
-            for (begin, node), (end, _) in pairwise([*row.items(), (now, NONE)])
-            if begin < end
-        ]
-        for service, row in sorted(changes.items())[:MAX_SERVICES]
-    }
-    return {service: row for service, row in rows.items() if row}
+            before = rows.get(outage.service) or [
+                Announcement(owners.get(outage.service) or "?", now - HOUR, now)
+            ]
+            rows[outage.service] = list(_cut(before, Announcement(NONE, begin, min(end, now))))
+    return dict(sorted(rows.items())[:MAX_SERVICES])
+
+
+def _cut(row: Iterable[Announcement], outage: Announcement) -> Iterable[Announcement]:
+    """Yield the announcements with a gap for the outage."""
+    is_new = True
+    for each in row:
+        if is_new and outage.begin < each.end:
+            if each.begin < outage.begin:
+                yield replace(each, end=outage.begin)
+            yield outage
+            is_new = False
+        if each.end <= outage.begin:
+            yield each
+        elif each.end > outage.end:
+            yield replace(each, begin=max(each.begin, outage.end))
 
 
 def _grid(begin: float, now: float, height: int, scale: float, size: Size) -> str:
@@ -156,7 +167,7 @@ def _parse(at: str) -> float:
     """Return the Unix time; 0 if the text is invalid."""
     try:
         return parse_time(at)
-    except (ValueError, OverflowError):
+    except ValueError:
         return 0.0
 
 
