@@ -110,7 +110,7 @@ def _parse_former(text: str) -> dict[Address, float]:
     former: dict[Address, float] = {}
     for entry in text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]:
         address, _, lost_at = entry.partition("=")
-        with suppress(ValueError, OverflowError):
+        with suppress(ValueError):
             former[parse_address(address)] = parse_time(lost_at)
     return former
 

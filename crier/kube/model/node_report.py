@@ -83,7 +83,7 @@ def _parse(text: str) -> dict[str, float]:
         node, _, time = entry.partition("=")
         try:
             down[node] = parse_time(time)
-        except (ValueError, OverflowError):
+        except ValueError:
             shown = entry[:80]
             raise DecodeError(f"metadata.annotations[{ANNOTATION}]: {shown!r} is not NODE=TIME") from None
     return down

@@ -16,6 +16,9 @@ def format_micro_time(at: float) -> str:
 
 
 def parse_time(text: str) -> float:
-    """Return the Unix time.  A text without a time zone is in UTC.  Raises ValueError or OverflowError."""
+    """Return the Unix time.  A text without a time zone is in UTC.  Raises ValueError."""
     at = datetime.fromisoformat(text)
-    return (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
+    try:
+        return (at.astimezone(UTC) if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
+    except OverflowError:  # `format_time` could not write it again
+        raise ValueError(f"{text!r} is not in the years 1 to 9999 in UTC") from None
