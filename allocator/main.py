@@ -27,7 +27,10 @@ from crier.ops.tls import Tls
 
 log = logs.get(__name__)
 
-PROBES: Final = ("/healthz", "/readyz")
+PROBES: Final[dict[str, Handler]] = {
+    "/healthz": lambda: Response.text("ok"),
+    "/readyz": lambda: Response.text("ok"),
+}
 LOCAL: Final = ("127.0.0.1", "::1", "::ffff:127.0.0.1")
 HINT: Final = Response.text(
     "only for `kubectl port-forward deployment/controller 17472`, or with a token that may get this path\n",
@@ -71,7 +74,7 @@ async def run(api: Api, settings: Settings) -> None:
         failover = PodFailover(api.with_patience(SHORT_PATIENCE), settings)
     terms = Terms(api, settings, failover=failover)
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
-    routes = documents | {path: lambda: Response.text("ok") for path in PROBES}
+    routes = documents | PROBES
     if settings.status_page:
         routes |= page.routes(api, settings.namespace, __version__, lambda: terms.services)
     log.info("starting", version=__version__, namespace=settings.namespace, lb_class=settings.lb_class)

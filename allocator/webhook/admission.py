@@ -61,7 +61,7 @@ class Rule:
     find_problems: Callable[[Sequence[Any], ExistingObjects], Sequence[str]]
     """Checks all objects of this kind, together with existing objects of other kinds."""
     needs: tuple[Resource, ...]
-    """The kinds whose existing objects `check` needs."""
+    """The kinds whose existing objects `find_problems` needs."""
     operations: tuple[str, ...] = ("CREATE", "UPDATE")
 
 

@@ -34,6 +34,7 @@ def test_a_repeated_event_is_counted() -> None:
     other = news.offer(ABOUT, "Warning", "Bad", "it is not", 102.0)
     assert first is not None
     assert second is not None
+    assert first.count == 1
     assert (second.name, second.count, second.at) == (first.name, 2, 101.0)
     assert other is not None
     assert (other.name != first.name, other.count) == (True, 1)
@@ -51,6 +52,7 @@ def test_an_old_event_is_created_again() -> None:
     assert first is not None
     assert later is not None
     assert first.name != later.name
+    assert later.count == 1
 
 
 def test_events_of_one_object_are_limited() -> None:
