@@ -14,7 +14,7 @@ from tests.cli.builders import pod
 @pytest.mark.parametrize(
     "text",
     [
-        "http://somebody:abcdefghijkl@proxy:3128",
+        "http://somebody:abcdefghijkl@proxy:3128", "redis://:abcdefghijkl@cache:6379",
         "Authorization: Bearer abcdefghijkl", "token=abcdefghijkl", '"password": "abcdefghijkl"',
         "-----BEGIN EC PRIVATE KEY-----\nabcdefghijkl\n-----END EC PRIVATE KEY-----",
     ],
