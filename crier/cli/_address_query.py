@@ -108,10 +108,9 @@ class AddressQuery:
 async def receive(sock: socket.socket) -> bytes:
     """Return the next frame from a packet socket."""
     while True:
-        try:
+        await trio.lowlevel.wait_readable(sock)  # also if a frame waits, or a flood would prevent timeouts
+        with suppress(BlockingIOError):
             return sock.recv(MAX_FRAME)
-        except BlockingIOError:
-            await trio.lowlevel.wait_readable(sock)
 
 
 def hardware_address(interface: str) -> bytes:
