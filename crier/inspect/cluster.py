@@ -129,6 +129,16 @@ class ClusterState:
         return {speaker.node: speaker.host for speaker in self.speakers if speaker.host}
 
     @property
+    def macs(self) -> set[str]:
+        """The hardware addresses of the nodes."""
+        return {each.mac for host in self.hosts.values() for each in host.interfaces if each.mac}
+
+    @property
+    def routers(self) -> dict[str, str]:
+        """The addresses of the nodes' routers, by hardware address."""
+        return {route.gateway_mac: route.gateway for host in self.hosts.values() for route in host.routes}
+
+    @property
     def members(self) -> list[tuple[str, SpeakerMember]]:
         """The members of the gossip cluster, each with the node whose speaker reports it."""
         return [(node, member) for node, document in self.documents.items() for member in document.members]

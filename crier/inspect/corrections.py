@@ -76,6 +76,8 @@ def find_controller_fault(cluster: ClusterState) -> tuple[str, str] | None:
 
 def explain_waiting(cluster: ClusterState) -> tuple[str, str]:
     """Return why a Service has no address although no controller has refused one, and the remedy."""
+    if reason := cluster.gaps.get("pods"):
+        return f"the controller could not be asked: {reason}", "read its Events: crier events"
     return find_controller_fault(cluster) or (
         "the controller has not allocated one",
         f"read its log: kubectl -n {cluster.namespace} logs {_find_leader(cluster)}",

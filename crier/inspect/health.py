@@ -245,22 +245,24 @@ def _find_conflict(seen: Observations) -> Verdict | None:
         )
     for node, report in seen.reports.items():
         if mac := report.claimed_by:
-            cause = _other_host(seen, mac)
+            cause = other_host(mac, seen.routers)
             note = f"{cause.about.removeprefix('host ')} uses it, too, as {node} reports"
             return Verdict("conflict", note, cause)
     return None
 
 
-def _other_host(seen: Observations, mac: str) -> Cause:
-    if router := seen.routers.get(mac):
+def other_host(mac: str, routers: Mapping[str, str]) -> Cause:
+    """Return the cause for a host that is no node, but answers for VIPs.  `routers`: see `Observations`."""
+    if router := routers.get(mac):
         remedy = (
             "turn off proxy ARP on its interface to the nodes "
             "(Linux: sysctl net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
         )
         return Cause(f"router {router} ({mac})", "it answers for addresses of Services", remedy, DUPLICATES)
     remedy = (
-        "find it in the MAC table of the switch and change its address; if it is a router, turn off proxy "
-        "ARP; if it is another load balancer or cluster, give it other addresses"
+        "find it in the MAC table of the switch and change its address, or remove the address from the pool; "
+        "if it is a router, turn off proxy ARP; if it is another load balancer or cluster, give it other "
+        "addresses"
     )
     return Cause(f"host {mac}", "it uses addresses of Services", remedy, DUPLICATES)
 
@@ -323,9 +325,10 @@ def _explain_faults(
     askers = ", ".join(sorted(faults))
     hosts = sorted({host for node in faults for host in seen.reports[node].answered_by} - expected)
     if hosts:
-        note = f"{hosts[0]} answers, too, as {askers} reports"
+        host = other_host(hosts[0], seen.routers)
+        note = f"{host.about.removeprefix('host ')} answers, too, as {askers} reports"
         if ":" in hosts[0]:
-            return Verdict("anomaly", note, _other_host(seen, hosts[0]))
+            return Verdict("anomaly", note, host)
         remedy = (
             "find the interface that has it; if this is kube-ipvs0, set strictARP of kube-proxy; on "
             f"{hosts[0]}: ip address show to {seen.address}"

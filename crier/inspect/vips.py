@@ -74,8 +74,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
     obstacles: dict[str, Cause] = {}
     slices = group_by_service(cluster.slices)
     index, has_slices = pool_index(cluster), "endpointslices" not in cluster.gaps and bool(cluster.slices)
-    macs = {each.mac for host in cluster.hosts.values() for each in host.interfaces if each.mac}
-    routers = {route.gateway_mac: route.gateway for host in cluster.hosts.values() for route in host.routes}
+    macs, routers = cluster.macs, cluster.routers
     for speaker in cluster.speakers:
         if speaker.document is None:
             continue

@@ -406,6 +406,27 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
         assert words in check.advice
 
 
+@pytest.mark.parametrize("hosts", [(MAC,), ("iris1", MAC)])
+def test_one_answer_of_another_host_is_enough(hosts: tuple[str, ...]) -> None:
+    """A speaker reports an anomaly only after the second query, and `crier doctor` lets it send one."""
+    check = only(examine(with_report(cluster(), answered_by=hosts)), "duplicates")
+    assert (check.state, check.text) == ("fail", f"{WEB}: host {MAC}: it uses addresses of Services")
+    assert "remove the address from the pool" in check.advice
+
+
+def test_a_router_that_answers_queries_is_named() -> None:
+    state = with_host(cluster(), "iris2", routes=routes(LAN))
+    state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
+    check = only(examine(state), "duplicates")
+    assert check.text == f"{WEB}: router 10.20.30.254 ({MAC}) answers, too, as iris1 reports"
+
+
+def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:
+    state = cluster({"web": ()}, speakers=(), controllers=(), gaps={"pods": "forbidden"})
+    check = only(examine(state), "services")
+    assert check.text == "default/web: has no address: the controller could not be asked: forbidden"
+
+
 def test_a_node_that_answers_is_no_other_host() -> None:
     """Without gossip, speakers do not know each other's hardware addresses."""
     state = with_host(cluster(), "iris2", interfaces=(SpeakerInterface("eth0", True, MAC),))

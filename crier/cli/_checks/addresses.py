@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from crier.cli._checks.result import Check, some
 from crier.inspect.cluster import ClusterState
-from crier.inspect.health import DUPLICATES, Cause, free_address
+from crier.inspect.health import DUPLICATES, Cause, free_address, other_host
 from crier.inspect.overwritten import REMEDY, find_overwritten
 from crier.inspect.problems import pending_services
 from crier.inspect.vips import VipLine, pool_index, vip_lines
@@ -23,7 +23,9 @@ def check_addresses(cluster: ClusterState) -> Iterator[Check]:
         return
     pending = [Check("services", "fail", str(each), each.remedy) for each in pending_services(cluster)]
     yield from pending or [Check("services", "ok", "every Service of type LoadBalancer has an address")]
-    found = [*_check_answers(vip_lines(cluster)), *_check_pools(cluster), *_check_unshared(cluster)]
+    vips = vip_lines(cluster)
+    found = [*_check_answers(vips), *_check_other_hosts(cluster, vips)]
+    found += [*_check_pools(cluster), *_check_unshared(cluster)]
     if not cluster.documents:
         found.append(Check(DUPLICATES, "skipped", "no speaker reported other hosts on the LAN"))
     yield from found
@@ -47,6 +49,25 @@ def _check_answers(vips: tuple[VipLine, ...]) -> Iterator[Check]:
         yield Check("answers", "skipped", f"nothing shows whether {some(unknown)} works")
     elif vips and not causes:
         yield Check("answers", "ok", "every address is answered by its owner alone")
+
+
+def _check_other_hosts(cluster: ClusterState, vips: tuple[VipLine, ...]) -> Iterator[Check]:
+    """Find the hosts that answer for VIPs, and that `_check_answers` does not name.
+
+    The health of a VIP has only one cause, and it changes only after the second query with a wrong answer.
+    """
+    causes = {vip.address: vip.cause for vip in vips}
+    nodes, routers = cluster.macs, cluster.routers  # speakers without gossip know no names of nodes
+    hosts: dict[Cause, list[str]] = {}
+    for document in cluster.documents.values():
+        for vip in document.vips:
+            for mac in (vip.claimed_by, *vip.answered_by):
+                if ":" in mac and mac not in nodes:
+                    host = other_host(mac, routers)
+                    if vip.address in causes and causes[vip.address] != host:
+                        hosts.setdefault(host, []).append(vip.address)
+    for host, addresses in hosts.items():
+        yield Check(DUPLICATES, "fail", f"{some(addresses)}: {host.about}: {host.text}", host.remedy)
 
 
 def _check_pools(cluster: ClusterState) -> Iterator[Check]:

@@ -64,7 +64,7 @@ def check_network_policies(cluster: ClusterState, policies: Iterable[NetworkPoli
     closed: dict[tuple[str, ...], list[str]] = {}
     for key, service in sorted(cluster.services.items()):
         if service.is_load_balancer and service.selector:
-            selecting = [
+            selecting = [  # those that select all its pods, as far as its own selector shows
                 policy
                 for policy, pods in restricting
                 if policy.metadata.namespace == service.namespace and pods.matches(service.selector)
