@@ -27,6 +27,7 @@ from crier.inspect.history import moves
 from crier.inspect.obstacles import add_command, explain_endpoints, find_cause
 from crier.inspect.overwritten import REMEDY as OVERWRITTEN_REMEDY
 from crier.inspect.overwritten import find_overwritten
+from crier.inspect.problems import BALANCING_REMEDY, find_unbalanced
 from crier.inspect.vips import VipLine, pool_index, read_kube_proxies, vip_lines
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.service import Service
@@ -188,7 +189,7 @@ def explain(
         steps += _explain_gossip(cluster, nodes, election.speakers.away)
         steps += _explain_answers(vips)
         steps += _explain_kube_proxy(cluster, vips)
-        steps += _explain_shares(nodes)
+        steps += _explain_shares(cluster, nodes)
         steps += _explain_lan(answers)
         serving = {node for vip in vips for node in (vip.owner, *vip.answering, *vip.bgp_nodes)}
         found = find_about(checks, (service.key, *addresses, *serving))
@@ -472,10 +473,14 @@ def _explain_kube_proxy(cluster: ClusterState, vips: tuple[VipLine, ...]) -> Ite
                     yield Step("port", "ok", f"{vip.address}: {speaker.node} {text} {', '.join(ports)}")
 
 
-def _explain_shares(nodes: tuple[NodeRole, ...]) -> Iterator[Step]:
-    """Say which nodes serve the connections, if layer 2 balancing is on."""
+def _explain_shares(cluster: ClusterState, nodes: tuple[NodeRole, ...]) -> Iterator[Step]:
+    """Say which nodes serve the connections, and why other candidates do not, if layer 2 balancing is on."""
     if shares := [f"{node.node} {node.share:.0%}" for node in nodes if node.share]:
         yield Step("balancing", "ok", f"connections go to {', '.join(shares)}")
+    candidates = {node.node for node in nodes if node.rank}
+    for name, text in find_unbalanced(cluster).items():
+        if name in candidates:
+            yield Step("balancing", "warn", f"{name} {text}", BALANCING_REMEDY)
 
 
 def _explain_lan(answers: tuple[Answer, ...]) -> Iterator[Step]:

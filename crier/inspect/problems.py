@@ -49,6 +49,7 @@ MAX_GOSSIP_CAUSES: Final = 10
 """Largest number of causes for missing gossip.  If all nodes are cut off, the others say nothing new."""
 JOIN_TIME: Final = 30.0
 """Seconds after its start until a speaker must reach the others."""
+BALANCING_REMEDY: Final = "docs/operating.md, section Balancing does not work, says what a node needs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ def find_problems(
         *_configuration_problems(cluster),
         *pending,
         *_node_problems(cluster, nodes),
+        *_balancing_problems(cluster),
         *_controller_problems(cluster, pending),
         *_uneven(cluster, vips, nodes),
     ]
@@ -113,7 +115,7 @@ def _address_problems(cluster: ClusterState, vips: Iterable[VipLine]) -> Iterato
     found: dict[Cause, list[VipLine]] = {}
     blamed: dict[str, Cause] = {}
     """Nodes without gossip, for each of which several nodes can answer for a VIP."""
-    for names, cause in find_gossip_causes(cluster):
+    for names, cause in _find_gossip_causes(cluster):
         found[cause] = []
         blamed.update(dict.fromkeys(names, cause))
     kube_proxies = read_kube_proxies(cluster)
@@ -152,7 +154,7 @@ def _describe(cause: Cause, vips: Sequence[VipLine]) -> Problem:
     return Problem(severity, about, text, cause.remedy, tuple(vip.address for vip in vips), cause.check)
 
 
-def find_gossip_causes(cluster: ClusterState) -> Iterator[tuple[tuple[str, ...], Cause]]:
+def _find_gossip_causes(cluster: ClusterState) -> Iterator[tuple[tuple[str, ...], Cause]]:
     """Yield the nodes whose speakers run but do not reach others by gossip, and why.
 
     A node that reaches no other one is one cause, although all others miss it, too.
@@ -250,6 +252,26 @@ def _node_problems(cluster: ClusterState, nodes: Sequence[NodeLine]) -> Iterator
     for name, text in cluster.down_nodes.items():
         remedy = "let the other nodes reach it again" if name in responding else "check its power and network"
         yield Problem("warning", name, text, remedy)
+
+
+def find_unbalanced(cluster: ClusterState) -> dict[str, str]:
+    """Return the nodes that take no part in layer 2 balancing, and why.  There are none if it is off."""
+    states = {node: document.balancing for node, document in cluster.documents.items()}
+    if not any(state.enabled for state in states.values()):
+        return {}
+    return {
+        node: f"gets connections only for its own addresses: {why}"
+        for node, state in states.items()
+        if (why := state.problem if state.enabled else "its speaker runs without --balance")
+    }
+
+
+def _balancing_problems(cluster: ClusterState) -> Iterator[Problem]:
+    nodes: dict[str, list[str]] = {}
+    for node, text in find_unbalanced(cluster).items():
+        nodes.setdefault(text, []).append(node)
+    for text, names in nodes.items():
+        yield Problem("warning", some(names), text, BALANCING_REMEDY)
 
 
 def _session_problems(cluster: ClusterState, nodes: Iterable[NodeLine]) -> Iterator[tuple[str, Problem]]:

@@ -16,7 +16,7 @@ from crier.cli._verify.objects import Target
 from crier.cli._verify.reports import Report, VipReport, parse_log
 from crier.cli._verify.stage import Stage as VerifyStage
 from crier.cli.why import explain
-from crier.inspect.speaker_documents import BgpPlacement, ServicePlacement, WhyDocument
+from crier.inspect.speaker_documents import BgpPlacement, DataPlaneStatus, ServicePlacement, WhyDocument
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists
 from crier.kube.model.wire import decode_meta
@@ -95,6 +95,26 @@ def test_speakers_that_do_not_answer_or_do_not_reach_each_other() -> None:
         "fail", "the speaker on iris2 does not answer: no answer within 8 s",
     )  # fmt: skip
     assert "describe pod speaker-iris2" in check.advice
+
+
+@pytest.mark.parametrize("has_joined", [False, True])
+def test_speakers_that_have_just_started_must_reach_each_other(has_joined: bool) -> None:
+    """Users run `crier verify` right after the installation.  A speaker that never joined is no member."""
+    state = cluster()
+    first, *others = state.speakers
+    assert first.document
+    *members, last = first.document.members
+    members += [msgspec.structs.replace(last, reachable=False)] if has_joined else []
+    young = DataPlaneStatus(uptime=10.0)
+    document = msgspec.structs.replace(first.document, members=tuple(members), dataplane=young)
+    (check,) = findings.check_speakers(replace(state, speakers=(replace(first, document=document), *others)))
+    assert (check.state, check.text) == ("fail", "iris1 does not reach iris3 by gossip")
+
+
+@pytest.mark.parametrize("created", [None, "", "yesterday"])
+def test_a_namespace_of_unknown_age_is_kept(created: str | None) -> None:
+    assert not objects.is_left_over(created, time.time())
+    assert objects.is_left_over("2020-01-01T00:00:00Z", time.time())
 
 
 def test_the_reason_for_a_missing_announcement_is_that_of_crier_why() -> None:

@@ -10,6 +10,7 @@ from crier.inspect.bgp_routes import session_problem
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.corrections import find_controller_fault
 from crier.inspect.health import split_remedy
+from crier.inspect.problems import BALANCING_REMEDY, find_unbalanced
 from crier.kube.model.timestamps import format_time
 
 START_TIME: Final = 120.0
@@ -36,7 +37,7 @@ def check_programs(cluster: ClusterState) -> Iterator[Check]:
         yield Check("speakers", "fail", text, "install Crier, or select its namespace with -n")
         return
     yield from _check_speakers(cluster)
-    yield from _check_balancing(cluster)
+    yield from check_balancing(cluster)
     yield from _check_bgp(cluster)
 
 
@@ -95,20 +96,13 @@ def _is_starting(speaker: Speaker, cluster: ClusterState) -> bool:
     return pod.terminating or (not pod.ready and is_young and pod.restarts <= MAX_RESTARTS)
 
 
-def _check_balancing(cluster: ClusterState) -> Iterator[Check]:
+def check_balancing(cluster: ClusterState) -> Iterator[Check]:
     """Check that all nodes take part in layer 2 balancing, if one does."""
-    states = {node: document.balancing for node, document in cluster.documents.items()}
-    if not any(state.enabled for state in states.values()):
-        return
-    for node, state in states.items():
-        text = state.problem if state.enabled else "its speaker runs without --balance"
-        if text:
-            yield Check(
-                "balancing", "warn", f"{node} gets connections only for its own addresses: {text}",
-                "docs/operating.md, section Balancing, says what a node needs",
-            )  # fmt: skip
-    if all(state.enabled and not state.problem for state in states.values()):
-        yield Check("balancing", "ok", f"all {len(states)} nodes serve every address")
+    unbalanced, documents = find_unbalanced(cluster), cluster.documents
+    for node, text in unbalanced.items():
+        yield Check("balancing", "warn", f"{node} {text}", BALANCING_REMEDY)
+    if not unbalanced and any(document.balancing.enabled for document in documents.values()):
+        yield Check("balancing", "ok", f"all {len(documents)} nodes serve every address")
 
 
 def _check_bgp(cluster: ClusterState) -> Iterator[Check]:

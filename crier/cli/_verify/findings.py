@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from crier.cli._checks import Check
+from crier.cli._checks.programs import check_balancing
 from crier.cli._checks.result import some
 from crier.cli._drain_routes import Announcements
 from crier.cli._verify.objects import Target
 from crier.cli._verify.reports import Report, VipReport
 from crier.cli.why import Explanation
 from crier.inspect.cluster import ClusterState
-from crier.inspect.problems import find_gossip_causes
 
 GUIDE: Final = "docs/operating.md"
 NO_CONNECTION: Final = VipReport(error="no report")
@@ -50,7 +50,7 @@ class CheckedVip:
 
 
 def check_speakers(cluster: ClusterState) -> Iterator[Check]:
-    """Check that each speaker answers and reaches the others."""
+    """Check that each speaker answers and reaches the others, and takes part in balancing if one does."""
     if not cluster.speakers:
         yield Check("speakers", "fail", "there is no speaker pod", "install Crier (docs/installation.md)")
     silent = [speaker for speaker in cluster.speakers if speaker.error]
@@ -58,10 +58,17 @@ def check_speakers(cluster: ClusterState) -> Iterator[Check]:
         text = f"the speaker on {speaker.node or speaker.pod.name} does not answer: {speaker.error}"
         advice = f"find out why: kubectl -n {cluster.namespace} describe pod {speaker.pod.name}"
         yield Check("speakers", "fail", text, advice)
-    split = [cause for _, cause in find_gossip_causes(cluster)]
-    yield from (Check("speakers", "fail", f"{each.about}: {each.text}", each.remedy) for each in split)
-    if cluster.documents and not silent and not split:
-        yield Check("speakers", "ok", f"all {len(cluster.documents)} answer and reach each other")
+    # `crier status` excuses speakers that have just started, but this check must prove that they work
+    documents, is_split = cluster.documents, False
+    for node, document in documents.items():
+        reachable = {member.name for member in document.members if member.reachable}
+        if document.members and (missing := sorted(documents.keys() - reachable - {node})):
+            is_split = True
+            advice = "open port 7946, TCP and UDP; if it is open, find out more: crier doctor"
+            yield Check("speakers", "fail", f"{node} does not reach {some(missing)} by gossip", advice)
+    if documents and not silent and not is_split:
+        yield Check("speakers", "ok", f"all {len(documents)} answer and reach each other")
+    yield from (check for check in check_balancing(cluster) if check.state != "ok")
 
 
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Check:

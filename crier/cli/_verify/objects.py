@@ -13,6 +13,7 @@ from crier.cli._verify.client import PORT
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
+from crier.kube.model.timestamps import parse_time
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABELS: Final = {MANAGED_BY: "crier-verify"}
@@ -80,6 +81,14 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
 def choose_name() -> str:
     """Return a name for the namespace of one run."""
     return NAMESPACE_PREFIX + "".join(random.choices(LETTERS, k=5))
+
+
+def is_left_over(created: str | None, now: float) -> bool:
+    """Return whether the run that created a namespace has ended.  If its age is unknown, it may go on."""
+    try:
+        return now - parse_time(created or "") >= LIFETIME
+    except (ValueError, OverflowError):
+        return False
 
 
 def is_ours(namespace: str) -> bool:

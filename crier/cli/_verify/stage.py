@@ -16,7 +16,6 @@ from crier.cli._verify.reports import parse_log
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import ApiError, Forbidden, Invalid, NotFound, Unavailable
 from crier.kube.model.service import Service
-from crier.kube.model.timestamps import parse_time
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import NAMESPACES, PODS, SERVICES, Resource
 
@@ -47,7 +46,7 @@ class Stage:
             for found in map(decode_meta, page.items):
                 if not objects.is_ours(found.name):
                     continue
-                if time.time() - parse_time(found.creation_timestamp or "") < objects.LIFETIME:
+                if not objects.is_left_over(found.creation_timestamp, time.time()):
                     self._say(
                         f"another run may still use the namespace {found.name}; if there is none, delete it: "
                         f"kubectl delete namespace {found.name}"
