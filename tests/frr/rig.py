@@ -5,12 +5,15 @@ They run on host 2 of the lab in tests/bgp_lite.
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import time
 from collections.abc import Callable, Sequence
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any
 
+import pytest
 import trio
 
 from bgp_lite.attributes import Path as RoutePath
@@ -35,6 +38,15 @@ class Speaker(FrrDaemons):
     def kill(self, daemon: str) -> None:
         self.processes[daemon].kill()
         self.processes[daemon].wait()
+
+    def lead_vtysh_here(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """Create a `vtysh` in `directory` that connects to these daemons."""
+        wrapper = directory / "vtysh"
+        directory.mkdir()
+        real = shutil.which("vtysh")
+        wrapper.write_text(f'#!/bin/sh\nexec {real} -N {self.host} "$@"\n')
+        wrapper.chmod(0o755)
+        monkeypatch.setenv("PATH", str(directory), prepend=":")
 
     @property
     def paths(self) -> FrrPaths:

@@ -12,7 +12,7 @@ import trio
 from bgp_lite.attributes import WELL_KNOWN, parse_community
 from bgp_lite.attributes import Path as RoutePath
 from crier.kube.model.bfdprofile import BfdProfile
-from speaker.controlplane.bgp.frr.backend import FrrBackend
+from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from tests.bgp_lite.rig import Bird, Frr, Rig, ip, rig
 from tests.frr.rig import Speaker, apply, paths, peer, session, until
 
@@ -255,3 +255,24 @@ async def test_unnumbered(lan: Rig, nursery: trio.Nursery) -> None:
     )
     apply(routers, [], {})
     await until(lambda: not frr.prefixes())
+
+
+async def test_vtysh_is_used_without_sockets(
+    lan: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, nursery: trio.Nursery
+) -> None:
+    """FRR accepts the configuration as a file, and then the changes."""
+    bird, us = Bird(lan, 1, extra="bfd on;"), Speaker(lan)
+    us.lead_vtysh_here(tmp_path / "bin", monkeypatch)
+    routers = FrrBackend(
+        FrrPaths(tmp_path / "nowhere", tmp_path / "frr.conf", tmp_path / "pid"), debounce=0.1
+    )
+    nursery.start_soon(routers.run)
+    peers = [peer(bfd=FAST, dual_stack=True)]
+    apply(routers, peers, paths("203.0.113.9/32", "2001:db8::9/128", path=COLOURED))
+    await until(lambda: bird.count() == 2 and "BGP.community: (65001,7)" in bird.routes())
+    apply(routers, peers, paths("203.0.113.10/32"))
+    await until(lambda: bird.count() == 1 and "203.0.113.10/32" in bird.routes())
+    assert "cannot be seen" in session(routers).last_error
+    apply(routers, [], {})
+    await until(lambda: bird.count() == 0)
+    await until(lambda: "crier-" not in us.show("show running-config"))

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
-from speaker.controlplane.bgp.frr.backend import FrrBackend
+from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from speaker.controlplane.bgp.frr.extras import (
     Line,
     attached_route_maps,
@@ -22,7 +22,7 @@ from speaker.controlplane.bgp.frr.extras import (
     sections,
 )
 from speaker.controlplane.bgp.frr.render import render
-from tests.bgp_lite.rig import Frr, rig
+from tests.bgp_lite.rig import Bird, Frr, rig
 from tests.frr.rig import Speaker, apply, paths, peer, session, until
 
 ROUTER, FAMILY = "router bgp 65001", "address-family ipv4 unicast"
@@ -183,4 +183,26 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(
         await until(lambda: session(routers).last_error == "")
         assert session(routers).since == since
         assert router.prefixes() >= {"203.0.113.9/32"}
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.netns
+@pytest.mark.e2e
+async def test_without_sockets_it_is_in_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
+) -> None:
+    with rig(tmp_path) as lan:
+        bird, us = Bird(lan, 1), Speaker(lan)
+        us.lead_vtysh_here(tmp_path / "bin", monkeypatch)
+        text = "router bgp 65001\n neighbor 10.9.0.1 advertisement-interval 3\n"
+        where = FrrPaths(tmp_path / "nowhere", tmp_path / "frr.conf", tmp_path / "pid")
+        routers = FrrBackend(where, debounce=0.1, extra_lines=lambda: text)
+        nursery.start_soon(routers.run)
+        apply(routers, [peer()], paths("203.0.113.9/32"))
+        await until(lambda: bird.count() == 1)
+        await until(lambda: "advertisement-interval 3" in us.show("show running-config"))
+        text = ""
+        apply(routers, [peer()], paths("203.0.113.9/32"))
+        await until(lambda: "advertisement-interval 3" not in us.show("show running-config"))
+        assert bird.count() == 1
         nursery.cancel_scope.cancel()

@@ -38,7 +38,7 @@ from speaker.controlplane.bgp.frr.changes import (
     changes,
     render_file,
 )
-from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver
+from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver, to_blocks
 from speaker.controlplane.bgp.frr.reload import Reload, ReloadError
 from speaker.controlplane.bgp.frr.render import NHT, Base, peer_id, render, vrf_of, without_password
 from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, parse_bgpd
@@ -200,7 +200,7 @@ class FrrBackend:
             except VtyError as problem:
                 self._record_problem(str(problem))
                 if not self._paths.socket(BGPD).exists():
-                    self._write_file()
+                    await self._write_file()
         if scope.cancelled_caught:
             log.warning("frr_close_timed_out", seconds=CLOSE_TIMEOUT)
         self._update_views()
@@ -436,12 +436,13 @@ class FrrBackend:
         """
         sent: tuple[object, ...] = ()
         retry_at = float("inf")
+        self._running = RunningConfig()
         while not self._paths.socket(BGPD).exists():
             if self._applied and not are_same(sent, (self._base, self._routes, self._extras.text)):
                 if sent:
                     await trio.sleep(self._debounce)  # wait for further changes
                 sent = (self._base, self._routes, self._extras.text)
-                failure = self._write_file()
+                failure = await self._write_file()
                 retry_at = trio.current_time() + RETRY if failure else float("inf")
                 self._problem = failure or (
                     f"{self._paths.socket(BGPD)} does not exist: FRR is configured by "
@@ -454,13 +455,21 @@ class FrrBackend:
             self._update_views()
             await self._wakeup.wait(trio.current_time() + POLL)
 
-    def _write_file(self) -> str:
+    async def _write_file(self) -> str:
         """Write the configuration file and let FRR read it.  Return the error, or ""."""
-        blocks = changes(RunningConfig(), build_config(self._base, self._routes))
+        base = self._base  # `apply` may replace it during the write
+        wanted = build_config(base, self._routes)
+        head = Block(ZEBRA, (), NHT)
+        undo, lines = self._extras.changes(base)
+        operators = self._extras.render(base)
         try:
-            self._reload.put(render_file([Block(ZEBRA, (), NHT), *blocks]) + self._extras.render(self._base))
+            await self._reload.put(
+                render_file([head, *changes(RunningConfig(), wanted)]) + operators,
+                render_file([head, *changes(self._running, wanted), *to_blocks(undo)]) + operators,
+            )
         except ReloadError as problem:
             log.warning("frr_not_configured", why=problem)
             return str(problem)
-        self._extras.record_sent(self._base)
+        self._running = after_changes(self._running, wanted)
+        self._extras.record_sent(lines)
         return ""

@@ -43,8 +43,10 @@ class ExtrasDriver:
         """Replace the text.  FRR gets it with the next `send`."""
         self.text, self._lines = text, parse(text)
 
-    def _find_wanted(self, base: Base) -> tuple[Line, ...]:
-        return (*self._lines, *attached_route_maps(self._lines, base))
+    def changes(self, base: Base) -> tuple[tuple[Line, ...], tuple[Line, ...]]:
+        """Return the lines that undo the old text, and those of the new one."""
+        wanted = (*self._lines, *attached_route_maps(self._lines, base))
+        return undo_lines(self._sent, wanted, base), wanted
 
     def render(self, base: Base) -> str:
         """Return the text for a frr.conf file, as the operator wrote it."""
@@ -52,17 +54,16 @@ class ExtrasDriver:
             return ""
         return f"{self.text}\n{render_lines(to_blocks(attached_route_maps(self._lines, base)))}"
 
-    def record_sent(self, base: Base) -> None:
-        """Record that FRR has got the text in a file.  The next `send` takes back what is no longer in it."""
-        self._sent = self._find_wanted(base)
+    def record_sent(self, lines: tuple[Line, ...]) -> None:
+        """Record that FRR has got these lines, for the next `changes`."""
+        self._sent = lines
 
     async def send(self, base: Base) -> None:
         """Send the changes to all daemons.  Each daemon accepts only the lines that it knows.
 
         Raises VtyError.
         """
-        wanted = self._find_wanted(base)
-        undo = undo_lines(self._sent, wanted, base)
+        undo, wanted = self.changes(base)
         if not self._sent and not wanted:
             return
         faults: list[str] = []

@@ -1,14 +1,21 @@
-"""Configures FRR with a frr.conf file and MetalLB's reloader, where FRR's vty sockets are not available."""
+"""Configures FRR with a frr.conf file, for nodes where its vty sockets are not available."""
 
 from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
+import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import trio
+
+VTYSH_TIMEOUT: Final = 60.0
+"""Longest time of `vtysh -f` in seconds."""
+_MAX_OUTPUT: Final = 512
 _PID: Final = re.compile(r"\s*([1-9]\d{0,9})\s*")
 _STATUS: Final = re.compile(r"\s*(\d{1,12}) (success|failure)\s*")
 
@@ -19,7 +26,7 @@ class ReloadError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """Applies a configuration file to FRR with MetalLB's reloader."""
+    """Applies a configuration file to FRR, with MetalLB's reloader if it runs, otherwise with vtysh."""
 
     config_file: Path
     pid_file: Path
@@ -40,12 +47,19 @@ class Reload:
             return ""
         return "FRR's reloader could not apply the configuration; see its log"
 
-    def put(self, text: str) -> None:
-        """Write the configuration file, and let FRR read it.  Raises ReloadError."""
-        if not self.has_reloader:
-            raise ReloadError(f"there is neither an FRR socket nor {self.pid_file}")
-        self._write(text)
-        self._signal()
+    async def put(self, whole: str, difference: str) -> None:
+        """Write the configuration file, and let FRR read it.  Raises ReloadError.
+
+        `whole`: the whole configuration, for MetalLB's reloader.  `difference`: only the changes, for vtysh.
+        """
+        if self.has_reloader:
+            self._write(whole)
+            self._signal()
+        elif shutil.which("vtysh"):
+            self._write(difference)
+            await self._vtysh()
+        else:
+            raise ReloadError(f"there is neither an FRR socket, nor {self.pid_file}, nor vtysh")
 
     def _write(self, text: str) -> None:
         """Replace the file in one step.  Only its owner may read it, because it contains passwords."""
@@ -66,3 +80,18 @@ class Reload:
             os.kill(int(match[1]), signal.SIGHUP)
         except (OSError, OverflowError) as problem:
             raise ReloadError(f"{self.pid_file}: {problem}") from None
+
+    async def _vtysh(self) -> None:
+        command = ["vtysh", "-f", str(self.config_file)]
+        try:
+            with trio.fail_after(VTYSH_TIMEOUT):
+                done = await trio.run_process(
+                    command, check=False, stdout=subprocess.DEVNULL, capture_stderr=True
+                )
+        except (OSError, trio.TooSlowError) as problem:
+            raise ReloadError(f"vtysh: {problem or 'no end within a minute'}") from None
+        if done.returncode != 0:
+            # vtysh prints the invalid lines, which may contain a password.  Report their numbers only.
+            lines = re.findall(rb"line (\d+)", done.stderr)[:10]
+            where = b", ".join(lines).decode("ascii") or "none named"
+            raise ReloadError(f"vtysh ended with {done.returncode}; invalid lines: {where}"[:_MAX_OUTPUT])
