@@ -13,9 +13,10 @@ def find_family(address: str) -> int:
 
 async def connect(address: str, port: int, timeout: float) -> OSError | None:
     """Return None if a TCP port accepts a connection within `timeout` seconds, otherwise the error."""
-    with trio.move_on_after(timeout), trio.socket.socket(find_family(address)) as sock:
+    with trio.move_on_after(timeout):
         try:
-            await sock.connect((address, port))
+            with trio.socket.socket(find_family(address)) as sock:
+                await sock.connect((address, port))
         except OSError as problem:
             return problem
         return None

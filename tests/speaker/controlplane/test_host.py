@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 import trio
 
 from memberlist import Config, Keyring, metallb_key, open_member
@@ -45,6 +47,15 @@ async def test_an_open_port_and_a_closed_port() -> None:
     # no process has the port, so the kernel refuses at once
     absent = MemberStatus("x", "not an address", free_port(), "alive", True)
     assert await check_udp(absent, settings()) != ""
+
+
+async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EAFNOSUPPORT, "no IPv6")
+
+    monkeypatch.setattr(trio.socket, "socket", refuse)
+    member = MemberStatus("x", "::1", free_port(), "alive", True)
+    assert await check_tcp(member) == os.strerror(errno.EAFNOSUPPORT)
 
 
 async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: Path) -> None:
