@@ -153,7 +153,8 @@ class _Peer:
         self.driver = Driver(self.session, self._changed, self.report_synced, self._found)
         self.bfd: Running | None = None
         self._bfd_address: str | None = None
-        self._report, self._bfd_driver, self._profile = report, bfd, profile
+        self.profile = profile
+        self._report, self._bfd_driver = report, bfd
 
     def _changed(self, change: Changed) -> None:
         self._report("state", peer=self.config.name, old=change.old.name, new=change.new.name, why=change.why)
@@ -172,13 +173,13 @@ class _Peer:
     def start_bfd(self, address: str) -> None:
         """Start BFD if it is wanted.  `address` is that of the router, also if the peer is unnumbered."""
         config = self.config
-        if self._profile is None:
+        if self.profile is None:
             return
         if self.bfd is not None:
             self._bfd_driver.remove(self.bfd)
         where = BfdPeer(address, config.source, config.device, config.multihop)
         self._bfd_address = canonical(address, config.scope)
-        self.bfd = self._bfd_driver.add(where, self._profile, self._bfd_changed)
+        self.bfd = self._bfd_driver.add(where, self.profile, self._bfd_changed)
 
     def _bfd_changed(self, change: BfdChanged) -> None:
         report_change(self._report, self.config.name, change)
@@ -306,7 +307,8 @@ async def _read_lines(peers: list[_Peer], report: Report, routes: Routes) -> Non
                 routes.read_line(line.decode())
             except (UsageError, UnicodeDecodeError) as problem:
                 report("bad_line", why=str(problem))
-        if any(peer.bfd for peer in peers):  # then this must be short, because it delays the BFD packets
+        # A long garbage collection delays the BFD packets, also those to a router that is found later.
+        if any(peer.profile for peer in peers):
             gc.freeze()  # the garbage collector skips the routes from now on, and is faster
         for peer in peers:
             if peer.session.synced:

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import gc
 import json
+import random
 import socket
 import subprocess
 import sys
 import threading
+from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path as FilePath
 
 import pytest
 
-from bgp_lite import Path, UsageError, parse_community, parse_prefix
+from bgp_lite import Path, PeerConfig, UsageError, parse_community, parse_prefix
 from bgp_lite.adj_rib_out import AdjRibOut
 from bgp_lite.attributes import graceful_shutdown_path
+from bgp_lite.bfd.driver import Driver as BfdDriver
+from bgp_lite.bfd.session import Profile
+from bgp_lite.cli import announce
+from bgp_lite.cli.report import Report
 from bgp_lite.cli.routes import Routes, Service
 from bgp_lite.messages import Keepalive, Type
 from bgp_lite.wire import Framer, decode_update, encode
@@ -171,3 +178,19 @@ def test_the_command_follows_a_port_and_a_file(tmp_path: FilePath) -> None:
         states = [event["new"] for event in events if event["event"] == "health"]
         assert states == ["UP", "DISABLED", "UP", "DOWN"]
         assert announcer.returncode == 0
+
+
+async def test_routes_do_not_delay_bfd_with_a_router_that_is_found_later(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def stdin() -> AsyncIterator[bytes]:
+        yield b"\n"
+
+    frozen: list[bool] = []
+    monkeypatch.setattr(announce, "_read_stdin", stdin)
+    monkeypatch.setattr(gc, "freeze", lambda: frozen.append(True))
+    config = PeerConfig(interface="lo", local_as=65001, peer_as=65000, router_id="192.0.2.1")
+    report = Report(as_json=True)
+    peer = announce._Peer(config, report, BfdDriver(rng=random.Random(0)), Profile())
+    await announce._read_lines([peer], report, Routes([peer.session.rib], Path(), "", "", lambda _: None))
+    assert frozen
