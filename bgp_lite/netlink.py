@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 ERROR, DONE = 2, 3
@@ -63,8 +63,12 @@ def messages(datagram: bytes) -> Iterator[Message]:
         at += _aligned(length)
 
 
-def dump(sock: socket.socket, kind: int, body: bytes) -> list[Message]:
+def dump(
+    sock: socket.socket, kind: int, body: bytes, keep: Callable[[Message], bool] = lambda _: True
+) -> list[Message]:
     """Request all objects of one kind from the kernel, and return its messages.
+
+    `keep` chooses the messages while they arrive, so that the others take no memory.
 
     Repeat the request if the objects change meanwhile, because the answer may be incomplete then.  Raises
     OSError if the kernel refuses the request, and BadNetlink for an invalid answer.
@@ -72,13 +76,15 @@ def dump(sock: socket.socket, kind: int, body: bytes) -> list[Message]:
     answer: list[Message] = []
     for sequence in range(1, _MAX_DUMPS + 1):
         sock.send(encode(kind, DUMP, body, sequence))
-        answer, is_complete = _read_dump(sock, sequence)
+        answer, is_complete = _read_dump(sock, sequence, keep)
         if is_complete:
             break
     return answer
 
 
-def _read_dump(sock: socket.socket, sequence: int) -> tuple[list[Message], bool]:
+def _read_dump(
+    sock: socket.socket, sequence: int, keep: Callable[[Message], bool]
+) -> tuple[list[Message], bool]:
     """Return the answer to a request, and whether it is complete."""
     found: list[Message] = []
     is_complete = True
@@ -92,7 +98,8 @@ def _read_dump(sock: socket.socket, sequence: int) -> tuple[list[Message], bool]
             if message.kind == ERROR:
                 number = -_ERRNO.unpack_from(message.body)[0] if len(message.body) >= _ERRNO.size else 0
                 raise OSError(number, os.strerror(number))
-            found.append(message)
+            if keep(message):
+                found.append(message)
 
 
 def attributes(body: bytes, at: int = 0) -> Iterator[tuple[int, bytes]]:

@@ -51,7 +51,6 @@ _NETLINK_SOCK_DIAG, _DIAG_BY_FAMILY, _DIAG_DESTROY = 4, 20, 21
 _DIAG_REQUEST: Final = struct.Struct("=BBBxI48s")
 _DIAG_SOCKET: Final = struct.Struct("=BBxx48s")
 _ALL_BUT_LISTENING: Final = 0xFFF & ~(1 << 10)
-_MAX_DATAGRAM: Final = 65536
 
 
 def accept(address: Address) -> None:
@@ -93,16 +92,20 @@ def close_connections(address: Address) -> int:
     Otherwise the other ends would wait for data until a timeout.  Raises OSError if that fails.
     """
     wanted = {address.packed.ljust(16, b"\0"), _mapped(address)}
+
+    def is_wanted(message: netlink.Message) -> bool:
+        identity = _DIAG_SOCKET.unpack_from(message.body)[2]  # `struct inet_diag_sockid`
+        return identity[4:20] in wanted or identity[20:36] in wanted
+
     closed = 0
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as sock:
         for family in (socket.AF_INET, socket.AF_INET6):
             query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, _ALL_BUT_LISTENING, bytes(48))
-            answer = netlink.dump(sock, _DIAG_BY_FAMILY, query)
-            identities = (_DIAG_SOCKET.unpack_from(message.body)[2] for message in answer)
-            found = [each for each in identities if {each[4:20], each[20:36]} & wanted]
+            found = netlink.dump(sock, _DIAG_BY_FAMILY, query, is_wanted)  # a server may have very many
             if found:
                 accept(address)  # the kernel sends the resets from it
-            for identity in found:
+            for message in found:
+                identity = _DIAG_SOCKET.unpack_from(message.body)[2]
                 query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, identity)
                 sock.send(netlink.encode(_DIAG_DESTROY, netlink.ACK, query))
                 with suppress(OSError):  # it has just ended
@@ -136,6 +139,6 @@ def _request(kind: int, flags: int, body: bytes) -> None:
 
 def check_answer(sock: socket.socket) -> None:
     """Read the kernel's answer to a request.  Raises OSError if the kernel has refused it."""
-    answer = next(netlink.messages(sock.recv(_MAX_DATAGRAM)))
+    answer = next(netlink.messages(sock.recv(netlink.MAX_DATAGRAM)))
     if number := -_ERRNO.unpack_from(answer.body)[0]:
         raise OSError(number, os.strerror(number))
