@@ -42,7 +42,8 @@ def router_id(peer: BgpPeer, node: str) -> str:
 
 def from_name(node: str) -> str:
     """Return a router ID made from the node's name: its CRC-32 in little-endian order."""
-    return str(ipaddress.IPv4Address(zlib.crc32(node.encode()).to_bytes(4, "little")))
+    checksum = zlib.crc32(node.encode()) or 1  # 0.0.0.0 is no valid router ID
+    return str(ipaddress.IPv4Address(checksum.to_bytes(4, "little")))
 
 
 def _first(known: Iterable[Address], indices: set[int]) -> str:

@@ -260,6 +260,10 @@ def test_the_router_id_from_the_node_name_is_that_of_metallb(name: str, expected
     assert from_name(name) == expected
 
 
+def test_a_name_with_the_checksum_0_gives_a_valid_router_id() -> None:
+    assert from_name("") == "1.0.0.0"
+
+
 def test_the_router_id_is_the_address_of_the_session() -> None:
     assert router_id(peer(), "a") == "127.0.0.1"
     assert router_id(peer(source=ip_address("127.0.0.7")), "a") == "127.0.0.7"
