@@ -491,7 +491,7 @@ rumours = st.one_of(
 
 @given(st.lists(st.tuples(rumours, st.floats(0, 5)), max_size=40))
 def test_any_messages_keep_incarnations_growing_and_us_alive(effects: list[tuple[Any, float]]) -> None:
-    """Also check that suspects have a timeout."""
+    """Also check that each suspect has a timeout."""
     table, now = make(), 0.0
     for rumour, wait in effects:
         now += wait
@@ -508,6 +508,7 @@ def test_any_messages_keep_incarnations_growing_and_us_alive(effects: list[tuple
         has_suspects = any(member.state is State.SUSPECT for member in table.members.values())
         assert (table.next_deadline() < float("inf")) == has_suspects
         for name, member in table.members.items():
+            assert (name in table._suspicions) == (member.state is State.SUSPECT)
             if name in before and before[name][1] is not State.LEFT:
                 assert member.incarnation >= before[name][0]
         assert table.next_deadline() > now
