@@ -38,7 +38,7 @@ from allocator.former_addresses import FormerAddresses, is_assignable
 from allocator.ipam import AllocationTable, Assignment, Reservation
 from allocator.reported_events import ReportedEvents
 from allocator.request import AddressRequest, read_request
-from crier.kube.model.addresses import Address, Family, family_of_all, parse_address
+from crier.kube.model.addresses import Address, Family, family_of_all, valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM, deprecated
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import Pool
@@ -563,13 +563,8 @@ class Allocator:
 
 def addresses_in(service: Service) -> tuple[Address, ...]:
     """Return the valid addresses in the Service's status, each once."""
-    addresses: dict[Address, None] = {}
-    for text in service.ingress_ips:
-        try:
-            addresses[parse_address(text)] = None
-        except ValueError:
-            continue  # a host name or an invalid text; `_write` sees that the number of entries differs
-    return tuple(addresses)
+    # `_write` notices a host name or an invalid text, because the number of entries differs.
+    return tuple(dict.fromkeys(valid_addresses(service.ingress_ips)))
 
 
 def _wants_address(service: Service) -> bool:

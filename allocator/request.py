@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
 from allocator.ipam import NO_KEY, SharingKey
 from crier.kube.model import annotations as names
-from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted
+from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
 from crier.kube.model.common_mistakes import unknown_annotations
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
@@ -102,14 +102,6 @@ def check_requested(addresses: tuple[Address, ...]) -> None:
         raise RequestError(f'"{addresses[0]}" "{addresses[1]}" has the same family: {_ONE_OF_EACH}')
 
 
-def _parse_valid(texts: Iterable[str]) -> Iterator[Address]:
-    for text in texts:
-        try:
-            yield parse_address(text)
-        except ValueError:
-            continue
-
-
 def sharing_key(service: Service) -> SharingKey:
     """Return the key that two Services must have in common to share an address.
 
@@ -148,7 +140,7 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         prefer_dual=family is Family.DUAL and service.ip_family_policy == "PreferDualStack",
         addresses=addresses,
         invalid=invalid,
-        external=tuple(_parse_valid(islice(service.external_ips, MAX_EXTERNAL))),
+        external=tuple(valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
         pool=service.annotation(names.ADDRESS_POOL),
         ports=ports_of(service),
         key=sharing_key(service),

@@ -13,11 +13,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeAlias
 
-from crier.kube.model.addresses import Address, Network, parse_address
+from crier.kube.model.addresses import Address, Network, valid_addresses
 from crier.kube.model.node_subnets import NodeSubnet
 
 LOST: Final = "-"
@@ -186,7 +185,7 @@ def combine_reports(
             nodes.setdefault(subnet, set()).add(node)
             others = {other: None for other in connected if other.version == subnet.version}
             neighbours.setdefault(subnet, {}).update(others)
-    parsed = {node: _parse(texts) for node, texts in addresses.items()}
+    parsed = {node: list(valid_addresses(texts)) for node, texts in addresses.items()}
     # Kubernetes also knows the addresses of nodes that report only other subnets.
     members = {
         subnet: reporting | {node for node, ips in parsed.items() if any(ip in subnet for ip in ips)}
@@ -205,11 +204,3 @@ def combine_reports(
         selected,
         {subnet: frozenset(members) for subnet, members in lost.items()},
     )
-
-
-def _parse(texts: Iterable[str]) -> list[Address]:
-    found: list[Address] = []
-    for text in texts:
-        with suppress(ValueError):
-            found.append(parse_address(text))
-    return found

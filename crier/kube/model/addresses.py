@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
 from typing import TypeAlias
@@ -35,6 +35,15 @@ def parse_address(text: str) -> Address:
             raise ValueError(f"{text!r} has a zone, which only a link-local address needs")
         return address.ipv4_mapped or address
     return address
+
+
+def valid_addresses(texts: Iterable[str]) -> Iterator[Address]:
+    """Yield the addresses in the texts.  Skip host names and other invalid texts."""
+    for text in texts:
+        try:
+            yield parse_address(text)
+        except ValueError:
+            continue
 
 
 def family_of(address: Address) -> Family:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.addresses import Address, parse_address, valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_record import NodeRecord
 from crier.kube.model.states import PublishedFacts
@@ -96,7 +96,6 @@ def find_confirmed_addresses(
 def _find_kubelet_addresses(nodes: Iterable[Node]) -> dict[Address, NodeAddress]:
     owners: dict[Address, NodeAddress] = {}
     for node in sorted(nodes, key=lambda node: node.name):
-        for text in (*node.internal_ips, *node.external_ips):
-            with suppress(ValueError):
-                owners.setdefault(parse_address(text), NodeAddress(node.name))
+        for address in valid_addresses((*node.internal_ips, *node.external_ips)):
+            owners.setdefault(address, NodeAddress(node.name))
     return owners

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
-from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.addresses import Address, parse_address, valid_addresses
 from crier.kube.model.node_report import PREFIX, lease_document, read_lease
 from crier.kube.model.states import (
     NODE_SUBNETS_ANNOTATION,
@@ -116,8 +116,4 @@ def _parse_former(text: str) -> dict[Address, float]:
 
 
 def _parse_addresses(text: str) -> frozenset[Address]:
-    addresses: set[Address] = set()
-    for entry in text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]:
-        with suppress(ValueError):
-            addresses.add(parse_address(entry))
-    return frozenset(addresses)
+    return frozenset(valid_addresses(text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]))
