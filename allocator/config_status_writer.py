@@ -22,6 +22,7 @@ from crier.kube.model.pod import Pod
 from crier.kube.model.states import (
     COMPONENT_LABEL,
     CONFIGURATION_ERROR,
+    ERROR,
     Result,
     condition_document,
     find_condition,
@@ -145,7 +146,7 @@ class ConfigStatusWriter:
             about = Reference(
                 finding.resource.api_version, kind, finding.namespace, finding.name, finding.uid
             )
-            prefix = "configuration error: " if is_fault else ""
+            prefix = ERROR if is_fault else ""
             self._recorder.record(about, "Warning", finding.reason, f"{prefix}{finding.text}")
 
     def _is_paused(self, name: str, content: object) -> bool:

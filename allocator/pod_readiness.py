@@ -16,9 +16,10 @@ import msgspec
 
 from crier.kube.client import REQUEST_TIMEOUT, Api, PatchType
 from crier.kube.errors import ApiError, Invalid, NotFound, TooLarge, TooManyRequests, Unavailable
+from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.model.timestamps import format_time, parse_time
-from crier.kube.model.wire import MetaWire
+from crier.kube.model.wire import MetaWire, ObjectDecoder, Skipped
 from crier.kube.pages import MAX_PAGE, Page, Pager, decode_page
 from crier.kube.resources import PODS
 
@@ -34,12 +35,7 @@ class _StatusWire(msgspec.Struct, frozen=True):
     conditions: tuple[dict[str, Any], ...] | None = None
 
 
-class _PodWire(msgspec.Struct, frozen=True):
-    metadata: MetaWire
-    status: _StatusWire | None = None
-
-
-_DECODER: Final = msgspec.json.Decoder(_PodWire)
+_DECODER: Final = ObjectDecoder(MetaWire, Skipped, _StatusWire)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,12 +110,12 @@ def _read_all(page: Page) -> list[ReadyCondition]:
 
 def _read(raw: msgspec.Raw) -> ReadyCondition | None:
     try:
-        pod = _DECODER.decode(raw)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        meta, _, status = _DECODER.decode(bytes(raw))
+    except DecodeError:
         return None  # a later version of Kubernetes, in which the API has changed
-    for index, condition in enumerate((pod.status.conditions if pod.status else None) or ()):
+    for index, condition in enumerate(status.conditions or ()):
         if condition.get("type") == READY:
-            meta, labels = pod.metadata, pod.metadata.labels or {}
+            labels = meta.labels or {}
             labels = labels if len(labels) <= MAX_LABELS else {}
             return ReadyCondition(meta.namespace or "", meta.name, meta.uid or "", labels, index, condition)
     return None
