@@ -76,7 +76,8 @@ def elect(cluster: ClusterState) -> Election:
         has_metallb_election(cluster),
         find_node_subnets(cluster.nodes, cluster.node_records),
     )
-    options = _read_options(cluster)
+    flag = cluster.speaker_flag
+    options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
     return Election(view, options, plan(view, ANY_NODE, options), read_availability(cluster), faults)
 
 
@@ -135,11 +136,3 @@ def has_metallb_election(cluster: ClusterState) -> bool:
     return bool(cluster.documents) and (
         not members or any(member.metallb_election and member.name in cluster.nodes for member in members)
     )
-
-
-def _read_options(cluster: ClusterState) -> ServiceOptions:
-    """Return the options from the first speaker's command line.  All speakers have the same options."""
-    for speaker in cluster.speakers:
-        pod = speaker.pod
-        return ServiceOptions(pod.flag("lb-class"), pod.flag("ignore-exclude-lb") == "true")
-    return ServiceOptions()

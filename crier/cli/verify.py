@@ -105,8 +105,7 @@ class Verifier:
         if not targets or not images:
             return
         await stage.create()
-        lb_class = next((speaker.pod.flag("lb-class") for speaker in cluster.speakers), "")
-        targets, refused = await stage.create_services(targets, lb_class)
+        targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
         self.checks += [Check("address", "skipped", text) for text in refused]
         vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]

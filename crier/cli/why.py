@@ -212,7 +212,7 @@ def explain(
 
 
 def _explain_service(cluster: ClusterState, service: Service) -> Step:
-    served_class = next((speaker.pod.flag("lb-class") for speaker in cluster.speakers), "")
+    served_class = cluster.speaker_flag("lb-class")
     if not service.is_load_balancer:
         remedy = f"set its spec.type to LoadBalancer: {edit_service(service.key)}"
         return Step("service", "fail", f"its type is {service.type}, not LoadBalancer", remedy)

@@ -143,6 +143,10 @@ class ClusterState:
         """The members of the gossip cluster, each with the node whose speaker reports it."""
         return [(node, member) for node, document in self.documents.items() for member in document.members]
 
+    def speaker_flag(self, name: str) -> str:
+        """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
+        return self.speakers[0].pod.flag(name) if self.speakers else ""
+
     def placements(self, service: str) -> dict[str, ServicePlacement]:
         """Return what each speaker plans for a Service, by node.  `service`: `namespace/name`."""
         plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}

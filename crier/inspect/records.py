@@ -111,8 +111,6 @@ class _ContainerWire(msgspec.Struct, frozen=True):
 
 
 class _ContainerStatusWire(msgspec.Struct, frozen=True, rename="camel"):
-    name: str = ""
-    ready: bool = False
     restart_count: int = 0
 
 
