@@ -38,8 +38,6 @@ _SECRET_KEY: Final = re.compile(
 _ASSIGNMENT: Final = re.compile(
     r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
 )
-_PASSWORD_IN_URL: Final = re.compile(r"(?<=://:)[^/\s@]+(?=@)")
-"""Finds the password in a URL without a user.  `SECRET_TEXT` finds it in the others."""
 _LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
 RESOURCES: Final[Mapping[Resource, bool]] = {
     **{source.resource: source.ours for source in SOURCES if source.resource is not resources.EVENTS},
@@ -183,8 +181,7 @@ def redact(value: Any) -> Any:
 
 def redact_text(text: str) -> str:
     """Replace passwords, tokens and keys in a text."""
-    text = _PASSWORD_IN_URL.sub(REMOVED, SECRET_TEXT.sub(REMOVED, text))
-    return _ASSIGNMENT.sub(rf"\g<1>{REMOVED}", text)
+    return _ASSIGNMENT.sub(rf"\g<1>{REMOVED}", SECRET_TEXT.sub(REMOVED, text))
 
 
 def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:

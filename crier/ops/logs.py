@@ -61,7 +61,7 @@ SECRET_TEXT: Final = re.compile(
     r"(?i:bearer|basic)\s+[\w.~+/=-]{8,}"  # an Authorization header
     rf"|{JWT}"
     r"|-----BEGIN [A-Z ]*PRIVATE KEY-----[\s\S]*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)"
-    r"|(?<=://)[^/\s:@]+:[^/\s@]+(?=@)"  # user:password in a URL
+    r"|(?<=://)[^/\s:@]*:[^/\s@]+(?=@)"  # user:password in a URL
 )
 _FIELDS: Final = "crier_fields"
 _LEVEL_NAMES: Final = {

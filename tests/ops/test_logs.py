@@ -106,6 +106,7 @@ class Colour(Enum):
         (Settings(), "(Settings)"),
         ("Authorization: Bearer hunter2hunter2", "Authorization: (hidden)"),
         ("https://me:hunter2@example.org/", "https://(hidden)@example.org/"),
+        ("redis://:hunter2@example.org/", "redis://(hidden)@example.org/"),
         ("-----BEGIN RSA PRIVATE KEY-----\nhunter2\n-----END RSA PRIVATE KEY-----", "(hidden)"),
         ("eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJodW50ZXIyIn0.hunter2", "(hidden)"),
         ({"password": "hunter2", "a": 1}, {"password": "(hidden)", "a": 1}),
