@@ -14,17 +14,17 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Final
 
-from speaker.dataplane.early_records import EarlyRecords
 from speaker.dataplane.effects import Announce, Effect, TellRecord
 from speaker.dataplane.handover import JOIN_TIMEOUT
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.member_metadata import ABILITIES, Ability
+from speaker.dataplane.spare_records import SpareRecords
 from speaker.dataplane.timers import TimerQueue, WorkQueue
 from speaker.dataplane.vip import NEVER, Sender, VipState
 from speaker.dataplane.vip_decisions import VipDecisions
 from speaker.dataplane.vip_phases import Phase
-from speaker.dataplane.vip_record import Record
+from speaker.dataplane.vip_record import NOBODY, Record
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
@@ -76,7 +76,7 @@ class Announcer:
         """True after a call of `wait`."""
         self._complete = False
         """True after the first complete desired state has arrived."""
-        self._early = EarlyRecords()
+        self._spare = SpareRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
 
@@ -148,14 +148,17 @@ class Announcer:
         effects: list[Effect] = []
         for address, record in records:
             vip = self._vips.get(address)
-            if vip is None:
-                self._early.put(address, record, now)
-            elif vip.record is None or record > vip.record:
+            if vip is None and record.speaker == self.me and speaker:
+                self._spare.put(address, record.release(), now)  # the sender waits for this speaker
+                effects.append(TellRecord(address, speaker))
+            elif vip is None:
+                self._spare.put(address, record, now)
+            elif record > (vip.record or NOBODY):
                 vip.replace(record)
                 is_late = speaker == record.speaker and not self._decisions.election.is_reachable(speaker)
                 vip.told_at = now if is_late else NEVER
                 changed.append(address)
-            elif speaker and record < vip.record:
+            elif speaker and record < (vip.record or NOBODY):
                 effects.append(TellRecord(address, speaker))
         self._decide_later(changed, Cause("there is a new record"))
         return effects + self._work(now)
@@ -269,6 +272,11 @@ class Announcer:
         """The nodes that have lost all their VIPs to others, and do not get them back."""
         owners = {vip.owner for vip in self._vips.values()}
         return {vip.entry.candidates[0] for vip in self._vips.values() if vip.entry.tiers} - owners
+
+    def record(self, address: str) -> Record:
+        """Return the highest record of an address that this speaker knows."""
+        vip = self._vips.get(address)
+        return (vip.record if vip is not None else self._spare.get(address)) or NOBODY
 
     def records(self) -> Iterator[tuple[str, Record]]:
         """Yield the address and the record of each VIP that has one."""
@@ -393,11 +401,13 @@ class Announcer:
                 self._decisions.remove(vip, effects)
                 self._undecided.pop(address)
                 del self._vips[address]
+                if vip.record is not None:
+                    self._spare.put(address, vip.record.release(), now)
             return
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
             vip.is_new = self._decisions.detection.remember(address) and self.may_answer
-            if (record := self._early.pop(address, now)) is not None:
+            if (record := self._spare.pop(address, now)) is not None and record != NOBODY:
                 vip.replace(record)
         vip.entries = entries
         self._decisions.decide(vip, "the API has other candidates", now, effects)

@@ -59,9 +59,7 @@ class Performer:
                 case AskPredecessor(address, speaker):
                     questions.setdefault((speaker, True), []).append(pack(address))
                 case TellRecord(address, speaker):
-                    vip = self._announcer.vip(address)
-                    if vip is not None and vip.record is not None:
-                        told.setdefault(speaker, {})[pack(address)] = vip.record
+                    told.setdefault(speaker, {})[pack(address)] = self._announcer.record(address)
                 case _:
                     self._perform_one(effect)
             if number == _FLUSH_FIRST:

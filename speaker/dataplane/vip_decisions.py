@@ -30,7 +30,7 @@ from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.member_metadata import Ability
 from speaker.dataplane.owner_election import SETTLED, OwnerElection
-from speaker.dataplane.timers import TimerQueue
+from speaker.dataplane.record_repeats import RecordRepeats
 from speaker.dataplane.vip import NEVER, Sender, VipState
 from speaker.dataplane.vip_phases import Event, Phase
 from speaker.dataplane.vip_record import NOBODY, Record
@@ -43,8 +43,6 @@ and so on.  They may know another order of the candidates."""
 OFFER_TIME: Final = 0.01
 """Seconds from a question until this speaker begins to answer.  If it has just stood still, the next message
 may say that the other speaker keeps the VIP."""
-TELL_AGAIN: Final = (0.1, 0.3)
-"""Seconds after a change of a record when it is sent again, because datagrams can be lost."""
 CONFLICT_INTERVAL: Final = 1.0
 """Shortest time in seconds between two messages to another speaker because of its announcements.  Any host
 can forge these."""
@@ -72,14 +70,28 @@ class VipDecisions:
         """Number of VIPs for which this node answers."""
         self.decided = 0
         """Number of decisions until now.  It also grows if only the name of an owner changes."""
-        self._tell_again = TimerQueue()
-        """For each VIP with a new record, the time at which to send it again."""
+        self._repeats = RecordRepeats()
 
     # ------------------------------------------------------------------------------------------ owner
 
     def decide(self, vip: VipState, why: str, now: float, effects: list[Effect]) -> None:
         """Decide whether this node answers for the VIP, and which node should have it."""
         self.decided += 1
+        self._decide(vip, why, now, effects)
+        self._repeats.wait_for(vip.address, self._find_awaited(vip), now)
+
+    def _find_awaited(self, vip: VipState) -> str:
+        """Return the speaker that must answer for the VIP, or hand it over to this one; "" if none must."""
+        election, record = self.election, vip.record or NOBODY
+        if vip.phase is not Phase.IDLE or not self.may_answer:
+            return ""
+        if not vip.is_held:
+            speaker = election.find_speaker(vip.entry)
+        else:
+            speaker = record.speaker if election.find_place(vip) == self.me else ""
+        return speaker if speaker != self.me and election.can(speaker, Ability.KEEPS_RECORDS) else ""
+
+    def _decide(self, vip: VipState, why: str, now: float, effects: list[Effect]) -> None:
         election = self.election
         vip.entry = vip.entries[0]
         if len(vip.entries) > 1:  # Services share the VIP, but differ in their candidates
@@ -124,6 +136,8 @@ class VipDecisions:
             if not self._is_missed(vip, now, 1):
                 return False
         elif not self._was_cut_off(vip, speaker, now):
+            if vip.phase is not Phase.HANDING_OVER:  # it may be an old record that its speaker has forgotten
+                self._repeats.tell_all(vip.address, now, effects)
             self._stop(vip, "handed_over", f"{speaker} answers", effects)
             return True
         self._write(vip, node, self.me, now, effects)
@@ -205,10 +219,12 @@ class VipDecisions:
     def _seek(self, vip: VipState, place: str, why: str, now: float, effects: list[Effect]) -> None:
         """Answer for a VIP that no other speaker answers for, if it is this node's turn."""
         record, election = vip.record or NOBODY, self.election
-        is_named = record.speaker == self.me  # before this speaker started again
+        is_named = record.speaker == self.me  # before this speaker started again, or the VIP vanished
         speaker = place if election.can_answer(place, vip.entry) else election.find_speaker(vip.entry)
         if not self._may_begin(vip):
             self._rest(vip, effects)
+            if is_named and self.may_answer and not election.leaving:
+                self._release(vip, now, effects)
             return
         if is_named and record.node != self.me and election.can_answer(record.node, vip.entry):
             self._rest(vip, effects)
@@ -289,6 +305,7 @@ class VipDecisions:
         # Layer 2 announces only new answers, and another node may have taken over.
         announces = vip.phase is Phase.HANDING_OVER and not stand_in_for and not vip.stand_in_for
         self.answering += not vip.phase.answering
+        self._repeats.stop(vip.address)
         self.handovers.stop(vip)
         self.detection.stop(vip)
         vip.advance(Event.NODE_IS_KEPT if stand_in_for else Event.MAY_ANSWER)
@@ -308,8 +325,12 @@ class VipDecisions:
         vip.lost_at = None
         if self.election.membership:
             vip.written_at = now
-            effects.append(TellRecord(vip.address))
-            self._tell_again.set(vip.address, now + TELL_AGAIN[0])
+            self._repeats.tell_all(vip.address, now, effects)
+
+    def _release(self, vip: VipState, now: float, effects: list[Effect]) -> None:
+        """Write that this speaker does not answer.  If it was a stand-in, the other node keeps the VIP."""
+        node = (vip.record or NOBODY).node
+        self._write(vip, node if node != self.me else "", "", now, effects)
 
     def _found_in_use(
         self, vip: VipState, sender: Sender, now: float, effects: list[Effect], *, probing: bool
@@ -339,7 +360,7 @@ class VipDecisions:
     def _withdraw(self, vip: VipState, why: str, now: float, effects: list[Effect]) -> None:
         """Stop answering although no other speaker does, and let the others know that."""
         self._stop(vip, "withdrew", why, effects)
-        self._write(vip, "", "", now, effects)
+        self._release(vip, now, effects)
 
     def _stop(self, vip: VipState, what: str, why: str, effects: list[Effect]) -> None:
         self.answering -= 1
@@ -360,7 +381,7 @@ class VipDecisions:
     def remove(self, vip: VipState, effects: list[Effect]) -> None:
         """Stop answering for a VIP that is no longer in the desired state."""
         self.decided += 1
-        self._tell_again.drop(vip.address)
+        self._repeats.stop(vip.address)
         if vip.phase.answering:
             self._stop(vip, "withdrew", "removed from the desired state", effects)
         else:
@@ -478,8 +499,9 @@ class VipDecisions:
 
     def next_deadline(self) -> float:
         """Return the time at which to call `tick`: infinity if there is nothing to do."""
-        parts = (self.handovers, self.detection, self.conflicts)
-        return min(self._tell_again.next(), *(part.due.next() for part in parts))
+        return min(
+            part.due.next() for part in (self.handovers, self.detection, self.conflicts, self._repeats)
+        )
 
     def tick(self, vips: Mapping[str, VipState], now: float, effects: list[Effect], limit: int) -> None:
         """Send the questions and probes that are due, and end hand-overs after a timeout.
@@ -502,11 +524,7 @@ class VipDecisions:
                 self._answer(vip, "no other host has it", now, effects)
         for address in self.conflicts.due.due(now, limit):
             self.conflicts.react(vips[address], now, effects)
-        for address in self._tell_again.due(now, limit):
-            effects.append(TellRecord(address))
-            later = [vips[address].written_at + delay for delay in TELL_AGAIN]
-            if at := next((at for at in later if at > now), None):
-                self._tell_again.set(address, at)
+        self._repeats.tick(now, effects, limit)
 
     def _end_questions(self, vip: VipState, now: float, effects: list[Effect]) -> None:
         """Handle the timeout of the questions to other speakers."""

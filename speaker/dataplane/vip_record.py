@@ -26,7 +26,11 @@ class Record(msgspec.Struct, frozen=True, order=True, gc=False):
     node: str
     """The node that gets the packets; "" if none does."""
     speaker: str
-    """The node whose speaker answers: `node`, or its stand-in."""
+    """The node whose speaker answers: `node`, or its stand-in; "" if none does."""
+
+    def release(self) -> Record:
+        """Return the next record, which says that no node has the VIP."""
+        return Record(self.version + 1, "", "")
 
 
 NOBODY: Final = Record(0, "", "")

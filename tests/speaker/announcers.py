@@ -39,7 +39,8 @@ def apply(announcer: Announcer, state: DesiredState, now: float) -> list[Effect]
     """Apply a whole desired state."""
     entries: dict[str, list[Vip]] = {}
     for entry in state.vips:
-        entries.setdefault(entry.address, []).append(entry)
+        if entry.candidates:  # as in `DesiredStateDecoder`
+            entries.setdefault(entry.address, []).append(entry)
     changes = {address: tuple(vips) for address, vips in entries.items()}
     changes |= {address: () for address in announcer.addresses() if address not in entries}
     return announcer.apply_changes(changes, now)

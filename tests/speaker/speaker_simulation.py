@@ -101,7 +101,10 @@ class Speaker:
 
 
 class SpeakerSimulation(Simulation):
-    """A simulated cluster in which every node is a candidate for every VIP, in different orders."""
+    """A simulated cluster in which every node is a candidate for every VIP, in different orders.
+
+    The VIPs are IPv4 and IPv6 addresses in turn.
+    """
 
     def __init__(
         self,
@@ -138,7 +141,7 @@ class SpeakerSimulation(Simulation):
         self._loaded: set[str] = set()
         self._chance = random.Random(f"lan {seed}")
         self._names = [f"n{number}" for number in range(size)]
-        addresses = [f"192.0.2.{number}" for number in range(1, vips + 1)]
+        addresses = [f"{'192.0.2.' if number % 2 else '2001:db8::'}{number}" for number in range(1, vips + 1)]
         self.state = DesiredState(
             1,
             tuple(
@@ -278,8 +281,8 @@ class SpeakerSimulation(Simulation):
         claims = {self.speakers[name].answering[vip] for name in self.answering(vip) if name in side}
         return (claims & side) - self.dead_nodes
 
-    def _expects_answer(self, side: frozenset[str]) -> bool:
-        """Return whether a host on this side should get answers."""
+    def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
+        """Return whether a host on this side should get answers for a VIP."""
         return True
 
     def _look(self) -> None:
@@ -296,7 +299,7 @@ class SpeakerSimulation(Simulation):
             self._shared.setdefault(view, self.now)
         elif (began := self._shared.pop(view, None)) is not None:
             self.shared.append((address, began, self.now))
-        if owners or not self._expects_answer(side):
+        if owners or not self._expects_answer(address, side):
             since = self._silent.pop(view, None)
             if since is not None and self.now > since:
                 self.outages.append((address, since, self.now))
@@ -408,13 +411,11 @@ class SpeakerSimulation(Simulation):
 
     def _tell(self, speaker: Speaker, vip: str, to: str) -> None:
         """Simulate the gossip messages with a record."""
-        sender, state = speaker.host.name, speaker.announcer.vip(vip)
-        if state is None or state.record is None:
-            return
+        sender, record = speaker.host.name, speaker.announcer.record(vip)
         for name in [to] if to else [name for name in self.speakers if name != sender]:
             lost = self._chance.random() < self.network.loss
             if not lost and (sender, name) not in self.network.cut:
-                arrive = partial(self._told, self.speakers[name], vip, state.record, sender)
+                arrive = partial(self._told, self.speakers[name], vip, record, sender)
                 self._at(self.now + self._delay(), arrive)
 
     def _told(self, speaker: Speaker, vip: str, record: Record, sender: str) -> None:

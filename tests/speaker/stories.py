@@ -117,7 +117,8 @@ class Story(SpeakerSimulation):
         node = self.rng.choice(self._names)
         events: list[tuple[int, str, Callable[[], None]]] = [
             (2, f"cordon or uncordon {node}", partial(self._cordon, node)),
-            (2, "other candidates", self._reorder),
+            (2, "another order", self._reorder),
+            (3, "pods move", self._move_pods),
         ]
         if self.api_works:
             events.append((1, "API server away", self._stop_api))
@@ -256,14 +257,27 @@ class Story(SpeakerSimulation):
     def _reorder(self) -> None:
         """Change the order of a VIP's candidates."""
         vip = self.rng.choice(self.state.vips)
-        self._set_candidates(vip, self.rng.sample(self._names, len(self._names)))
+        self._set_candidates(vip, self.rng.sample(vip.candidates, len(vip.candidates)))
+
+    def _move_pods(self) -> None:
+        """Change the nodes with endpoints, which are the candidates with the policy Local.
+
+        Often there is none for a moment, and only some speakers see that.
+        """
+        index = self.rng.randrange(len(self.state.vips))
+        names = self.rng.sample(self._names, self.rng.randint(1, len(self._names)))
+        if gap := self.rng.choice((0.0, 0.1, 0.3, 2.0)):
+            self._set_candidates(self.state.vips[index], ())
+        self.at(gap, lambda: self._set_candidates(self.state.vips[index], names))
 
     def _set_candidates(self, changed: Vip, candidates: Iterable[str]) -> None:
         new = msgspec.structs.replace(changed, candidates=tuple(candidates))
-        self._orders.append((self.now, new.address, new.candidates[0]))
+        self._orders.append((self.now, new.address, next(iter(new.candidates), "")))
+        self.diary.append((self.now, f"candidates of {new.address}: {' '.join(new.candidates)}"))
         vips = tuple(new if vip is changed else vip for vip in self.state.vips)
         self.state = DesiredState(self.state.generation + 1, vips)
         self._publish()
+        self._look()
 
     def _record(self) -> None:
         """Do the controller's part: a VIP belongs to the node that has had it for a while."""
@@ -271,14 +285,15 @@ class Story(SpeakerSimulation):
         for vip in self.state.vips:
             owners = self._owners(vip.address, self.api_side)
             node, since = self._others_since.pop(vip.address, ("", self.now))
-            if not vip.tiers or not self.api_works or len(owners) != 1 or vip.candidates[0] in owners:
+            if not vip.tiers or not self.api_works or len(owners) != 1:
                 continue
             (owner,) = owners
+            if owner not in vip.candidates[1:]:
+                continue
             since = since if owner == node else self.now
             if self.now - since < RECORD_AFTER:
                 self._others_since[vip.address] = owner, since
             else:
-                self.diary.append((self.now, f"{vip.address} belongs to {owner}"))
                 self._set_candidates(vip, (owner, *(name for name in vip.candidates if name != owner)))
 
     def _publish(self) -> None:
@@ -297,6 +312,7 @@ class Story(SpeakerSimulation):
         speaker.leaving = self.leaving
         self._act(speaker, apply(speaker.announcer, self.state, self.now))
         self._view(speaker)
+        self._look()
 
     # ------------------------------------------------------------------------------------ observation
 
@@ -308,7 +324,7 @@ class Story(SpeakerSimulation):
         super()._look_from(address, side)
         after = self._last[address, side]
         view = address, side
-        if not self._expects_answer(side):
+        if not self._expects_answer(address, side):
             self._forgotten[view] = math.inf
         elif self._forgotten.get(view) == math.inf:
             self._forgotten[view] = self.now
@@ -329,7 +345,9 @@ class Story(SpeakerSimulation):
         The node has failed, or the API has named another one since the VIP came to it.  Without tiers, the
         first candidate always gets the VIP back.
         """
-        is_sticky = next(bool(vip.tiers) for vip in self.state.vips if vip.address == address)
+        is_sticky = any(
+            vip.address == address and vip.tiers and node in vip.candidates for vip in self.state.vips
+        )
         since = self._came.get((address, node), 0.0) - UPDATE_TIME
         moves = any(vip == address and first != node and at > since for at, vip, first in self._orders)
         is_rival = node in self._rivals.get(address, ()) and len(self._rivals.pop(address)) > 1
@@ -351,15 +369,20 @@ class Story(SpeakerSimulation):
         speaker = self.speakers[name]
         return not speaker.host.running or speaker.stops or self.now < speaker.host.frozen_until + NOTICE_TIME
 
-    def _expects_answer(self, side: frozenset[str]) -> bool:
-        """Return whether a speaker on this side could answer."""
+    def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
+        """Return whether the speaker of a candidate on this side could answer.
+
+        The speakers must know which nodes are candidates, but they may know different orders.
+        """
+        candidates = next(set(vip.candidates) for vip in self.state.vips if vip.address == address)
+        running = {name: one for name, one in self.speakers.items() if name in side and one.host.running}
         return any(
-            speaker.host.running
-            and self.now >= speaker.host.frozen_until
-            and speaker.announcer.may_answer
-            and not speaker.stops
-            for name, speaker in self.speakers.items()
-            if name in side
+            self.now >= speaker.host.frozen_until and speaker.announcer.may_answer and not speaker.stops
+            for name, speaker in running.items()
+            if name in candidates
+        ) and all(
+            {name for entry in speaker.announcer.entries(address) for name in entry.candidates} == candidates
+            for speaker in running.values()
         )
 
     def _kernel_answers(self, name: str) -> bool:
@@ -373,4 +396,4 @@ class Story(SpeakerSimulation):
 
     def count_events(self, since: float, until: float) -> int:
         """Return how many events happened in this time."""
-        return sum(since <= at < until for at, _ in self.diary)
+        return len({at for at, _ in self.diary if since <= at < until})

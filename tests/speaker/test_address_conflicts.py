@@ -78,6 +78,7 @@ def test_a_sender_that_may_be_a_speaker_is_always_answered(
 
 def test_a_vip_of_another_owner_is_not_defended() -> None:
     announcer = member("a", "b", "a", others=["b"])
+    take(announcer, "b", 0.0)
     assert announcer.heard(VIP, SPEAKER_B, 1.0) == []
     assert announcer.heard("198.51.100.1", SPEAKER_B, 1.0) == []
     assert announcer.next_deadline() == float("inf")
@@ -96,6 +97,7 @@ def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() 
 def test_the_owner_announces_again_when_a_competitor_returns() -> None:
     announcer = member("a", "a", "b")
     announcer.tick(1.0)
+    announcer.tick(2.0)
     assert acts(announcer.update_members({"b"}, 5.0)) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
     assert announcer.tick(5.0 + RETURN_DELAY) == [Announce(VIP, None)]

@@ -137,6 +137,7 @@ def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
         announcer = probing(ConflictPolicy.YIELD)
         announcer.heard(VIP, OTHER_HOST, 1.1)
         assert apply(announcer, state, 2.0) == [StopAnswering(VIP)]
+        take(announcer, "b", 2.0)
         assert announcer.next_deadline() == float("inf")
 
 
@@ -177,6 +178,7 @@ def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> N
     for state in (DesiredState(3, ()), desired("b", generation=3)):
         announcer = probing()
         assert apply(announcer, state, 1.1) == [StopAnswering(VIP)]
+        take(announcer, "b", 1.1)
         assert announcer.next_deadline() == float("inf")
     announcer = probing()
     assert announcer.leave(1.1) == [StopAnswering(VIP)]

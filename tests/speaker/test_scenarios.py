@@ -49,7 +49,8 @@ class Scenario(SpeakerSimulation):
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
         vip = speaker.announcer.vip(self.state.vips[0].address)
-        lines = [f"{speaker.host.name} {line}" for line in self._describe(effects, vip and vip.record)]
+        written = vip.record if vip is not None and vip.written_at == self.now else None
+        lines = [f"{speaker.host.name} {line}" for line in self._describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
         super()._act(speaker, effects)
 
@@ -64,11 +65,11 @@ class Scenario(SpeakerSimulation):
                     yield f"stops answering: {reasons[0]}"
                 case AskSuccessor(_, other):
                     yield f"asks {other} to answer"
-                case TellRecord(_, ""):
+                case TellRecord(_, "") if record is not None:
                     yield f"writes the record: {self._render(record)}"
 
-    def _render(self, record: Record | None) -> str:
-        if record is None or not record.node:
+    def _render(self, record: Record) -> str:
+        if not record.node:
             return "no node has the VIP"
         answers = f", the speaker of {record.speaker} answers" if record.speaker != record.node else ""
         return f"{record.node} has the VIP{answers}"

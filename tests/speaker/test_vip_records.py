@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane.announcer import LEARN_TIME, Announcer
-from speaker.dataplane.early_records import KEPT, EarlyRecords
 from speaker.dataplane.effects import (
     Announce,
     AskPredecessor,
@@ -21,8 +20,10 @@ from speaker.dataplane.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.handover_messages import Records, decode, encode
 from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.owner_election import SETTLED
+from speaker.dataplane.record_repeats import REMIND_INTERVAL, TELL_AGAIN
+from speaker.dataplane.spare_records import KEPT, SpareRecords
 from speaker.dataplane.vip import Sender
-from speaker.dataplane.vip_decisions import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME, TELL_AGAIN
+from speaker.dataplane.vip_decisions import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME
 from speaker.dataplane.vip_phases import Phase
 from speaker.dataplane.vip_record import NOBODY, Record, group, ungroup
 from speaker.ipc.messages import DesiredState
@@ -48,7 +49,7 @@ def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
     effects = announcer.update_members({"c"}, 1.0)
     assert (acts(effects), told(effects)) == (STARTS, [""])
     assert record(announcer) == Record(6, "b", "b")
-    again = [announcer.tick(1.0 + delay) for delay in TELL_AGAIN]
+    again = [announcer.tick(announcer.next_deadline()) for _ in TELL_AGAIN]
     assert again == [[TellRecord(VIP)], [TellRecord(VIP)]], "a datagram can be lost"
     assert announcer.next_deadline() == float("inf")
 
@@ -59,7 +60,7 @@ def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
         announcer = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         announcer.learn([(VIP, Record(5, "a", "a"))], 0.0)
         assert announcer.update_members(set("bcd"), 1.0) == []
-        assert announcer.next_deadline() == 1.0 + turns * NEXT_DELAY
+        assert acts(announcer.tick(0.99 + turns * NEXT_DELAY)) == []
         assert acts(announcer.tick(1.0 + turns * NEXT_DELAY)) == STARTS
         prompt = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         prompt.learn([(VIP, Record(5, "a", "a"))], 0.0)
@@ -282,13 +283,13 @@ def test_a_record_can_come_before_its_vip() -> None:
     for seconds, answers in ((1.0, False), (KEPT, True)):
         announcer = member("a", others={"b"})
         apply(announcer, DesiredState(2, ()), 1.0)
-        announcer.learn([(VIP, Record(0, "b", "b"))], 2.0)
+        announcer.learn([(VIP, Record(5, "b", "b"))], 2.0)
         assert bool(acts(apply(announcer, desired("a", "b", generation=3), 2.0 + seconds))) is answers
 
 
-def test_early_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
-    monkeypatch.setattr("speaker.dataplane.early_records.MAX_RECORDS", 2)
-    early = EarlyRecords()
+def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
+    monkeypatch.setattr("speaker.dataplane.spare_records.MAX_RECORDS", 2)
+    early = SpareRecords()
     for second, (address, version) in enumerate([("1", 5), ("2", 1), ("1", 4), ("3", 1)]):
         early.put(address, Record(version, "b", "b"), float(second))
     assert early.pop("3", 3.0) is None, "there were too many"
@@ -297,6 +298,38 @@ def test_early_records_are_the_newest_and_leave_room_when_they_expire(monkeypatc
     early.put("3", Record(1, "b", "b"), 1.0 + KEPT)
     assert early.pop("2", 1.0 + KEPT) is None
     assert early.pop("3", 1.0 + KEPT) == Record(1, "b", "b")
+
+
+# ------------------------------------------------------------------------------------ VIPs that vanish
+
+
+def test_a_vip_that_returns_gets_a_higher_record_than_it_had() -> None:
+    """A speaker that has missed the gap still has the old one."""
+    announcer = idle("b", "a", "b", "c")
+    apply(announcer, DesiredState(2, ()), 1.0)
+    assert acts(apply(announcer, desired("b", tiers=(1,), generation=3), 2.0)) == STARTS
+    assert announcer.record(VIP) > Record(6, "", "")
+
+
+def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_go() -> None:
+    """The only pod moves from `a` to `b`, and only `a` sees the moment without a pod."""
+    for pods in ((), ("b",)):  # what `a` knows now
+        old, new = member("a", others={"b"}, tiers=(1,)), member("b", "a", others={"a"}, tiers=(1,))
+        new.learn([(VIP, old.record(VIP))], 0.0, "a")
+        apply(old, DesiredState(2, ()), 1.0)
+        apply(old, desired(*pods, tiers=(1,), generation=3), 2.0 + KEPT)
+        assert apply(new, desired("b", tiers=(1,), generation=3), 3.0 + KEPT) == []
+        now = 3.0 + KEPT + REMIND_INTERVAL
+        assert new.tick(now) == [TellRecord(VIP, "a")]
+        assert told(old.learn([(VIP, new.record(VIP))], now, "b"))
+        assert acts(new.learn([(VIP, old.record(VIP))], now, "a")) == STARTS
+
+
+def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
+    """The record may come from a third speaker, and the one that it names may not know it."""
+    announcer = member("a", "a", "b", others=OTHERS, tiers=(2,))
+    effects = announcer.learn([(VIP, Record(5, "b", "b"))], 2.0, "c")
+    assert (acts(effects), told(effects)) == ([StopAnswering(VIP)], [""])
 
 
 # ------------------------------------------------------------------------------ speakers that keep no records

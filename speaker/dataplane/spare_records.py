@@ -1,6 +1,8 @@
-"""Keeps records whose VIP is not in the desired state yet.
+"""Keeps records whose VIP is not in the desired state.
 
 Gossip can be faster than the API: another speaker may answer for a new VIP before this one knows the Service.
+And a VIP can vanish for a moment, for example with its only endpoint.  Its next record must be higher than
+the last one, which other speakers may still have.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ KEPT: Final = 60.0
 """Seconds for which a record is kept."""
 
 
-class EarlyRecords:
+class SpareRecords:
     """The newest record of each VIP that is unknown."""
 
     def __init__(self) -> None:
@@ -28,11 +30,13 @@ class EarlyRecords:
         if len(self._records) < MAX_RECORDS:
             self._records[address] = record, now
 
+    def get(self, address: str) -> Record | None:
+        return self._records.get(address, (None,))[0]
+
     def pop(self, address: str, now: float) -> Record | None:
         """Return and forget the record of a VIP that is known from now on."""
         self._drop_expired(now)
-        record, _ = self._records.pop(address, (None, now))
-        return record
+        return self._records.pop(address, (None,))[0]
 
     def _drop_expired(self, now: float) -> None:
         while self._records:
