@@ -321,7 +321,10 @@ class VipDecisions:
 
     def _write(self, vip: VipState, node: str, speaker: str, now: float, effects: list[Effect]) -> None:
         """Replace the record, and tell it to the other speakers."""
+        is_first = vip.record is None
         vip.replace(Record((vip.record or NOBODY).version + 1, node, speaker))
+        if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
+            vip.wish = node
         vip.lost_at = None
         if self.election.membership:
             vip.written_at = now

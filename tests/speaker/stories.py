@@ -60,6 +60,8 @@ class Story(SpeakerSimulation):
         """Time, VIP and first candidate of each order that the API server got."""
         self._came: dict[tuple[str, str], float] = {}
         """The time at which each VIP came to each of its owners."""
+        self._without_record: set[tuple[str, str]] = set()
+        """Each VIP and owner that got it when no speaker had a record.  It waits for the first candidate."""
         self._forgotten: dict[tuple[str, frozenset[str]], float] = {}
         """For each VIP and side whose node no speaker remembers, the time since which one can answer."""
         self._healed_at = -math.inf
@@ -336,8 +338,14 @@ class Story(SpeakerSimulation):
             ]
         for node in before - after:
             self._came.pop((address, node), None)
+            self._without_record.discard((address, node))
         for node in after - before:
             self._came.setdefault((address, node), self.now)
+        for name in side.intersection(self.answering(address)):
+            record = self.speakers[name].announcer.record(address)
+            first = self.speakers[name].announcer.entries(address)[:1]
+            if record.version == 1 and first and first[0].candidates[0] != record.node:
+                self._without_record.add((address, record.node))
 
     def _may_lose(self, node: str, address: str) -> bool:
         """Return whether there is a reason for a node to lose a VIP.
@@ -352,6 +360,7 @@ class Story(SpeakerSimulation):
         moves = any(vip == address and first != node and at > since for at, vip, first in self._orders)
         is_rival = node in self._rivals.get(address, ()) and len(self._rivals.pop(address)) > 1
         was_cut_off = self.now < self._healed_at + NOTICE_TIME
+        moves = moves or (address, node) in self._without_record
         return not is_sticky or moves or self._has_failed(node) or is_rival or was_cut_off
 
     def _has_failed(self, node: str) -> bool:

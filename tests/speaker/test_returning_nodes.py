@@ -183,6 +183,18 @@ def test_with_two_nodes_the_vips_stay_too(seed: int) -> None:
 
 
 @seeds
+def test_when_a_whole_cluster_boots_the_first_node_keeps_only_its_own_vips(seed: int) -> None:
+    lan = cluster(seed, 3)
+    before = owners(lan)
+    for name in ("n0", "n1", "n2"):
+        lan.power_off(name)
+    for name in ("n0", "n1", "n2"):
+        lan.start(name)
+        lan.run(8.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+@seeds
 def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
     lan = cluster(seed, 3, equal=False)
     before = owners(lan)
