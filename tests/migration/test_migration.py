@@ -107,6 +107,7 @@ async def change_controller(stage: Stage, programs: Programs, addresses: dict[st
     await trio.to_thread.run_sync(api.delete, f"{path}/{name}")
 
 
+@pytest.mark.timeout(1800)  # the first run compiles MetalLB
 @pytest.mark.parametrize("version", metallb.VERSIONS)
 async def test_there_and_back_again(
     version: str, kube_programs: KubePrograms, progress: Callable[[str], None]
