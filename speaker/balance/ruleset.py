@@ -8,7 +8,8 @@ The rules see each frame that arrives on an interface before the rest of the ker
 
 - `services` has the table of shares for each address, protocol and port.  For each hash of a flow, the
   table has a node in `first` and another one in `second`, which gets the flow if the first is not in `alive`.
-  So if a node dies, one deletion moves all its shares, of all VIPs.
+  So if a node dies, one deletion moves all its shares, of all VIPs.  A node that lives gets new flows only
+  from the interfaces in `reached`, because one of its own may have failed.
 - A flow stays with its node while packets arrive, also if the shares change.  A full `flows` does no
   harm: the flow then follows the shares.  `closing` has the connections that the client has just closed.
 - With `sessionAffinity: ClientIP`, `flows` also has the node of each client and port, as a flow from the
@@ -91,6 +92,8 @@ _FIN_OR_RST, _SYN_AND_ACK, _SYN = b"\x05", b"\x12", b"\x02"
 _INIT: Final = b"\x01"
 """The first chunk of an SCTP association (RFC 9260, section 3.3.2)."""
 _FRAGMENT_HEADER: Final = 44
+_TO_THIS_HOST: Final = b"\x00"
+"""PACKET_HOST.  If the switch floods a frame, all nodes see it, and only one must pass it on."""
 
 
 def node_id(name: str) -> bytes:
@@ -169,6 +172,7 @@ SETS: Final = (
     Set("alive", (MARK,), counted=True),
     Set("began", (MARK,), counted=True),
     Set("macs", (INTERFACE, MARK), (MAC,)),
+    Set("reached", (INTERFACE, MARK)),
     Set("own", (INTERFACE,), (MAC,)),
     Set("first", (MARK, MARK), (MARK,)),
     Set("second", (MARK, MARK), (MARK,)),
@@ -226,6 +230,8 @@ def attach(transaction: Transaction, interface: str) -> None:
             equals(0, kind),
             load(NETWORK, family.target, family.length, 0),
             find(f"vips{family.name}", 0),
+            load_meta("pkttype", 0),
+            equals(0, _TO_THIS_HOST),
             set_register(0, LEASE),
             find("lease", 0),
             go_to(f"known{family.name}"),
@@ -242,6 +248,11 @@ def _find_number(name: str, key: int, to: int) -> bytes:
     nft(8) cannot list a rule that uses the result of a map as a key.  It can if the mark holds the result.
     """
     return b"".join((find(name, key, to), set_mark(to), load_meta("mark", to)))
+
+
+def _is_usable(node: int) -> bytes:
+    """Match if the node in this register can get a new flow.  It overwrites the register before that one."""
+    return b"".join((load_meta("iif", node - 1), find("reached", node - 1), find("alive", node)))
 
 
 _FORGET: Final = (set_register(0, bytes(4)), set_mark(0), accept())
@@ -375,7 +386,7 @@ def _add_new(transaction: Transaction, family: Family, modulus: int) -> None:
                 _find_number(f"services{family.name}", family.vip, family.table),
                 hash_registers(0, family.key, modulus, family.table + 1),
                 _find_number(shares, family.table, node),
-                find("alive", node),
+                _is_usable(node),
             )
         )
 
@@ -401,11 +412,11 @@ def _add_sticky(transaction: Transaction, family: Family, modulus: int) -> None:
     )
     remember = update(flows, 0, node, AFFINITY_TIME)
     keep = go_to(f"keep{family.name}")
-    transaction.add_rule(chain, *client, _find_number(flows, 0, node), find("alive", node), remember, keep)
+    transaction.add_rule(chain, *client, _find_number(flows, 0, node), _is_usable(node), remember, keep)
     # The hash is the same for all ports, so that Services on the same nodes send a client to the same one.
     hashed = (set_register(port, bytes(2)), hash_registers(0, family.key, modulus, family.table + 1))
     for shares in SHARES:
-        chosen = (_find_number(shares, family.table, node), find("alive", node), find("began", node))
+        chosen = (_find_number(shares, family.table, node), _is_usable(node), find("began", node))
         replace = (load(TRANSPORT, 2, 2, port), remove(flows, 0, node), remember)
         transaction.add_rule(chain, *client, *hashed, *chosen, *replace, keep)
         transaction.add_rule(chain, *client, *hashed, *chosen, keep)  # because `flows` is full

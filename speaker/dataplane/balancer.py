@@ -20,12 +20,12 @@ from speaker.balance import ruleset
 from speaker.balance.nftables import Elements, Kernel, Transaction
 from speaker.balance.ruleset import node_id
 from speaker.dataplane import member_metadata
-from speaker.dataplane.away_nodes import AwayNodes
+from speaker.dataplane.away_nodes import AwayNodes, Target
 from speaker.dataplane.flow_exchange import FlowExchange
 from speaker.dataplane.gossip import Gossip
 from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.member_metadata import Ability
+from speaker.dataplane.member_metadata import Ability, MemberMetadata
 
 log = logs.get(__name__)
 
@@ -35,7 +35,7 @@ RENEW_INTERVAL: Final = 30.0
 """Seconds between two renewals of the lease."""
 CHECK_INTERVAL: Final = 1.0
 """Seconds between two looks at whether the rules are still there."""
-SETS: Final = ("members", "macs", "own", "alive", "began")
+SETS: Final = ("members", "macs", "reached", "own", "alive", "began")
 """The sets that this module writes."""
 _IPV4: Final = 4
 
@@ -47,6 +47,19 @@ class Neighbour:
     macs: tuple[bytes, ...] = ()
     addresses: tuple[bytes, ...] = ()
     """For each of `macs`, an IP address of that interface; b"" if it is unknown."""
+    doubtful: AbstractSet[bytes] = frozenset()
+    """Those of `macs` that get no new flows.  Open ones go on, because the interface may work."""
+
+    @classmethod
+    def of(cls, metadata: MemberMetadata, answering: Iterable[Target] | None) -> Neighbour:
+        """Describe a member.  `answering`: where its kernel answers if its speaker is away, else None."""
+        doubtful = set[bytes]()
+        if answering is not None:
+            doubtful = set(metadata.macs) - {target.mac for target in answering}
+        if metadata.unable:  # an interface is missing, so `_find_mac` would guess another one
+            pairs = zip(metadata.macs, metadata.addresses, strict=False)
+            doubtful.update(mac for mac, address in pairs if len(address) != _IPV4)
+        return cls(metadata.macs, metadata.addresses, doubtful)
 
 
 @dataclass(frozen=True)
@@ -70,15 +83,19 @@ class Places:
         """
         macs: dict[bytes, bytes] = {}
         links = tuple(links)
+        reached = {_index(link) + node_id(node): b"" for link in links}
         for name, neighbour in neighbours.items():
             for link in links:
                 if mac := _find_mac(link, subnets, neighbour):
                     macs[_index(link) + node_id(name)] = mac
+                    if mac not in neighbour.doubtful:
+                        reached[_index(link) + node_id(name)] = b""
         members = {mac: b"" for neighbour in neighbours.values() for mac in neighbour.macs}
         return cls(
             {
                 "members": members,
                 "macs": macs,
+                "reached": reached,
                 "own": {_index(link): link.mac for link in links},
                 "alive": {node_id(name): b"" for name in {*alive, node}},
                 "began": {node_id(name): b"" for name in {*neighbours, node}},
@@ -238,7 +255,8 @@ class Balancer:
             if member.reachable and Ability.STORES_FLOWS in member_metadata.find_abilities(member.meta):
                 speakers.add(member.name)
             if member.name != self._node and metadata.macs:
-                neighbours[member.name] = Neighbour(metadata.macs, metadata.addresses)
+                answering = away.targets(member.name) if member.name in away.nodes else None
+                neighbours[member.name] = Neighbour.of(metadata, answering)
         self.flows.update_members(speakers)
         alive = {*away.present, *away.nodes}
         has_died = not self._alive <= alive

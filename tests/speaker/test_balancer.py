@@ -8,9 +8,11 @@ import sys
 import pytest
 
 from speaker.balance.ruleset import node_id
+from speaker.dataplane.away_nodes import Target
 from speaker.dataplane.balancer import Neighbour, Places, change
 from speaker.dataplane.l2.links import Link, Subnet
 from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.member_metadata import MemberMetadata
 
 MACS = [bytes((2, 0, 0, 0, 0, number)) for number in range(4)]
 LAN, VLAN = (
@@ -43,6 +45,22 @@ def test_each_interface_reaches_a_node_at_the_address_in_its_subnet():
 def test_without_ipv4_the_first_interface_counts():
     found = places(b=Neighbour((MACS[1], MACS[2]), (b"", bytes((0xFE, 0x80, *bytes(13), 1)))))
     assert found.sets["macs"] == {key(LAN, "b"): MACS[2], key(VLAN, "b"): MACS[2]}
+
+
+def test_a_node_that_answers_only_on_another_network_gets_no_new_flows_from_this_one():
+    """Its cable to the LAN is broken, so gossip has lost its speaker."""
+    addresses = (bytes((10, 0, 0, 2)), bytes((10, 7, 0, 2)))
+    metadata = MemberMetadata((MACS[1], MACS[2]), (), addresses)
+    own = {key(LAN, "a"), key(VLAN, "a")}
+    found = places(b=Neighbour.of(metadata, [Target(addresses[1], MACS[2])]))
+    assert found.sets["reached"].keys() == own | {key(VLAN, "b")}
+    assert found.sets["macs"].keys() == {key(LAN, "b"), key(VLAN, "b")}
+    assert places(b=Neighbour.of(metadata, None)).sets["reached"].keys() == own | found.sets["macs"].keys()
+
+
+def test_no_other_interface_is_taken_for_one_that_has_failed():
+    metadata = MemberMetadata((MACS[2],), (7,), (bytes((0xFE, 0x80, *bytes(13), 1)),))
+    assert places(b=Neighbour.of(metadata, None)).sets["reached"].keys() == {key(LAN, "a"), key(VLAN, "a")}
 
 
 def test_only_changes_are_written():

@@ -60,6 +60,7 @@ def create(macs):
     macs = {node: bytes.fromhex(mac.replace(":", "")) for node, mac in macs.items()}
     transaction.add("own", {index: macs[name]})
     transaction.add("macs", {index + ruleset.node_id(node): mac for node, mac in macs.items()})
+    transaction.add("reached", {index + ruleset.node_id(node): b"" for node in macs})
     transaction.add("members", {mac: b"" for node, mac in macs.items() if node != name})
     transaction.add("alive", {ruleset.node_id(node): b"" for node in macs})
     transaction.add("began", {ruleset.node_id(node): b"" for node in macs})
@@ -76,6 +77,12 @@ def share(weights, sticky=False, port=5000, kinds=("TCP", "UDP", "SCTP"), more=N
 def die(node):
     transaction = Transaction(ruleset.TABLE)
     transaction.delete("alive", [ruleset.node_id(node)])
+    kernel.commit(transaction)
+
+def lose_link(node):
+    transaction = Transaction(ruleset.TABLE)
+    index = socket.if_nametoindex("eth0").to_bytes(4, sys.byteorder)
+    transaction.delete("reached", [index + ruleset.node_id(node)])
     kernel.commit(transaction)
 
 def end_lease():

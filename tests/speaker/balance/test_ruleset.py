@@ -185,6 +185,19 @@ def test_the_second_choice_gets_the_connections_of_a_dead_node(cluster):
     assert {node for _, node in client("connect", VIPS[0], 60)} == {"a", "c"}
 
 
+@pytest.mark.parametrize("sticky", [False, True])
+def test_a_node_whose_interface_may_have_failed_keeps_open_connections_but_gets_no_new_ones(cluster, sticky):
+    client, nodes, _ = cluster
+    nodes["a"]("share", {"b": 1}, sticky)
+    for vip in VIPS:
+        client("connect", vip, 3)
+    nodes["a"]("share", {"b": 1, "c": 1}, sticky)
+    nodes["a"]("lose_link", "b")
+    assert client("ask_again") == ["b"] * 6
+    for vip in VIPS:
+        assert {node for _, node in client("connect", vip, 30)} == {"c"}
+
+
 def test_clients_with_affinity_stay_with_one_node(cluster):
     client, nodes, _ = cluster
     nodes["a"]("share", {"a": 1, "b": 1, "c": 1}, True)
@@ -242,6 +255,21 @@ def send_sctp(stations, to, chunk, arrives_at):
         sender.send(macs[to] + macs["client"] + b"\x08\0" + packet)
         while packet not in arriving.recv(2000):
             pass
+
+
+def test_a_frame_that_the_switch_floods_is_not_passed_on(cluster):
+    """Otherwise each node whose interface is promiscuous would send another copy."""
+    _, nodes, stations = cluster
+    nodes["a"]("share", {"b": 1})
+    macs = {name: bytes.fromhex(station.mac().replace(":", "")) for name, station in stations.items()}
+    flooded, normal = (
+        bytes(IP(src="10.77.0.1", dst=VIPS[0]) / SCTP(sport=port, dport=PORT)) for port in (1, 2)
+    )
+    with stations["client"].packet_socket() as sender, stations["b"].packet_socket() as arriving:
+        for mac, packet in ((b"\x02" + b"\x99" * 5, flooded), (b"\xff" * 6, flooded), (macs["a"], normal)):
+            sender.send(mac + macs["client"] + b"\x08\0" + packet)
+        while normal not in (frame := arriving.recv(2000)):
+            assert not (frame.startswith(macs["b"]) and flooded in frame)
 
 
 def test_a_new_sctp_association_does_not_follow_an_old_one_from_the_same_port(cluster):
