@@ -385,11 +385,10 @@ class Announcer:
     def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
         was_owned = vip.phase is Phase.OWNED
         self._decisions.decide(vip, cause.why, now, effects)
-        # A returned member may have answered for the VIP, too, for example during a partition.
-        returned = cause.returned.intersection(vip.entry.candidates) if vip.phase.answering else ()
-        if returned:
-            effects += [TellRecord(vip.address, name) for name in sorted(returned)]
-            if was_owned and vip.phase is Phase.OWNED:  # hosts near it must learn the owner
+        if cause.returned and vip.phase.answering:
+            effects += [TellRecord(vip.address, name) for name in sorted(cause.returned)]
+            # A candidate may have answered during a partition, so the hosts near it must learn the owner.
+            if was_owned and vip.phase is Phase.OWNED and not cause.returned.isdisjoint(vip.entry.candidates):
                 self._announce_again.set(vip.address, now + RETURN_DELAY)
 
     def _apply_entries(

@@ -263,7 +263,7 @@ class VipDecisions:
 
     def _is_overdue(self, vip: VipState, speaker: str, now: float, effects: list[Effect]) -> bool:
         """Return whether this node must answer because `speaker`, whose turn it is, does not."""
-        if vip.record is None or not vip.record.node or not speaker:
+        if vip.record is None or not speaker:  # without a record, that one may still send probes
             return False
         candidates = (name for name in vip.entry.candidates if name != speaker)
         others = [name for name in candidates if self.election.can_answer(name, vip.entry)]
@@ -331,9 +331,13 @@ class VipDecisions:
             self._repeats.tell_all(vip.address, now, effects)
 
     def _release(self, vip: VipState, now: float, effects: list[Effect]) -> None:
-        """Write that this speaker does not answer.  If it was a stand-in, the other node keeps the VIP."""
-        node = (vip.record or NOBODY).node
-        self._write(vip, node if node != self.me else "", "", now, effects)
+        """Write that this speaker does not answer, unless the kernel does, because it has the address.
+
+        If this speaker was a stand-in, the other node keeps the VIP.
+        """
+        if vip.address not in self.node_addresses:
+            node = (vip.record or NOBODY).node
+            self._write(vip, node if node != self.me else "", "", now, effects)
 
     def _found_in_use(
         self, vip: VipState, sender: Sender, now: float, effects: list[Effect], *, probing: bool

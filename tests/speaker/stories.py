@@ -376,7 +376,8 @@ class Story(SpeakerSimulation):
     def _is_absent(self, name: str) -> bool:
         """Return whether a speaker does not run, is stopping, or hangs, or did a moment ago."""
         speaker = self.speakers[name]
-        return not speaker.host.running or speaker.stops or self.now < speaker.host.frozen_until + NOTICE_TIME
+        back_at = max(speaker.host.frozen_until, self._came_up.get(name, -math.inf))
+        return not speaker.host.running or speaker.stops or self.now < back_at + NOTICE_TIME
 
     def _expects_answer(self, address: str, side: frozenset[str]) -> bool:
         """Return whether the speaker of a candidate on this side could answer.

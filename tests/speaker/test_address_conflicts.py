@@ -8,7 +8,7 @@ import pytest
 
 from speaker.dataplane.address_conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.announcer import RETURN_DELAY
-from speaker.dataplane.effects import Announce, Effect
+from speaker.dataplane.effects import Announce, Effect, TellRecord
 from speaker.dataplane.vip import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import (
@@ -101,5 +101,5 @@ def test_the_owner_announces_again_when_a_competitor_returns() -> None:
     assert acts(announcer.update_members({"b"}, 5.0)) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
     assert announcer.tick(5.0 + RETURN_DELAY) == [Announce(VIP, None)]
-    assert announcer.update_members({"b", "no candidate"}, 6.0) == []
+    assert announcer.update_members({"b", "no candidate"}, 6.0) == [TellRecord(VIP, "no candidate")]
     assert announcer.next_deadline() == float("inf")

@@ -325,6 +325,21 @@ def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_
         assert acts(new.learn([(VIP, old.record(VIP))], now, "a")) == STARTS
 
 
+def test_speakers_that_know_different_orders_take_turns_for_a_released_vip() -> None:
+    announcer = idle("b", "a", "b", "c")
+    assert acts(announcer.learn([(VIP, Record(6, "", ""))], 1.0)) == []
+    assert acts(announcer.tick(1.0 + NEXT_DELAY)) == STARTS
+
+
+def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
+    """Its kernel answers now, so no other speaker must."""
+    announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
+    assert announcer.node_addresses({VIP: "eth0"}, 1.0)[0] == StopAnswering(VIP)
+    announcer.update_members({"b", "c"}, 2.0)
+    assert announcer.record(VIP) == Record(1, "a", "a")
+    assert acts(announcer.node_addresses({}, 3.0)) == STARTS
+
+
 def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
     """The record may come from a third speaker, and the one that it names may not know it."""
     announcer = member("a", "a", "b", others=OTHERS, tiers=(2,))
