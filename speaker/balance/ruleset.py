@@ -12,6 +12,9 @@ The rules see each frame that arrives on an interface before the rest of the ker
   from the interfaces in `reached`, because one of its own may have failed.
 - A flow stays with its node while packets arrive, also if the shares change.  A full `flows` does no
   harm: the flow then follows the shares.  `closing` has the connections that the client has just closed.
+- A server's reset does not pass the rules, so `flows` can still have a connection when the client uses its
+  port again.  Then `reused` has the port for a moment, and `renewed` the new node, which the other speakers
+  must learn at once.
 - With `sessionAffinity: ClientIP`, `flows` also has the node of each client and port, as a flow from the
   port 0.  It decides where new connections go.  Open ones stay where they are.
 - The first fragment of a packet decides for the others, which have no ports.
@@ -85,6 +88,8 @@ SOON: Final = 10.0
 """Flows that the kernel forgets within so many seconds are not deleted.  It refuses to delete one that it has
 just forgotten."""
 _FRAGMENT_TIME: Final = 30
+_RENEWED_TIME: Final = 2
+_MAX_RENEWED: Final = 1024
 
 _TCP, _UDP, _SCTP = b"\x06", b"\x11", b"\x84"
 _IPV4, _IPV6 = b"\x08\x00", b"\x86\xdd"
@@ -161,6 +166,8 @@ def _sets_of(family: Family) -> tuple[Set, ...]:
         Set(f"sticky{name}", port, (MARK,)),
         Set(f"flows{name}", flow, (MARK,), size=MAX_FLOWS, timeout=OPEN_TIME, dynamic=True),
         Set(f"closing{name}", flow, size=MAX_FLOWS, timeout=_CLOSE_TIME, dynamic=True),
+        Set(f"reused{name}", flow, size=_MAX_RENEWED, timeout=_RENEWED_TIME, dynamic=True),
+        Set(f"renewed{name}", flow, (MARK,), size=_MAX_RENEWED, timeout=_RENEWED_TIME, dynamic=True),
         Set(f"fragments{name}", packet, (MARK,), size=4096, timeout=_FRAGMENT_TIME, dynamic=True),
     )
 
@@ -298,11 +305,17 @@ def _add_known(transaction: Transaction, family: Family) -> None:
     protocol = load_meta("l4proto", 0)
     flags = (protocol, equals(0, _TCP), load(TRANSPORT, 13, 1, 0))
     forget = (_load_key(family), set_register(node, bytes(4)), remove(flows, 0, node))
+    reused = (
+        _load_key(family),
+        _find_number(flows, 0, node),
+        add_key(f"reused{family.name}", 0, _RENEWED_TIME),
+    )
     # The first packet begins a new flow, even if an old one had the same ports.
     for begins in (
         (*flags, mask(0, 0, _SYN_AND_ACK), equals(0, _SYN)),
         (protocol, equals(0, _SCTP), load(TRANSPORT, 12, 1, 0), equals(0, _INIT)),
     ):
+        transaction.add_rule(chain, *begins, *reused)
         transaction.add_rule(chain, *begins, *forget)
         transaction.add_rule(chain, *begins, new)
     ends = (*flags, mask(0, 0, _FIN_OR_RST), differs(0, b"\0"))
@@ -325,7 +338,10 @@ def _add_keep(transaction: Transaction, family: Family) -> None:
     """Add the rules that remember the node in the mark for a new flow."""
     chain, node, send = f"keep{family.name}", family.node, go_to(f"send{family.name}")
     remember = update(f"flows{family.name}", 0, node, NEW_TIME)
-    transaction.add_rule(chain, _load_key(family), load_meta("mark", node), remember, send)
+    chosen = (_load_key(family), load_meta("mark", node))
+    renew = update(f"renewed{family.name}", 0, node, _RENEWED_TIME)
+    transaction.add_rule(chain, *chosen, find(f"reused{family.name}", 0), renew)
+    transaction.add_rule(chain, *chosen, remember, send)
     transaction.add_rule(chain, send)  # because `flows` is full
 
 

@@ -171,6 +171,15 @@ class ServiceShares:
         }
         return dict(self._open)
 
+    def find_renewed(self) -> dict[str, Elements]:
+        """Return the flows that have just replaced another one from the same port, by IP version.
+
+        Raises OSError if the kernel refuses.
+        """
+        return {
+            family.name: dict(Kernel.iterate(ruleset.TABLE, f"renewed{family.name}")) for family in FAMILIES
+        }
+
     def _find(
         self, family: Family, written: _Sets, vips: Collection[bytes], most: int, shortest: float
     ) -> Elements:

@@ -247,6 +247,7 @@ class Balancing:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._check_own)
             nursery.start_soon(self._look_regularly)
+            nursery.start_soon(self._correct_regularly)
             nursery.start_soon(self._check_places)
 
     async def _check_own(self) -> None:
@@ -268,6 +269,22 @@ class Balancing:
                     await self._look()
                 if trio.current_time() >= self._growth.ends_at:
                     await self._write()
+
+    async def _correct_regularly(self) -> None:
+        """Tell at once if a new connection has the port of an old one that the other speakers know.
+
+        If this node died before the next look, they would send it to the node of the old one.
+        """
+        while True:
+            took = 0.0
+            if not self._told.is_empty:
+                async with self._lock:  # or a look that is under way tells the old node again
+                    begin = time.thread_time()
+                    with suppress(OSError):
+                        if message := self._told.correct(self._kernel.find_renewed()):
+                            self._send(message)
+                    took = time.thread_time() - begin
+            await trio.sleep(max(SETTLE_INTERVAL, LOOK_FACTOR * took))
 
     async def _check_places(self) -> None:
         while True:

@@ -30,6 +30,21 @@ class ToldFlows:
         """Let the next `update` return all flows, because another speaker may know none."""
         self._resend_at = -math.inf
 
+    @property
+    def is_empty(self) -> bool:
+        return not any(self._known.values())
+
+    def correct(self, renewed: Mapping[str, Elements]) -> MovedFlows | None:
+        """Return a message with those of these new flows for whose ports the others know another node."""
+        wrong: dict[str, Elements] = {}
+        for name, known in self._known.items():
+            wrong[name] = {
+                key: node for key, node in renewed.get(name, {}).items() if known.get(key, node) != node
+            }
+            known.update(wrong[name])
+        messages = tuple(flows.list_flows("", (), wrong))
+        return MovedFlows(messages, is_complete=False) if messages else None
+
     def tell_all(
         self, vips: Collection[bytes], found: Mapping[str, Elements], times: Mapping[bytes, float], now: float
     ) -> MovedFlows:

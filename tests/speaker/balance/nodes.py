@@ -101,6 +101,9 @@ def find(**options):
     found = shares.find_flows(packed, **options)
     return {family: {key.hex(): node.hex() for key, node in flows.items()} for family, flows in found.items()}
 
+def find_renewed():
+    return [node.hex() for flows in shares.find_renewed().values() for node in flows.values()]
+
 def list_known():
     return [message.hex() for message in flow_exchange.list_known("")]
 

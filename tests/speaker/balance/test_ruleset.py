@@ -279,6 +279,20 @@ def test_a_new_sctp_association_does_not_follow_an_old_one_from_the_same_port(cl
         send_sctp(stations, "a", SCTPChunkInit(), node)
 
 
+def test_a_flow_that_replaces_an_old_one_is_listed_with_its_new_node(cluster):
+    _, nodes, stations = cluster
+    nodes["a"]("share", {"b": 1})
+    send_sctp(stations, "a", SCTPChunkInit(), "b")
+    assert nodes["a"]("find_renewed") == []
+    nodes["a"]("share", {"c": 1})
+    renewed = []
+    for _ in range(30):  # the kernel lists it only for a moment
+        send_sctp(stations, "a", SCTPChunkInit(), "c")
+        if renewed := nodes["a"]("find_renewed"):
+            break
+    assert renewed == [node_id("c").hex()]
+
+
 def test_udp_and_sctp_flows_stay_when_another_node_gets_the_address(cluster):
     client, nodes, stations = cluster
     nodes["a"]("share", {"b": 1})

@@ -141,6 +141,10 @@ class FakeKernel:
         self.shares = None
         self.open = make_flows([1])
         self.times = {}
+        self.renewed = {}
+
+    def find_renewed(self):
+        return self.renewed
 
     def are_there(self):
         return self.shares is not None
@@ -207,6 +211,11 @@ async def test_other_speakers_know_all_open_flows(no_real_time):
         nursery.start_soon(balancing.run)
         await trio.sleep(4.5 * LOOK_INTERVAL)
         assert take() == [(one, {VIP})]  # b may have missed the first list
+        for node in (b"next", b"node"):  # new connections from the port of a known one, and from another
+            kernel.open = {"4": dict.fromkeys(one, node)}
+            kernel.renewed = {"4": dict.fromkeys(both, node)}
+            await trio.sleep(1.5 * SETTLE_INTERVAL)
+            assert take() == [(kernel.open["4"], set())]
         kernel.open = make_flows([1, 2])
         await trio.sleep(4 * LOOK_INTERVAL)
         assert take() == [(make_flows([2])["4"], set())]
