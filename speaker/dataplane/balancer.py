@@ -243,11 +243,9 @@ class Balancer:
         links = tuple(links)
         self._attach(links)
         neighbours = {
-            name: Neighbour(
-                *zip(*((target.mac, target.address) for target in away.targets(name)), strict=True)
-            )
+            name: Neighbour(tuple(each.mac for each in targets), tuple(each.address for each in targets))
             for name in away.nodes
-            if away.targets(name)
+            if (targets := away.targets(name))
         }
         speakers: set[str] = set()
         for member in members:
