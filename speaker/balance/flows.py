@@ -30,8 +30,8 @@ _LARGEST: Final = max(family.key for family in FAMILIES) + 4
 DIGEST: Final = 16
 _UNIT: Final = 64
 """Seconds."""
-ENDED: Final = _UNIT
-"""The time that is left of a flow that has ended: the shortest one that a message can contain."""
+ENDED: Final = 10
+"""Seconds for which other speakers keep a flow that has ended, for its last packets."""
 
 
 class BadFlows(Exception):
@@ -49,7 +49,8 @@ class FlowList(msgspec.Struct, frozen=True, array_like=True, tag=1):
     flows: Annotated[bytes, msgspec.Meta(max_length=_LARGEST * MAX_FLOWS)]
     """Key and node of each flow, one after another."""
     left: Annotated[bytes, msgspec.Meta(max_length=MAX_FLOWS)] = b""
-    """For each flow, the time until it is forgotten, in units of `_UNIT`.  Older speakers send none."""
+    """For each flow, the time until it is forgotten, in units of `_UNIT`; 0 if it has ended.  Older speakers
+    send none."""
 
     @property
     def addresses(self) -> frozenset[bytes]:
@@ -65,7 +66,7 @@ class FlowList(msgspec.Struct, frozen=True, array_like=True, tag=1):
     def times(self) -> dict[bytes, int]:
         """The seconds until each flow is forgotten, by its key."""
         units = self.left or bytes([ruleset.OPEN_TIME // _UNIT]) * len(self.elements)
-        return {key: unit * _UNIT for key, unit in zip(self.elements, units, strict=True)}
+        return {key: unit * _UNIT or ENDED for key, unit in zip(self.elements, units, strict=True)}
 
 
 class Stored(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -110,7 +111,7 @@ def list_flows(
 
 
 def _count_units(seconds: float) -> int:
-    return min(max(1, int(seconds / _UNIT)), 255)
+    return min(max(1, int(seconds / _UNIT)), 255) if seconds else 0
 
 
 def encode(message: Message) -> bytes:

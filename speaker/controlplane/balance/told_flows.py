@@ -6,6 +6,7 @@ They need all of them, because the shares can change in the moment in which this
 from __future__ import annotations
 
 import math
+from collections import ChainMap, deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
@@ -24,6 +25,8 @@ class ToldFlows:
         self._node = node
         self._vips: Collection[bytes] = frozenset()
         self._known: dict[str, dict[bytes, bytes]] = {}
+        self._ended: deque[tuple[float, dict[bytes, bytes]]] = deque()
+        """Flows that have ended, and the time until which the other speakers may still have them."""
         self._resend_at = -math.inf
 
     def forget(self) -> None:
@@ -32,15 +35,15 @@ class ToldFlows:
 
     @property
     def is_empty(self) -> bool:
-        return not any(self._known.values())
+        return not (self._ended or any(self._known.values()))
 
     def correct(self, renewed: Mapping[str, Elements]) -> MovedFlows | None:
         """Return a message with those of these new flows for whose ports the others know another node."""
         wrong: dict[str, Elements] = {}
         for name, known in self._known.items():
-            wrong[name] = {
-                key: node for key, node in renewed.get(name, {}).items() if known.get(key, node) != node
-            }
+            told = ChainMap(known, *(ended for _, ended in reversed(self._ended)))
+            new = renewed.get(name, {})
+            wrong[name] = {key: node for key, node in new.items() if told.get(key, node) != node}
             known.update(wrong[name])
         messages = tuple(flows.list_flows("", (), wrong))
         return MovedFlows(messages, is_complete=False) if messages else None
@@ -81,5 +84,9 @@ class ToldFlows:
             changed[name] = {**new, **gone}
             ended.update(dict.fromkeys(gone, 0.0))
             self._known[name] = dict(each)
+            if gone:
+                self._ended.append((now + 2 * flows.ENDED, gone))
+        while self._ended and self._ended[0][0] <= now:
+            self._ended.popleft()
         messages = tuple(flows.list_flows("", (), changed, {**times, **ended}))
         return MovedFlows(messages, is_complete=False) if messages else None

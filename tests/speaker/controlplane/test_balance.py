@@ -257,8 +257,20 @@ def test_other_speakers_forget_ended_flows_soon():
     message = told.update({VIP}, make_flows([2]), {}, 1.0)
     assert flows_of(message) == (make_flows([1])["4"], frozenset())
     (decoded,) = map(flows.decode, message.messages)
-    assert set(decoded.times.values()) == {64}
+    assert set(decoded.times.values()) == {flows.ENDED}
     assert told.update({VIP}, make_flows([2]), {}, 2.0) is None
+
+
+def test_a_flow_from_the_port_of_one_that_has_just_ended_is_told_at_once():
+    told, renewed = ToldFlows("a"), {"4": {(1).to_bytes(20): b"next"}}
+    told.tell_all({VIP}, make_flows([1]), {}, 0.0)
+    told.update({VIP}, make_flows([]), {}, 1.0)
+    assert told.correct(make_flows([1, 2])) is None, "the others know the right node, or none"
+    assert flows_of(told.correct(renewed)) == (renewed["4"], frozenset())
+    assert told.correct(renewed) is None
+    told.update({VIP}, make_flows([]), {}, 2.0)
+    told.update({VIP}, make_flows([]), {}, 60.0)
+    assert told.is_empty
 
 
 def test_if_there_are_too_many_flows_a_missing_one_may_still_be_open():
