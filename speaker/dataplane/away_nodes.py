@@ -122,7 +122,7 @@ class _Node:
             interface: next(
                 target.mac
                 for target in self.targets
-                if last.get(target.mac, 0) > max(last.values()) - MAX_UNANSWERED
+                if target.mac in last and last[target.mac] > max(last.values()) - MAX_UNANSWERED
             )
             for interface, last in self.answered.items()
         }

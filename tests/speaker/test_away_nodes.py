@@ -88,6 +88,17 @@ def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_answers() -> 
     assert nodes.nodes == {"b": {"eth0": second.mac}}
 
 
+def test_a_hardware_address_counts_only_on_the_interface_where_it_answers() -> None:
+    nodes, second = AwayNodes("a", 300.0), Target(b"\x0a\x07\x00\x02", b"cccccc")
+    for reachable, now in ((True, 0.0), (False, 1.0)):
+        nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
+    while not nodes.nodes:
+        nodes.tick(nodes.next_deadline())
+        nodes.answered(second, "eth1")
+    assert nodes.nodes == {"b": {"eth1": second.mac}}
+    assert nodes.targets("b") == (second,)
+
+
 def test_a_node_that_was_lost_keeps_no_vip_until_its_speaker_is_back() -> None:
     """A machine that boots answers ARP long before it forwards packets."""
     nodes = joined()
