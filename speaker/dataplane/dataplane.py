@@ -540,6 +540,8 @@ class DataPlane:
         if (generation, self.announcer.decided) != (self.reports.generation, self._reported_decisions):
             self.reports.generation, self._reported_decisions = generation, self.announcer.decided
             self.reports.outbox.mark("vips")
+            if self.reports.yielding:
+                self.reports.outbox.mark("members")
         if self._sent_nodes != (nodes := self._away.nodes.keys()):
             self._sent_nodes = nodes
             self._update_metadata()
