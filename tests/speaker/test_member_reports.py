@@ -11,7 +11,7 @@ from tests.speaker.announcers import VIP, apply, desired
 
 
 async def test_members_are_reported_when_the_api_names_the_new_owner() -> None:
-    """Otherwise `crier rebalance` would wait in vain."""
+    """Otherwise `crier rebalance` would wait until its timeout."""
     plane = DataPlane("a", None, Excluded(()), ConflictPolicy.DEFEND)
 
     async def are_members_reported() -> bool:
