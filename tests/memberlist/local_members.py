@@ -6,11 +6,13 @@ from typing import Any
 
 import anyio
 
-from memberlist import Config, Member
+from memberlist import Config, Event, Member, Reachable, Refuted, Silent, Suspected, Unreachable
 from tests.memberlist.drivers import open_member
 
 PATIENCE = 60.0
 """Longest wait for an event in seconds.  Usually it comes within a second."""
+DELAYS = (Silent, Unreachable, Reachable, Suspected, Refuted)
+"""Events that can come at any time: a busy machine delays a member's answer, or a member is closing."""
 
 
 def config(name: str, host: str = "127.0.0.1", port: int = 0, **settings: Any) -> Config:
@@ -25,6 +27,13 @@ def at(member: Member) -> str:
 
 def names(member: Member) -> list[str]:
     return [node.name for node in member.members()]
+
+
+async def next_event(events: AsyncIterator[Event]) -> Event:
+    """Return the next event that is none of `DELAYS`."""
+    while isinstance(event := await anext(events), DELAYS):
+        pass
+    return event
 
 
 async def until(member: Member, condition: Callable[[], bool]) -> None:

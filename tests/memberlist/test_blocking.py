@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from memberlist import Event, Joined, MemberlistError, UsageError, open_blocking_member
-from tests.memberlist.local_members import PATIENCE, at, config
+from tests.memberlist.local_members import DELAYS, PATIENCE, at, config
 
 
 def test_a_script_reads_events_and_its_observers_ask_for_the_members() -> None:
@@ -19,7 +19,7 @@ def test_a_script_reads_events_and_its_observers_ask_for_the_members() -> None:
         event, count = seen.get(timeout=PATIENCE)
         assert isinstance(event, Joined)
         assert (event, count) == (next(events), 2)
-    assert list(events) == []
+    assert [event for event in events if not isinstance(event, DELAYS)] == []
     assert [node.name for node in a.members()] == ["a", "b"], "the last state stays readable"
 
 

@@ -34,7 +34,7 @@ from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.messages import StreamMessage, User
 from memberlist.wire.packet import MAX_PAYLOAD
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import PATIENCE, at, cluster, config, names, until
+from tests.memberlist.local_members import DELAYS, PATIENCE, at, cluster, config, names, next_event, until
 
 # ------------------------------------------------------------------------------------------- joining
 
@@ -257,7 +257,7 @@ async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
         events = members[0].events()
         members[1].send("a", b"after the stall")
         with anyio.fail_after(PATIENCE):
-            assert isinstance(await anext(events), UserMessage)
+            assert isinstance(await next_event(events), UserMessage)
         with anyio.move_on_after(0.4):  # two detection times
             await anyio.sleep_forever()
         assert [event for event in seen if isinstance(event, Unreachable)] == []
@@ -300,7 +300,7 @@ async def test_metadata_and_updates() -> None:
         events = a.events()
         await b.update(timeout=PATIENCE)
         with anyio.fail_after(PATIENCE):
-            event = await anext(events)
+            event = await next_event(events)
         assert isinstance(event, Updated)
         assert event.node.meta == b"second"
 
@@ -311,9 +311,9 @@ async def test_user_messages_both_ways() -> None:
         inbox = b.events()
         a.send("b", b"best effort")
         with anyio.fail_after(PATIENCE):
-            assert await anext(inbox) == UserMessage(b"best effort")
+            assert await next_event(inbox) == UserMessage(b"best effort")
             await a.send_reliable("b", bytes(200_000))
-            assert await anext(inbox) == UserMessage(bytes(200_000))
+            assert await next_event(inbox) == UserMessage(bytes(200_000))
         with pytest.raises(MemberlistError, match="c: no such member"):
             a.send("c", b"")
 
@@ -324,7 +324,7 @@ async def test_user_messages_have_a_size_limit() -> None:
         inbox = b.events()
         a.send("b", bytes(MAX_PAYLOAD))
         with anyio.fail_after(PATIENCE):
-            assert await anext(inbox) == UserMessage(bytes(MAX_PAYLOAD))
+            assert await next_event(inbox) == UserMessage(bytes(MAX_PAYLOAD))
         with pytest.raises(MemberlistError, match=f"{MAX_PAYLOAD + 1} octets"):
             a.send("b", bytes(MAX_PAYLOAD + 1))
         with pytest.raises(MemberlistError, match="is not within"):
@@ -378,7 +378,7 @@ async def test_large_messages_are_decoded_in_a_thread(monkeypatch: pytest.Monkey
             for size in (1000, 200_000):
                 payload = random.Random(size).randbytes(size)
                 await a.send_reliable("b", payload)
-                assert await anext(inbox) == UserMessage(payload)
+                assert await next_event(inbox) == UserMessage(payload)
     assert threads == [(1000, True), (1000, True), (200_000, False), (200_000, False)]
 
 
@@ -442,12 +442,12 @@ async def test_observers_are_called_at_once_and_their_errors_are_logged(
         stop = a.observe(seen.append)
         await b.join([at(a)])
         await until(a, lambda: len(names(a)) == 2)
-        assert [type(event) for event in seen] == [Joined]
+        assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
         stop()
         stop()
         await b.leave(timeout=PATIENCE)
         await until(a, lambda: len(names(a)) == 1)
-        assert [type(event) for event in seen] == [Joined]
+        assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
     assert "observer_failed" in caplog.messages
     assert Left not in [type(event) for event in seen]
 

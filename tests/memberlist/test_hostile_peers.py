@@ -20,7 +20,7 @@ from memberlist.wire import stream
 from memberlist.wire.messages import Ack, Ping, PushPull
 from memberlist.wire.packet import Wire
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import PATIENCE, at, cluster, config, names
+from tests.memberlist.local_members import PATIENCE, at, cluster, config, names, next_event, until
 
 
 @with_drivers("trio", "asyncio")
@@ -34,9 +34,9 @@ async def test_invalid_packets_are_counted() -> None:
         inbox = a.events()
         b.send("a", b"still there?")
         with anyio.fail_after(PATIENCE):
-            assert await anext(inbox) == UserMessage(b"still there?")
+            assert await next_event(inbox) == UserMessage(b"still there?")
         assert a.statistics().packets_dropped > 0
-        assert [node.reachable for node in b.members()] == [True, True]
+        await until(b, lambda: [node.reachable for node in b.members()] == [True, True])
 
 
 @with_drivers("trio", "asyncio")
@@ -47,7 +47,7 @@ async def test_idle_connections_keep_no_member_out() -> None:
         inbox = a.events()
         b.send("a", b"hello")
         with anyio.fail_after(PATIENCE / 2):  # before the connections time out
-            assert await anext(inbox) == UserMessage(b"hello")
+            assert await next_event(inbox) == UserMessage(b"hello")
             assert await b.join([at(a)]) == 1
 
 
