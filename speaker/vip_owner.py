@@ -1,13 +1,12 @@
 """Finds the first candidate for a VIP that works.
 
-The data plane keeps records of which node has each VIP (`dataplane/vip_record.py`).  `crier simulate`, `crier
-why` and the control plane do not know them, and ask this module instead.  So it must know which nodes do not
-get their VIPs back.
+The data plane decides with this and the records (`dataplane/vip_record.py`).  `crier simulate` and `crier
+why` ask what it would do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
@@ -32,29 +31,23 @@ class Availability:
 
     away: AbstractSet[str] = frozenset()
     """Nodes whose speaker is away: it does not run, but the node works and keeps its VIPs."""
-    yielding: AbstractSet[str] = frozenset()
-    """Nodes that have lost VIPs to other nodes.  They own a VIP only if no equally preferred candidate
-    can."""
 
     def find_owner(
-        self, candidates: Sequence[str], restriction: int = 0, tiers: Sequence[int] = ()
+        self, candidates: Sequence[str], restriction: int = 0, tiers: Sequence[int] = (), present: str = ""
     ) -> str | None:
         """Return the best candidate that can get packets for the VIP, with or without its speaker.
 
-        `candidates`, `restriction`, `tiers`: see `Vip`.
+        `candidates`, `restriction`, `tiers`: see `Vip`.  `present`: the node that has the VIP.  It keeps it
+        unless a node of a better tier works.
         """
-        for node in self._sort(candidates, tiers):
+        if tiers:
+            candidates = [
+                node for tier in split(candidates, tiers) for node in sorted(tier, key=present.__ne__)
+            ]
+        for node in candidates:
             if (node in self.away or self.is_reachable(node)) and self.has_interface(node, restriction):
                 return node
         return None
-
-    def _sort(self, candidates: Sequence[str], tiers: Sequence[int]) -> Iterable[str]:
-        """Return the candidates in the order in which they get the VIP: in each tier, yielding nodes last."""
-        if not tiers or not self.yielding:
-            return candidates
-        return (
-            node for tier in split(candidates, tiers) for node in sorted(tier, key=self.yielding.__contains__)
-        )
 
     def is_reachable(self, node: str) -> bool:
         return self.reachable is None or node in self.reachable
@@ -72,7 +65,6 @@ class Availability:
             frozenset(member.name for member in available if member.reachable),
             {member.name: frozenset(member.unable) for member in available if member.unable},
             frozenset(member.name for member in available if member.away),
-            frozenset(member.name for member in available if member.yields),
         )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -31,14 +32,15 @@ class Election:
     speakers: Availability
     faults: tuple[str, ...]
     """Errors in pools and advertisements.  The election runs without what is invalid."""
+    owners: Mapping[str, str]
+    """The node that has each VIP, as most speakers report."""
 
     def owner(self, decision: ServiceDecision) -> str:
         """Return the node that should answer for a Service, or "" if there is none."""
-        return self.speakers.find_owner(decision.candidates, decision.restriction, decision.tiers) or ""
-
-    def yields(self, decision: ServiceDecision, node: str) -> bool:
-        """Return whether a candidate does not get the Service's VIPs back although it has returned."""
-        return bool(decision.tiers) and node in self.speakers.yielding and self.owner(decision) != node
+        present = next(filter(None, map(self.owners.get, decision.addresses)), "")
+        return (
+            self.speakers.find_owner(decision.candidates, decision.restriction, decision.tiers, present) or ""
+        )
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot answer at the moment; "" if it can."""
@@ -78,7 +80,10 @@ def elect(cluster: ClusterState) -> Election:
     )
     flag = cluster.speaker_flag
     options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
-    return Election(view, options, plan(view, ANY_NODE, options), read_availability(cluster), faults)
+    planned = plan(view, ANY_NODE, options)
+    votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
+    owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
+    return Election(view, options, planned, read_availability(cluster), faults, owners)
 
 
 def without(election: Election, node: str) -> Election:
@@ -109,13 +114,12 @@ def read_availability(cluster: ClusterState) -> Availability:
 
     If no speaker answered `crier`, the speakers whose pods are ready count as reachable.
     """
-    reports, reachable, away, yields = (Counter[str]() for _ in range(4))
+    reports, reachable, away = (Counter[str]() for _ in range(3))
     unable = Counter[tuple[str, int]]()
     for _, member in cluster.members:
         reports[member.name] += 1
         reachable[member.name] += member.reachable
         away[member.name] += member.away
-        yields[member.name] += member.yields
         unable.update((member.name, restriction) for restriction in member.unable)
     if not reports:
         return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
@@ -127,7 +131,7 @@ def read_availability(cluster: ClusterState) -> Availability:
     def majority(votes: Counter[str]) -> frozenset[str]:
         return frozenset(name for name, count in votes.items() if 2 * count > reports[name])
 
-    return Availability(majority(reachable), restrictions, majority(away), majority(yields))
+    return Availability(majority(reachable), restrictions, majority(away))
 
 
 def has_metallb_election(cluster: ClusterState) -> bool:

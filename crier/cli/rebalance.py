@@ -57,35 +57,36 @@ def main(argv: list[str]) -> int:
 
 async def run(command: Command) -> Exit:
     check_interface(command.options.lan)  # before anything changes
-    cluster = await _read_settled_cluster(command)
-    check_speakers(cluster)
-    if has_metallb_election(cluster):
-        text = "nothing to do: the speakers choose the node of each VIP by hash, as MetalLB does"
-        raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
-    vips = vip_lines(cluster)
-    moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
+    cluster, moves = await _plan(command)
     result = await rebalance(command, cluster, moves, dry_run=command.options.dry_run)
     if command.options.json:
         command.document("Rebalance", result)
     return Exit.OK if result.complete or command.options.dry_run else Exit.WRONG
 
 
-async def _read_settled_cluster(command: Command) -> ClusterState:
-    """Read the cluster.  After a failure, wait until the annotations name the new owners of the VIPs.
+async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]:
+    """Read the cluster, and find the moves.  Raises ApiError and CliError.
 
-    Until then, no VIP moves to the node that had failed.  Raises ApiError and CliError.
+    A VIP moves when its first candidate changes.  After a failure that is still the failed node, so wait
+    until the annotation names the new owner.
     """
     deadline = trio.current_time() + command.options.move_timeout
     while True:
         cluster = await read_cluster(command, FOR_ELECTION)
-        yielding = {member.name for _, member in cluster.members if member.yields}
-        if not yielding or command.options.dry_run:
-            return cluster
+        check_speakers(cluster)
+        if has_metallb_election(cluster):
+            text = "nothing to do: the speakers choose the node of each VIP by hash, as MetalLB does"
+            raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
+        vips = vip_lines(cluster)
+        moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
+        targets = {(address, move.after) for move in moves for address in move.group.addresses}
+        reports = (vip for document in cluster.documents.values() for vip in document.vips)
+        waiting = {node for vip in reports for node in vip.candidates[:1] if (vip.address, node) in targets}
+        if not waiting or command.options.dry_run:
+            return cluster, moves
         if trio.current_time() > deadline:
-            names = ", ".join(sorted(yielding))
-            raise CliError(
-                Exit.WRONG, f"other nodes still keep the VIPs of {names} after a failure; try again"
-            )
+            text = f"other nodes still keep the VIPs of {', '.join(sorted(waiting))} after a failure"
+            raise CliError(Exit.WRONG, f"{text}; try again")
         await trio.sleep(steps.POLL_INTERVAL)
 
 

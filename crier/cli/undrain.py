@@ -176,5 +176,5 @@ def _find_own_services(cluster: ClusterState, node: str) -> set[str]:
     drained = cluster.nodes[node]
     labels = {name: value for name, value in drained.labels.items() if name != EXCLUDE_LABEL}
     nodes = {**cluster.nodes, node: replace(drained, drained=NONE, labels=labels)}
-    election = elect(replace(cluster, nodes=nodes))
+    election = replace(elect(replace(cluster, nodes=nodes)), owners={})  # a new first candidate gets its VIPs
     return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}

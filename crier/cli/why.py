@@ -269,9 +269,9 @@ def _explain_announcement(
     if decision.candidates:
         text = f"{len(decision.candidates)} candidates: {', '.join(decision.candidates)}"
         yield Step("layer 2", "ok", text)
-        if yielding := [name for name in decision.candidates if election.yields(decision, name)]:
-            text = f"{', '.join(yielding)} returned after a failure; VIPs do not move back"
-            yield Step("layer 2", "ok", text)
+        first = decision.candidates[0]
+        if election.owner(decision) != first and not election.obstacle(decision, first):
+            yield Step("layer 2", "ok", f"{first} returned after a failure; VIPs do not move back")
     elif not announcing and not _can_have_another_version(election, decision):
         cause = find_cause(decision, has_bgp=bool(cluster.peers))
         if cause is not None:

@@ -30,7 +30,7 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     yields: bool = False
-    """True if the node has returned, and other nodes keep the VIPs that it had."""
+    """True if the node has returned, and other nodes keep all VIPs that it had."""
     metallb_election: bool = False
     """True if all speakers elect owners as MetalLB does, because of this member."""
 

@@ -45,12 +45,17 @@ def status(
     states = {state.address: state for state in dataplane.vip_statuses}
     shares = balancing.find_portions_of_vips() if balancing is not None else {}
     health = dataplane.health or DataPlaneHealth(0.0, 0.0, 0.0, 0, 0)
+    owners = {state.owner for state in states.values()}
+    emptied = {vip.candidates[0] for vip in plan.vips if vip.tiers and vip.address in states} - owners
     return {
         "node": dataplane.hello.node,
         "version": version,
         "joined": dataplane.joined,
         "desired_state": {"generation": generation},
-        "members": msgspec.to_builtins(dataplane.member_statuses),
+        "members": [
+            {**msgspec.to_builtins(each), "yields": each.name in emptied and (each.reachable or each.away)}
+            for each in dataplane.member_statuses
+        ],
         "vips": [_vip(dataplane, vip, states, shares) for vip in plan.vips],
         "unannounced": _unannounced(plan, has_bgp=bool(sessions)),
         "time": time.time(),

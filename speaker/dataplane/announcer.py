@@ -267,12 +267,6 @@ class Announcer:
         """True if this node answers for at least one VIP."""
         return self._decisions.answering > 0
 
-    @property
-    def yielding(self) -> AbstractSet[str]:
-        """The nodes that have lost all their VIPs to others, and do not get them back."""
-        owners = {vip.owner for vip in self._vips.values()}
-        return {vip.entry.candidates[0] for vip in self._vips.values() if vip.entry.tiers} - owners
-
     def record(self, address: str) -> Record:
         """Return the highest record of an address that this speaker knows."""
         vip = self._vips.get(address)
@@ -317,11 +311,6 @@ class Announcer:
         """Return whether this node owns the VIP and answers for it."""
         vip = self._vips.get(address)
         return vip is not None and vip.phase is Phase.OWNED
-
-    def hands_over(self, address: str) -> bool:
-        """Return whether this node answers for the VIP only until its new owner does."""
-        vip = self._vips.get(address)
-        return vip is not None and vip.phase is Phase.HANDING_OVER
 
     def list_successors(self, node: str) -> AbstractSet[str]:
         """Return the nodes that would take over VIPs of this node if it failed.

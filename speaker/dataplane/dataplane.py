@@ -36,7 +36,7 @@ from speaker.dataplane import bfd, handover_messages, member_metadata
 from speaker.dataplane.announcer import Announcer
 from speaker.dataplane.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.desired_state_decoder import DecodedState, DesiredStateDecoder
-from speaker.dataplane.effects import Effect, TellRecord
+from speaker.dataplane.effects import Effect
 from speaker.dataplane.event_log import MEMBER_EVENTS
 from speaker.dataplane.gossip import Gossip
 from speaker.dataplane.handover_messages import BadHandoverMessage, HandoverDialogue, Records
@@ -119,7 +119,7 @@ class DataPlane:
         )
         self.checks: VipChecks | None = None
         if self._monitor is not None:
-            self.checks = VipChecks(self._monitor, self.announcer, self.l2, self._on_finding, self._perform)
+            self.checks = VipChecks(self._monitor, self.announcer, self.l2, self._on_finding)
             self.checks.answered = lambda: self.reports.outbox.mark("vip_changes")
         self.gossip = self._make_gossip(config) if config is not None else None
         self._handover_dialogue = HandoverDialogue(
@@ -466,9 +466,7 @@ class DataPlane:
         sender = self._macs.identify(mac, now)
         log.debug("vip_used", address=vip, mac=sender.mac, speaker=sender.speaker, use=use.name)
         if use is Use.ANSWERED and self._monitor is not None:
-            queried = self._monitor.answered(vip, sender)
-            if queried and not sender.is_other_host and not self.announcer.hands_over(vip):
-                return  # it answered a query of the VIP monitor, and announced nothing
+            self._monitor.answered(vip, sender)
         self._perform(self.announcer.heard(vip, sender, now, probing=use is Use.PROBED))
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
@@ -527,8 +525,6 @@ class DataPlane:
             return
         self._performer.perform(effects)
         self.reports.outbox.mark("vips")
-        if any(isinstance(effect, TellRecord) for effect in effects):
-            self.reports.outbox.mark("members")  # they name the nodes that do not get their VIPs back
 
     def _list_keepers(self) -> set[str]:
         nodes = self.gossip.nodes() if self.gossip is not None else ()
@@ -540,8 +536,6 @@ class DataPlane:
         if (generation, self.announcer.decided) != (self.reports.generation, self._reported_decisions):
             self.reports.generation, self._reported_decisions = generation, self.announcer.decided
             self.reports.outbox.mark("vips")
-            if self.reports.yielding:
-                self.reports.outbox.mark("members")
         if self._sent_nodes != (nodes := self._away.nodes.keys()):
             self._sent_nodes = nodes
             self._update_metadata()

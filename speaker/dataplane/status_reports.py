@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Iterable, Mapping
-from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
@@ -171,8 +170,6 @@ class StatusReports:
         """Generation of the desired state that is in use."""
         self.knows_members = False
         """True after gossip has received the list of members."""
-        self.yielding: AbstractSet[str] = frozenset()
-        """The nodes that yield in the last report of the members."""
         self.metadata = MemberMetadata()
         """This node's own metadata."""
         self.node_addresses: Mapping[str, str] = {}
@@ -217,7 +214,6 @@ class StatusReports:
     async def _members(self) -> Members:
         nodes = self._gossip.nodes() if self._gossip is not None else ()
         present, away = self._away.present, self._away.nodes
-        self.yielding = self._announcer.yielding & (present | away.keys())
 
         def report(node: Node) -> MemberStatus:
             metadata = self.metadata if node.name == self._node else member_metadata.read(node.meta)
@@ -231,7 +227,6 @@ class StatusReports:
                 away=node.name in away,
                 metallb_election=node.state not in (State.DEAD, State.LEFT)
                 and not metadata.follows_placement,
-                yields=node.name in self.yielding,
                 balances=Ability.BALANCES in Ability(metadata.abilities),
                 needs_annotations=node.state not in (State.DEAD, State.LEFT)
                 and member_metadata.is_crier(node.meta)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import trio
 
 from crier.ops.wakeup import Wakeup
 from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.effects import Effect
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.layer2 import pack
 from speaker.dataplane.vip_monitor import MAX_QUERIES, RECHECK_AFTER, Finding, Query, VipMonitor
@@ -28,14 +27,9 @@ class VipChecks:
         announcer: Announcer,
         l2: Layer2Driver,
         found: Callable[[Finding, str | None], None],
-        perform: Callable[[Sequence[Effect]], None],
     ) -> None:
-        """`found` is called with each finding and the node that should answer for the VIP.
-
-        `perform` receives the announcer's effects.
-        """
-        self._monitor, self._announcer, self._l2 = monitor, announcer, l2
-        self._found, self._perform = found, perform
+        """`found` is called with each finding and the node that should answer for the VIP."""
+        self._monitor, self._announcer, self._l2, self._found = monitor, announcer, l2, found
         self._asked: dict[str, float] = {}
         """The VIPs of `ask` without a result, and when they were asked for."""
         self.answered: Callable[[], None] = lambda: None
@@ -54,10 +48,7 @@ class VipChecks:
             if now < next_round_at:
                 continue  # the pause is shorter now
             for finding in self._monitor.evaluate(now, self._expected_owner):
-                if isinstance(finding, Finding):
-                    self._found(finding, self._expected_owner(finding.address))
-                else:
-                    self._perform(self._announcer.heard(finding.address, finding.sender, now))
+                self._found(finding, self._expected_owner(finding.address))
             for address, asked_at in [*self._asked.items()]:
                 if (self._monitor.answered_at(address) or 0.0) > asked_at:
                     self.answered()

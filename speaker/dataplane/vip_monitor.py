@@ -11,7 +11,7 @@ from __future__ import annotations
 import math
 import random
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import Enum
@@ -67,14 +67,6 @@ class Finding:
     why: str
     mac: str = ""
     """Hardware address of a host that should not have answered."""
-
-
-@dataclass(frozen=True, slots=True)
-class Contradiction:
-    """Another speaker answers for a VIP of this node, although this node is the better candidate."""
-
-    address: str
-    sender: Sender
 
 
 @dataclass(slots=True)
@@ -162,21 +154,15 @@ class VipMonitor:
         """Record that the query was sent."""
         self._open[query.address] = _OpenQuery(query, now + ANSWER_TIME)
 
-    def answered(self, address: str, sender: Sender) -> bool:
-        """Record the answer of a host that has the address.
-
-        Return False if no query for this address waits for answers.
-        """
+    def answered(self, address: str, sender: Sender) -> None:
+        """Record the answer of a host that has the address, if a query waits for answers."""
         query = self._open.get(address)
-        if query is None:
-            return False
-        if sender not in query.answers and len(query.answers) < MAX_ANSWERS:
+        if query is not None and sender not in query.answers and len(query.answers) < MAX_ANSWERS:
             query.answers.append(sender)
-        return True
 
-    def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding | Contradiction]:
+    def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to answer has ended."""
-        findings: list[Finding | Contradiction] = []
+        findings: list[Finding] = []
         for address, waiting in [*self._open.items()]:
             if waiting.until <= now:
                 del self._open[address]
@@ -208,9 +194,7 @@ class VipMonitor:
             return False
         return bool(history.answered_by) and mac not in history.answered_by
 
-    def _evaluate(
-        self, query: Query, answers: list[Sender], now: float, findings: list[Finding | Contradiction]
-    ) -> None:
+    def _evaluate(self, query: Query, answers: list[Sender], now: float, findings: list[Finding]) -> None:
         address, owner = query.address, query.owner
         result = self._result(query, answers)
         if result is None:
@@ -224,12 +208,9 @@ class VipMonitor:
             history.count += 1
         else:
             history.latest, history.count = result, 1
-        if result is not CheckResult.OK:
-            if history.count < CONFIRMATIONS:
-                self._recheck_at[address] = now + RECHECK_AFTER
-                return
-            findings.extend(self._contradictions(query, answers))
-        if result is not history.reported:
+        if result is not CheckResult.OK and history.count < CONFIRMATIONS:
+            self._recheck_at[address] = now + RECHECK_AFTER
+        elif result is not history.reported:
             history.reported = result
             wrong = [s.mac for s in answers if s.speaker != owner and result is not CheckResult.OK]
             why = _explain(result, owner, answered_by)
@@ -249,15 +230,6 @@ class VipMonitor:
         return (
             CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST
         )
-
-    def _contradictions(self, query: Query, answers: list[Sender]) -> Iterable[Contradiction]:
-        if query.owner != self._me:
-            return
-        rank = {name: number for number, name in enumerate(query.candidates)}
-        own_rank = rank.get(self._me, math.inf)
-        for sender in answers:
-            if sender.speaker and rank.get(sender.speaker, math.inf) > own_rank:
-                yield Contradiction(query.address, sender)
 
 
 def _explain(result: CheckResult, owner: str, answered_by: tuple[str, ...]) -> str:

@@ -244,8 +244,6 @@ class MemberStatus(msgspec.Struct, frozen=True):
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     metallb_election: bool = False
     """True if the speaker runs and elects owners as MetalLB does, because it is MetalLB's or an old one."""
-    yields: bool = False
-    """True if the node has lost VIPs to other nodes, which keep them although it has returned."""
     balances: bool = False
     """True if the node serves flows that the node with the VIP passes on."""
     needs_annotations: bool = False

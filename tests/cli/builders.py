@@ -89,6 +89,7 @@ def cluster(
     drains: Mapping[str, str] | None = None,
     local: Mapping[str, str] | None = None,
     placed: Mapping[str, str] | None = None,
+    owners: Mapping[str, str] | None = None,
     **fields: Any,
 ) -> ClusterState:
     """Return the state of a cluster of three nodes.  The reports of its speakers fit to the arguments.
@@ -101,6 +102,7 @@ def cluster(
         drains: the annotation `crier.dev/drain` of a node.
         local: the only node with an endpoint of a Service, which has externalTrafficPolicy Local.
         placed: the annotation `crier.dev/node` of a Service.
+        owners: the node that has an address, if it is not the first candidate that works.
     """
     named = {"web": ("10.20.30.1",)} if services is None else services
     local = local or {}
@@ -128,19 +130,24 @@ def cluster(
     speakers = tuple(
         Speaker(pod(name, ready=name not in dead), error="no answer within 8 s")
         if name in dead | silent
-        else Speaker(pod(name), _document(name, vips, dead, answering), host=host(name, dead))
+        else Speaker(pod(name), _document(name, vips, dead, answering, owners or {}), host=host(name, dead))
         for name in NODES
     )
     return replace(state, **{"speakers": speakers, **fields})
 
 
 def _document(
-    name: str, vips: Iterable[Vip], dead: set[str], answering: Mapping[str, Iterable[str]] | None
+    name: str,
+    vips: Iterable[Vip],
+    dead: set[str],
+    answering: Mapping[str, Iterable[str]] | None,
+    owners: Mapping[str, str],
 ) -> SpeakerDocument:
     """Return the `/status` document of a speaker."""
     reports = []
     for vip in vips:
         owner = next((candidate for candidate in vip.candidates if candidate not in dead), None)
+        owner = owners.get(vip.address, owner)
         answers = owner == name if answering is None else name in answering.get(vip.address, ())
         heard = (owner,) if answering is None else tuple(answering.get(vip.address, ()))
         reports.append(

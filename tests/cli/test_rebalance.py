@@ -6,9 +6,11 @@ import io
 from argparse import Namespace
 from typing import Any
 
-from crier.cli._command import Command
+import pytest
+
+from crier.cli._command import CliError, Command
 from crier.cli._output import Output
-from crier.cli.rebalance import rebalance
+from crier.cli.rebalance import _plan, rebalance
 from crier.inspect.address_groups import AddressGroup
 from crier.inspect.balance import Relocation
 from crier.inspect.pod_client import PodClient, Via
@@ -31,3 +33,27 @@ async def test_a_service_that_was_deleted_meanwhile_does_not_stop_the_others() -
         pods.close()
     assert (result.complete, result.moved, result.stuck) == (True, (), ())
     assert text.getvalue().count("deleted meanwhile") == 2
+
+
+async def test_no_vip_moves_to_the_node_that_its_annotation_still_names(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    """The same annotation again would move nothing.  The node has lost only some of its VIPs."""
+    services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
+    owners = dict(zip(services, ["iris1", "iris2", "iris2", "iris2", "iris3", "iris3"], strict=True))
+    early = cluster(
+        services,
+        placed={name: node.replace("2", "1") for name, node in owners.items()},
+        owners={services[name][0]: node for name, node in owners.items()},
+    )
+    states = [early, early, settled := cluster(services, placed=owners)]
+
+    async def read_cluster(*_: object) -> object:
+        return states.pop(0) if states else early
+
+    monkeypatch.setattr("crier.cli.rebalance.read_cluster", read_cluster)
+    command: Any = Namespace(options=Namespace(move_timeout=30.0, dry_run=False))
+    state, (move,) = await _plan(command)
+    assert (state, move.before, move.after) == (settled, "iris2", "iris1")
+    with pytest.raises(CliError, match="other nodes still keep the VIPs of iris1"):
+        await _plan(command)

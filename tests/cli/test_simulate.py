@@ -113,3 +113,15 @@ def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
     with pytest.raises(CliError, match="iris9; existing nodes: iris1, iris2, iris3") as caught:
         check_node(cluster(), "iris9")
     assert caught.value.status is Exit.NOT_FOUND
+
+
+def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
+    """Its annotation still names the old node, which has another VIP."""
+    services = {"moved": ("10.20.30.1",), "other": ("10.20.30.2",)}
+    state = cluster(services, placed=dict.fromkeys(services, "iris1"), owners={"10.20.30.1": "iris2"})
+    moved = shifts(state, "fail", "iris2")["default/moved"]
+    assert (moved.before, moved.after, moved.outcome) == ("iris2", "iris1", "moves")
+    assert shifts(state, "fail", "iris3")["default/moved"].after == "iris2"
+    for name, is_explained in (("moved", True), ("other", False)):
+        texts = [step.text for step in explain(state, state.services[f"default/{name}"]).steps]
+        assert ("iris1 returned after a failure; VIPs do not move back" in texts) is is_explained

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from bgp_lite.attributes import Path
 from bgp_lite.prefix import parse_prefix
+from crier.cli._election import elect
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.inspect import speaker_documents
@@ -33,7 +34,7 @@ from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import plan
 from speaker.ipc import messages
-from speaker.ipc.messages import Hello, Members, MemberStatus
+from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.cli.builders import NODES, cluster
 from tests.speaker.controlplane.lab import settings
 from tests.strict import strict
@@ -85,6 +86,19 @@ def test_every_field_is_one_that_speakers_write() -> None:
     ]  # fmt: skip
     for document, form in written:
         assert_written(document, form)
+
+
+def test_a_node_yields_while_others_keep_all_its_vips() -> None:
+    """Older versions of `crier` find the owners with this field."""
+    state = cluster(placed={"web": "iris2"})
+    dataplane = DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1))
+    dataplane.record(Members(tuple(MemberStatus(name, "", 0, "alive", True) for name in NODES), True))
+    for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
+        dataplane.record(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
+        status = http_documents.status(
+            dataplane, elect(state).plan, generation=1, version="9", synced=True, pids=(1, 2), uptime=3.0
+        )
+        assert [member["name"] for member in status["members"] if member["yields"]] == yielding
 
 
 def assert_written(document: dict[str, Any], form: type[msgspec.Struct]) -> None:

@@ -5,14 +5,12 @@ CRIER_SEEDS=n runs n simulations of each kind.
 
 from __future__ import annotations
 
-import dataclasses
 from collections import Counter
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.ipc.messages import Members, MemberStatus
 from speaker.vip_owner import Availability, split
 from tests.speaker.speaker_simulation import SpeakerSimulation
 from tests.speaker.test_kills import seeds
@@ -205,43 +203,16 @@ def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
     assert owners(lan) == before, f"seed {seed}"
 
 
-@seeds
-def test_a_returned_node_yields_until_the_api_names_the_new_owners(seed: int) -> None:
-    lan = cluster(seed, 3)
-    lan.power_off("n0")
-    lan.run(6.0)
-    lan.start("n0")
-    lan.run(3.0)
-    assert {name for speaker in lan.speakers.values() for name in speaker.announcer.yielding} == {"n0"}
-    lan.record_owners()
-    lan.run(1.0)
-    assert {name for speaker in lan.speakers.values() for name in speaker.announcer.yielding} == set()
-
-
 # -------------------------------------------------------------------------------------- the rule itself
 
 
-@given(
-    NODES,
-    st.integers(1, 5),
-    st.sets(st.sampled_from("abcdef"), min_size=1),
-    st.sets(st.sampled_from("abcdef")),
-)
-def test_a_yielding_node_owns_a_vip_only_if_no_equal_candidate_can(
-    candidates: list[str], size: int, reachable: set[str], yielding: set[str]
+@given(NODES, st.integers(1, 5), st.sets(st.sampled_from("abcdef"), min_size=1), st.sampled_from("abcdef"))
+def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(
+    candidates: list[str], size: int, reachable: set[str], present: str
 ) -> None:
     tiers = (size, 6 - size)
-    speakers = Availability(frozenset(reachable), yielding=yielding)
-    owner = speakers.find_owner(candidates, 0, tiers)
+    speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))
     able = [node for node in best if node in reachable]
-    assert owner == next((node for node in able if node not in yielding), able[0])
-    assert speakers.find_owner(candidates) == next(node for node in candidates if node in reachable)
-
-
-def test_both_processes_of_the_speaker_see_the_same_yielding_nodes() -> None:
-    returned = MemberStatus("a", "", 0, "alive", reachable=True, yields=True)
-    other = MemberStatus("b", "", 0, "alive", reachable=True)
-    speakers = Availability.of(Members((returned, other), joined=True))
-    assert speakers.find_owner("ab", 0, (2,)) == "b"
-    assert dataclasses.replace(speakers, yielding=frozenset()).find_owner("ab", 0, (2,)) == "a"
+    assert speakers.find_owner(candidates, 0, tiers, present) == (present if present in able else able[0])
+    assert speakers.find_owner(candidates, present=present) == able[0], "MetalLB's election has no tiers"

@@ -20,7 +20,6 @@ from speaker.dataplane.vip_monitor import (
     RECHECK_AFTER,
     ROUND,
     CheckResult,
-    Contradiction,
     Finding,
     Query,
     VipMonitor,
@@ -45,14 +44,14 @@ class MonitoredVip:
     def __post_init__(self) -> None:
         self.monitor = VipMonitor(self.me, 60.0, random.Random(1))
 
-    def ask(self, *senders: Sender, owner_after: str | None = None) -> list[Finding | Contradiction]:
+    def ask(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
         self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
         for sender in senders:
-            assert self.monitor.answered(VIP, sender)
+            self.monitor.answered(VIP, sender)
         self.now += ROUND
         return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
 
-    def ask_twice(self, *senders: Sender) -> list[Finding | Contradiction]:
+    def ask_twice(self, *senders: Sender) -> list[Finding]:
         assert self.ask(*senders) == [], "once may be a hand-over"
         return self.ask(*senders)
 
@@ -121,28 +120,18 @@ def test_two_different_faults_do_not_confirm_each_other() -> None:
     assert monitored.ask() == []
 
 
-@pytest.mark.parametrize(("rival", "again"), [(C, True), (A, False), (Sender("02::9", "z"), True)])
-def test_an_owner_contradicts_only_speakers_that_come_after_it(rival: Sender, again: bool) -> None:
-    monitored = MonitoredVip("b", "b")
-    found = monitored.ask_twice(rival)
-    assert [each for each in found if isinstance(each, Contradiction)] == (
-        [Contradiction(VIP, rival)] if again else []
-    )
-    assert len([each for each in found if isinstance(each, Finding)]) == 1
-    later = monitored.ask(rival)
-    assert later == ([Contradiction(VIP, rival)] if again else []), "until it is well"
-
-
 def test_answers_without_a_query_are_ignored() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
-    assert not monitor.answered(VIP, B)
+    monitor.answered(VIP, B)
+    assert monitor.evaluate(ROUND, lambda _: "a") == []
+    assert monitor.state(VIP) == ((), "")
 
 
 def test_the_number_of_answers_is_bounded() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
     for number in range(1000):
-        assert monitored.monitor.answered(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
+        monitored.monitor.answered(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
     monitored.monitor.evaluate(ROUND, lambda _: "a")
     assert len(monitored.monitor.state(VIP)[0]) == MAX_ANSWERS
 
@@ -244,7 +233,6 @@ async def test_a_user_who_asks_gets_an_answer_at_once(autojump_clock: object) ->
         announcer,
         SimpleNamespace(query=query),
         lambda *_: None,
-        lambda _: None,  # type: ignore[arg-type]
     )
     answered = trio.Event()
     checks.answered = answered.set

@@ -74,9 +74,8 @@ def test_a_vip_stays_when_the_failed_node_returns() -> None:
     announcer.update_members({"c"}, 1.0)
     effects = announcer.update_members({"a", "c"}, 9.0)
     assert (acts(effects), told(effects)) == ([], ["a"]), "the returned node learns who has it"
-    assert announcer.yielding == {"a"}
     effects = apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
-    assert (acts(effects), announcer.yielding) == ([], set()), "the API names the new node"
+    assert acts(effects) == [], "the API names the new node"
     effects = apply(announcer, desired("a", "b", "c", tiers=(3,), generation=3), 20.0)
     assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")], "a user moves it back"
 
