@@ -148,14 +148,14 @@ class Announcer:
         effects: list[Effect] = []
         for address, record in records:
             vip = self._vips.get(address)
+            is_late = speaker == record.speaker != "" and not self._decisions.election.is_reachable(speaker)
             if vip is None and record.speaker == self.me and speaker:
                 self._spare.put(address, record.release(), now)  # the sender waits for this speaker
                 effects.append(TellRecord(address, speaker))
             elif vip is None:
                 self._spare.put(address, record, now)
-            elif record > (vip.record or NOBODY):
-                vip.replace(record)
-                is_late = speaker == record.speaker and not self._decisions.election.is_reachable(speaker)
+            elif record > (vip.record or NOBODY) or (is_late and record == vip.record):
+                vip.replace(record)  # a third speaker may have told it first, which shows no return
                 vip.told_at = now if is_late else NEVER
                 changed.append(address)
             elif speaker and record < (vip.record or NOBODY):

@@ -248,6 +248,16 @@ def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() 
     assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0 + SETTLED / 2)) == [StopAnswering(VIP)]
 
 
+def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
+    """It meets that one first.  Gossip reports the return of the new owner only a round later."""
+    announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
+    speakers = dict.fromkeys(OTHERS, ABILITIES)
+    announcer.update_members(set(), 1.0, speakers=speakers)
+    announcer.update_members({"b"}, 9.0, speakers=speakers)
+    assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
+    assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopAnswering(VIP)]
+
+
 def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
     announcer = member("a", "a", "b", others=set(), tiers=(2,))
     assert announcer.learn([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
