@@ -312,6 +312,8 @@ class DataPlane:
         self._update_members()
 
     def _on_user_message(self, payload: bytes) -> None:
+        if self.announcer.answering:
+            self.l2.answer_waiting()
         try:
             self._handover_dialogue.receive(payload, trio.current_time())
         except BadHandoverMessage as problem:

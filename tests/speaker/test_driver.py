@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -15,6 +16,9 @@ import trio.testing
 from scapy.layers.inet6 import ICMPv6ND_NS, IPv6
 from scapy.layers.l2 import ARP, Ether
 
+from memberlist import Config
+from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.handover_messages import Records, encode
 from speaker.dataplane.l2 import arp, netlink
 from speaker.dataplane.l2 import driver as module
 from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
@@ -23,6 +27,9 @@ from speaker.dataplane.l2.layer2 import pack
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
+from speaker.dataplane.vip_record import Record, group
+from speaker.settings import ConflictPolicy
+from tests.speaker.announcers import VIP, apply, desired
 from tests.speaker.lan import lan
 from tests.speaker.running import until
 from tests.speaker.test_dataplane import arrived
@@ -90,6 +97,30 @@ def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver,
     driver._apply(driver.layer2.set_links(links, trio.current_time()))
     yield driver, reported
     nursery.cancel_scope.cancel()
+
+
+async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_speaker(
+    fake_sockets: type[FakeSockets],
+) -> None:
+    """The other speaker has read the same query a moment before it began to answer."""
+    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    async with trio.open_nursery() as plane.l2._nursery:
+        plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
+        plane.l2.set_vips([pack(VIP)])
+        apply(plane.announcer, desired("a", "b", tiers=(2,)), 0.0)
+        plane._perform(plane.announcer.joined(0.0))
+        plane.announcer.update_members({"b"}, 0.0)
+    assert plane.announcer.answering
+    with ours, lans:
+        plane.l2._sockets[ETH0.index].arp = ours
+        client = "02:00:00:00:00:99"
+        lans.send(
+            bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
+        )
+        plane.merge_state(encode(Records("b", group({pack(VIP): Record(9, "b", "b")}))))
+    assert not plane.announcer.answering
+    assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
 
 async def test_announcements_wait_while_an_interface_is_full(

@@ -142,6 +142,17 @@ class Layer2Driver:
     def stop_answering(self, address: bytes) -> None:
         self._apply(self.layer2.stop_answering(address))
 
+    def answer_waiting(self) -> None:
+        """Answer the queries that have arrived, before another speaker's message ends the answers for a VIP.
+
+        That speaker may have read the same queries just before it began to answer.
+        """
+        for sockets in tuple(self._sockets.values()):
+            for sock, respond in ((sockets.arp, respond_arp), (sockets.ndp, respond_ndp)):
+                if sock is not None and sock.fileno() >= 0:
+                    with contextlib.suppress(OSError):  # netlink reports the cause
+                        self._answer_frames(sockets, sock, self.layer2.tables(sockets.link.index), respond)
+
     def stop_announcing(self, address: bytes) -> None:
         self.layer2.stop_announcing(address)
 
