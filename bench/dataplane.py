@@ -178,8 +178,9 @@ class Bench:
         await self.timed(what, apply)
 
     def _members(self, *names: str) -> None:
+        """Let these nodes be members.  They do not exist, so they count as speakers that never confirm."""
         dataplane = self._dataplane
-        dataplane._perform(dataplane.announcer.update_members(set(names), trio.current_time()))
+        dataplane._perform(dataplane.announcer.update_members(set(names), trio.current_time(), speakers={}))
 
     async def _lose(self) -> None:
         self._members("node-2")

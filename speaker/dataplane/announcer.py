@@ -136,10 +136,9 @@ class Announcer:
         if self._waits and change.lost:
             self._may_answer_at = now
         worse = change.worse
-        self._decide_later(
-            [vip.address for vip in self._vips.values() if _is_concerned(vip, worse)],
-            Cause(change.why, frozenset(change.returned)),
-        )
+        concerned = [vip for vip in self._vips.values() if _is_concerned(vip, worse)]
+        concerned.sort(key=lambda vip: vip.phase is Phase.OWNED)  # the others may have no node that answers
+        self._decide_later([vip.address for vip in concerned], Cause(change.why, frozenset(change.returned)))
         return self._work(now)
 
     def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:

@@ -58,6 +58,15 @@ def test_a_take_over_of_ten_thousand_vips_is_done_in_slices_the_first_at_once() 
     assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
 
 
+def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
+    announcer = cluster_of_two("b", "a", "a", "b")
+    own = plan("b", "a", count=MANY // 2).vips
+    apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
+    drain(announcer, 1.0)
+    assert len(announcer.list_owned()) == len(own)
+    assert sum(isinstance(e, StartAnswering) for e in announcer.update_members(set(), 2.0)) == SLICE
+
+
 def test_ten_thousand_new_vips_are_applied_in_slices() -> None:
     announcer = Announcer("a", membership=False)
     assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartAnswering)]) == SLICE
