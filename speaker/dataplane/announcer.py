@@ -154,7 +154,7 @@ class Announcer:
             elif vip is None:
                 self._spare.put(address, record, now)
             elif record > (vip.record or NOBODY) or (is_late and record == vip.record):
-                vip.replace(record)  # a third speaker may have told it first, which shows no return
+                vip.replace(record)  # it may have come from a third speaker first, which shows no return
                 vip.told_at = now if is_late else NEVER
                 changed.append(address)
             elif speaker and record < (vip.record or NOBODY):
