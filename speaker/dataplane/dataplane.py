@@ -168,6 +168,7 @@ class DataPlane:
         self._next_generation = 0
         """The generation of the desired state that is being applied."""
         self._reported_decisions = 0
+        self._reported_joined = config is None
         self._metadata = MemberMetadata()
         self._metallb_election = metallb_election
         self._ranks: tuple[tuple[int, int], ...] = ()
@@ -538,6 +539,9 @@ class DataPlane:
         if (generation, self.announcer.decided) != (self.reports.generation, self._reported_decisions):
             self.reports.generation, self._reported_decisions = generation, self.announcer.decided
             self.reports.outbox.mark("vips")
+        if self.announcer.may_answer and not self._reported_joined:  # also if it has reached no other member
+            self._reported_joined = True
+            self.reports.outbox.mark("members")
         if self._sent_nodes != (nodes := self._away.nodes.keys()):
             self._sent_nodes = nodes
             self._update_metadata()
