@@ -59,7 +59,7 @@ class ExternalAddresses:
     ) -> AddressRequest:
         """Return the request with the addresses that count.  `held`: those in the Service's status."""
         resolved = resolve_external(request, table)
-        if starting and held and resolved is not request and not {*resolved.addresses} & {*held}:
+        if starting and held and resolved is not request and {*resolved.addresses} != {*held}:
             self._ignored[service.key] = service.external_ips
         return request if self._ignored.get(service.key) == service.external_ips else resolved
 

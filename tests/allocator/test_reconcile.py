@@ -62,6 +62,13 @@ def test_an_update_moves_no_service_to_its_external_address() -> None:
     assert cluster.ips("s") == ("192.0.2.1",)
 
 
+@pytest.mark.parametrize("external", [("192.0.2.0",), ("192.0.2.1", "2001:db8::")])
+def test_an_update_takes_no_address_from_a_service_that_has_one_of_its_external_ones(external) -> None:
+    held = ("192.0.2.0", "2001:db8::")
+    known = replace(service("default/s", "dual", *held), external_ips=external)
+    assert simulate([pool("one", "192.0.2.0/31", "2001:db8::/127")], known).settle().ips("s") == held
+
+
 def test_nothing_is_decided_before_pools_are_known() -> None:
     cluster = simulate([], service("default/s", "v4", "192.0.2.0"))
     fresh = type(cluster)()
