@@ -20,9 +20,10 @@ from tests.image import image
 from tests.interop.gobuild import go_peers
 from tests.manifests import dashboard, helm
 
-# No test may fail only because the machine is busy.
-settings.register_profile("unhurried", deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.load_profile("unhurried")
+# No test may fail only because the machine is busy, or by chance.
+settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)
+settings.load_profile("seeded")
 
 
 def pytest_configure() -> None:
