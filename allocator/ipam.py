@@ -345,12 +345,12 @@ class AllocationTable:
     def set_node_addresses(self, node_addresses: Mapping[Address, NodeAddress]) -> bool:
         """Replace the addresses of the nodes.  A Service that already has such an address keeps it.
 
-        Returns whether an address may have become free.
+        Returns whether an address has left its node.  It may be free now, or reserved for another reason.
         """
         before, self._node_addresses = self._node_addresses, node_addresses
         for address in before.keys() ^ node_addresses.keys():
             self._update_range(address)
-        return not before.keys() <= node_addresses.keys()
+        return not before.items() <= node_addresses.items()
 
     def is_leaving(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""

@@ -274,6 +274,21 @@ def test_no_service_gets_an_address_of_a_node() -> None:
     assert cluster.ips("named") == ("192.0.2.2",)
 
 
+@pytest.mark.parametrize(
+    ("later", "why"),
+    [
+        (NodeAddress("n2"), "is an address of node n2"),
+        (NodeAddress("n1", is_former=True), "was an address of"),
+    ],
+)
+def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: NodeAddress, why: str) -> None:
+    cluster = simulate([PAIR])
+    cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
+    cluster.put(service("default/web", load_balancer_ip="192.0.2.1")).settle()
+    cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): later})
+    assert why in cluster.settle().messages("AllocationFailed")[-1]
+
+
 def test_external_addresses_of_nodes_are_no_request() -> None:
     cluster = simulate([PAIR], service("default/web"))
     cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
