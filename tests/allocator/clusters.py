@@ -82,6 +82,8 @@ class Cluster:
     """Returns the controller's access."""
     apis: list[Api] = field(default_factory=list)
     """Clients of the controllers that were started."""
+    controllers: list[Controller] = field(default_factory=list)
+    """The controllers that run."""
     sent: Counter[str] = field(default_factory=Counter)
     """Number of the controllers' requests, by verb, plural and subresource."""
     services: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
@@ -141,6 +143,7 @@ class Cluster:
         raise AssertionError("the API stays away")
 
     async def add_pool(self, name: str, *addresses: str, **spec: Any) -> None:
+        """Add a pool, and wait until the controllers have it.  The next Service could overtake it."""
         body = {
             "apiVersion": IP_ADDRESS_POOLS.api_version,
             "kind": "IPAddressPool",
@@ -148,6 +151,7 @@ class Cluster:
             "spec": {"addresses": addresses, **spec},
         }
         await self.api.create(IP_ADDRESS_POOLS, body, namespace=SYSTEM)
+        await self.until(lambda: all(f"{SYSTEM}/{name}" in each.pools.objects for each in self.controllers))
 
     async def patch_service(self, name: str, body: Any, subresource: str = "") -> None:
         await self.api.patch(SERVICES, name, body, namespace="default", subresource=subresource)
@@ -296,5 +300,9 @@ async def open_controller(
         nursery.start_soon(recorder.run)
         await nursery.start(controller.run)
         nursery.start_soon(status_writer.run)
-        yield controller
+        cluster.controllers.append(controller)
+        try:
+            yield controller
+        finally:
+            cluster.controllers.remove(controller)
         nursery.cancel_scope.cancel()

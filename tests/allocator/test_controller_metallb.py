@@ -186,6 +186,7 @@ async def test_configuration_findings_appear_and_disappear(opened: Opened) -> No
         )
         # what the controller acts upon goes on, and its ConfigurationState is about that alone, as in MetalLB
         await cluster.serve("t")
+        await cluster.until(lambda: cluster.state().get("result"))
         assert [each["type"] for each in cluster.state()["conditions"]] == ["poolReconcilerValid"]
         assert cluster.state()["result"] == "Valid"
 
