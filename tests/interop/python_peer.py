@@ -240,8 +240,10 @@ async def main() -> None:
     config = config_of(start)
     async with open_member(config, delegate=None if start.get("bare") else application) as member:
         member.observe(show)
+        # Report this member, like the Go library, and those whose gossip has reached it before `observe`.
+        for node in member.members():
+            show(Joined(node))
         me = next(node for node in member.members() if node.name == config.name)
-        event("join", node=record(me), how="Joined")  # like the Go library
         say({"id": start["id"], "result": record(me)})
         verbs = Commands(member, application, config.keyring)
         async with anyio.create_task_group() as tasks:

@@ -75,10 +75,10 @@ async def among_agents(programs: Programs, wire: Wire) -> None:
             await ours.call("leave", timeout="5s")
             await serf.expect("EventMemberFailed: ours", within=MESSAGE_SECONDS)
             ours.kill()
-            await cluster.restart(ours)
             mark = ours.mark()
+            await cluster.restart(ours)
             assert await ours.call("join", addresses=[serf.address]) == 1
-            await ours.expect("join", about=serf.name, since=mark - 2, within=MESSAGE_SECONDS)
+            await ours.expect("join", about=serf.name, since=mark, within=MESSAGE_SECONDS)
             await until_listed(serf, "ours", "alive")
 
             mark = ours.mark()
