@@ -58,19 +58,28 @@ class Leads:
         return self.leading
 
 
+def readiness(pods: Sequence[dict[str, Any]], node: str) -> list[str]:
+    """Return the status of the condition Ready of each pod on a node."""
+    return [
+        condition["status"]
+        for pod in pods
+        for condition in pod.get("status", {}).get("conditions", ())
+        if pod["spec"]["nodeName"] == node and condition["type"] == "Ready"
+    ]
+
+
 @dataclass
 class World:
     cluster: Cluster
     pods: Mirror[dict[str, Any]]
 
     def ready(self, node: str) -> list[str]:
-        """Return the status of the condition Ready of each pod on a node."""
-        return [
-            condition["status"]
-            for _, pod in sorted(self.pods.objects.items())
-            for condition in pod.get("status", {}).get("conditions", ())
-            if pod["spec"]["nodeName"] == node and condition["type"] == "Ready"
-        ]
+        return readiness([pod for _, pod in sorted(self.pods.objects.items())], node)
+
+    async def stored(self, node: str) -> list[str]:
+        """Do the same as `ready`, but ask the API, because the watch may be late."""
+        listed = msgspec.json.decode(await self.cluster.api.fetch(PODS.path(None), headers={}))
+        return readiness(listed["items"], node)
 
     async def until_ready(self, *wanted: str, node: str = DEAD) -> None:
         await self.cluster.until(lambda: self.ready(node) == list(wanted))
@@ -154,7 +163,7 @@ async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
         await world.report(("a", "b"), DEAD)
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
-        assert world.ready("a") == ["True"]
+        assert await world.stored("a") == ["True"]
         await world.cluster.until(lambda: world.cluster.events_with("NodeDown"))
         ((node, message, _),) = world.cluster.events_with("NodeDown")
         assert node == DEAD
@@ -177,7 +186,7 @@ async def test_pods_that_the_kubelet_has_changed_stay_as_they_are() -> None:
         await world.report(("a",), DEAD)
         await world.report(("b", "c"))
         await until(lambda: not failover.handled)
-        assert world.ready(DEAD) == ["True", "False"]
+        assert await world.stored(DEAD) == ["True", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
@@ -190,7 +199,7 @@ async def test_pods_of_a_deleted_node_stay_unready() -> None:
         await until(lambda: DEAD not in failover._nodes.objects)
         await world.report(("a", "b", "c"))
         await until(lambda: not failover.handled)
-        assert world.ready(DEAD) == ["False", "False"]
+        assert await world.stored(DEAD) == ["False", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
@@ -200,7 +209,7 @@ async def test_too_many_dead_nodes_are_only_reported() -> None:
         await world.report(("c",), DEAD)
         await world.report(("a", "b"), "c", DEAD)  # the last report makes a majority for both at once
         await world.cluster.until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
-        assert world.ready(DEAD) == ["True", "True"]
+        assert await world.stored(DEAD) == ["True", "True"]
         assert "the limit is 1" in failover.document()[DEAD]
 
 
@@ -281,7 +290,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
                     if pod["spec"]["nodeName"] == DEAD
                 }
                 assert reasons == {REASON}
-                assert world.ready("a") == ["True"]
+                assert await world.stored("a") == ["True"]
             if not transport.died.is_set():
                 break
             lives += 1
@@ -403,7 +412,7 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
             assert "Binding crier-speaker.metallb-system" in failover.problem
             assert "Kubernetes 1.30" in failover.problem
             await world.report(("a", "b", "c"), DEAD)
-            assert world.ready(DEAD) == ["True", "True"]
+            assert await world.stored(DEAD) == ["True", "True"]
             body = {"metadata": {"name": f"{POLICIES[1]}.{SYSTEM}"}, "spec": {}}
             await world.cluster.api.create(ADMISSION_POLICY_BINDINGS, body)
             await world.until_ready("False", "False")
@@ -430,7 +439,7 @@ async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pyt
                 await until(lambda: failover.problem)
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: failover._decide().make_unready)
-                assert world.ready(DEAD) == ["True", "True"]
+                assert await world.stored(DEAD) == ["True", "True"]
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, {"spec": {"validationActions": ["Deny"]}})
                 await world.until_ready("False", "False")
                 await world.report(("a", "b", "c"))
