@@ -2,7 +2,7 @@
 PY := .venv/bin/python
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
-.PHONY: help setup demo test quick test-cluster lint bench release generate hashes clean
+.PHONY: help setup demo test quick test-system test-all test-long test-cluster lint bench release generate hashes clean
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -14,16 +14,28 @@ demo:  ## the failover demo on a LAN of network namespaces; ARGS="--nodes 5" pas
 	@hack/setup.sh demo
 	@$(PY) -m crier.cli.main demo $(ARGS)
 
-test: setup  ## every test; ARGS="-k name" passes options to pytest
-	@$(PY) hack/coverage.py -n 3 --dist loadfile --no-loadscope-reorder $(ARGS)
+test:  ## the tests that need no Go program and no luck, and a short demo; ARGS="-k name" passes options to pytest
+	@hack/setup.sh test
+	@$(PY) hack/tests.py test $(ARGS)
 
-quick: setup  ## most tests, in about two minutes: those that start no other programs
-	@$(PY) -m pytest -q -n 4 --dist loadfile -m "not slow" $(ARGS)
+quick: test  ## another name of test
+
+test-system: setup  ## the tests with real programs: API server, Helm, routers, gossip peers, labs, image, updates
+	@$(PY) hack/tests.py system $(ARGS)
+
+test-all: setup  ## test, and then test-system
+	@$(PY) hack/tests.py test,system $(ARGS)
+
+test-long: setup  ## new seeds with coverage, all old releases, random faults for minutes, the programs of bench/
+	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
+	$(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
+	first=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ]
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
 	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/cluster)
 
-lint: setup  ## ruff, mypy --strict, import contracts, plain English
+lint:  ## ruff, mypy --strict, import contracts, plain English
+	@hack/setup.sh test
 	ruff check .
 	ruff format --check .
 	mypy
@@ -33,7 +45,8 @@ lint: setup  ## ruff, mypy --strict, import contracts, plain English
 bench: setup  ## measurements, printed side by side with the peers that are installed
 	@for b in bench/*.py; do case $$b in */__init__.py) ;; *) $(PY) $$b $(ARGS) || exit 1;; esac; done
 
-generate: setup  ## write the chart's schema and the reference in docs/configuration.md
+generate:  ## write the chart's schema and the reference in docs/configuration.md
+	@hack/setup.sh test
 	@$(PY) hack/values_schema.py
 	@$(PY) hack/reference.py
 
@@ -42,7 +55,8 @@ release:  ## everything for a release page, in dist/; IMAGE=... says where the i
 	@rm -rf dist
 	@$(PY) hack/release.py $(if $(IMAGE),--image $(IMAGE)) $(if $(URL),--url $(URL)) $(ARGS) dist
 
-hashes: setup  ## look up the hashes of the image's Python packages, after a change of their versions
+hashes:  ## look up the hashes of the image's Python packages, after a change of their versions
+	@hack/setup.sh test
 	@$(PY) hack/hashes.py
 
 clean:  ## remove what setup, tests and the demo left in the tree

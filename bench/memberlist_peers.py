@@ -28,7 +28,8 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from tests.interop.gobuild import CannotBuildError, go_peer
+from lab.errors import NotPossible
+from tests.interop.gobuild import go_peer
 from tests.interop.peer import PYTHON_PEERS, Peer
 
 PORT: Final = 17947
@@ -247,7 +248,7 @@ def main() -> None:
     ]
     try:
         program = go_peer("0.5.1", lambda line: print(line, flush=True))
-    except CannotBuildError as missing:
+    except NotPossible as missing:
         print(f"without the Go library: {missing}")
     else:
         contenders.append(Contender("Go memberlist v0.5.1", [str(program)], block + 2))

@@ -1,38 +1,54 @@
 #!/usr/bin/env bash
-# Installs what the demo and the tests need: Debian packages and the virtual environment in .venv. Prints one line for
-# each thing that it cannot install, and fails. A second run takes milliseconds. `hack/setup.sh demo` and
-# `hack/setup.sh release` leave out what only the tests need.
+# Installs Debian packages and the virtual environment in .venv. Prints one line for each thing that it cannot install,
+# and fails. A second run takes milliseconds. `hack/setup.sh demo`, `test` and `release` install only what that
+# command needs; without an argument it installs what all tests and measurements need.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 PYTHON=${PYTHON:-python3.11}
 VENV=.venv
 # command -> the Debian package that has it
-declare -A TOOLS=(
-    [nft]=nftables [ip]=iproute2 [tcpdump]=tcpdump [arping]=arping [ndisc6]=ndisc6 [ping]=iputils-ping
-    [kubectl]=kubernetes-client
-)
-extras=lab
-if [ "${1:-}" = release ]; then
-    TOOLS+=([qemu-aarch64-static]=qemu-user-static [git]=git)
-elif [ "${1:-}" != demo ]; then
-    extras=lab,dev
-    TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [gobgp]=gobgpd [etcd]=etcd-server
-            [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium
-            [runc]=runc)
-fi
+declare -A TOOLS=([nft]=nftables [ip]=iproute2 [sysctl]=procps [arping]=arping [ping]=iputils-ping)
+# for a look around in a LAN that the demo has kept
+declare -A LOOK=([tcpdump]=tcpdump [ndisc6]=ndisc6 [kubectl]=kubernetes-client)
+purpose=${1:-all}
+extras=lab,dev
 
 die() { echo "setup: $*" >&2; exit 1; }
+have() { PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null; }
+
+case $purpose in
+test) TOOLS+=([git]=git) ;;
+demo) extras=lab ;;
+release) extras=lab TOOLS+=([qemu-aarch64-static]=qemu-user-static [git]=git) ;;
+all) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [etcd]=etcd-server
+             [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium [runc]=runc [git]=git) ;;
+*) die "$purpose: demo, test or release expected" ;;
+esac
+[ "$purpose" = test ] || for tool in "${!LOOK[@]}"; do TOOLS[$tool]=${LOOK[$tool]}; done
+
+if [ "$purpose" = all ]; then
+    have go || have /usr/local/go/bin/go ||
+        echo "setup: there is no Go, so the tests with MetalLB and Go's memberlist will fail: install Go 1.25 or newer" >&2
+    # The tests compile kube-apiserver and Helm if they find none. That takes ten minutes, a download seconds.
+    programs=${XDG_CACHE_HOME:-$HOME/.cache}/crier/programs
+    if [ ! -x "$programs/bin/helm" ] && ! { have helm && have "${KUBEBUILDER_ASSETS:+$KUBEBUILDER_ASSETS/}kube-apiserver"; }; then
+        have micromamba && micromamba create --quiet --yes --prefix "$programs" --override-channels \
+            --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
+            echo "setup: no download of kube-apiserver and Helm with micromamba; the tests compile them once" >&2
+    fi
+fi
 
 # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
 # editable install remembers.
 stamp=$( { pwd; cat setup.cfg pyproject.toml constraints.txt hack/setup.sh; "$PYTHON" --version; } 2>/dev/null | sha256sum | cut -d' ' -f1)
 missing=()
 for tool in "${!TOOLS[@]}"; do
-    PATH=$PATH:/usr/sbin:/sbin command -v "$tool" >/dev/null || missing+=("${TOOLS[$tool]}")
+    have "$tool" || missing+=("${TOOLS[$tool]}")
 done
 installed=$(cat $VENV/.stamp 2>/dev/null || true)
-if [ ${#missing[@]} -eq 0 ] && [[ $installed = "$stamp" || $installed = "$stamp $extras" ]]; then exit 0; fi
+current() { [[ $installed = "$stamp" || $installed = "$stamp $extras" ]]; }
+if [ ${#missing[@]} -eq 0 ] && current; then exit 0; fi
 
 command -v "$PYTHON" >/dev/null || PYTHON=python3
 command -v "$PYTHON" >/dev/null || die "no $PYTHON: Crier needs Python 3.11 or newer (Debian package python3)"
@@ -59,6 +75,7 @@ if [ ${#missing[@]} -gt 0 ]; then
     rm -f "$log"
 fi
 
+if current; then exit 0; fi
 echo "setup: Python packages into $VENV"
 [ -x $VENV/bin/python ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
 $VENV/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt \

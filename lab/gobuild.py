@@ -29,6 +29,11 @@ def cache_directory(kind: str) -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "crier", kind)
 
 
+def search_path() -> str:
+    """Return PATH with the directory before it into which hack/setup.sh downloads programs."""
+    return f"{cache_directory('programs') / 'bin'}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+
+
 def find_go(purpose: str) -> str:
     """Return the path of `go`.
 
@@ -37,7 +42,7 @@ def find_go(purpose: str) -> str:
     for place in (None, *GO_PLACES):
         if (go := shutil.which("go", path=place)) is not None:
             return go
-    raise NotPossible(f"{purpose}, and there is no `go`: install Go 1.24 or newer (https://go.dev/dl)")
+    raise NotPossible(f"{purpose}, and there is no `go`: install Go 1.25 or newer (https://go.dev/dl)")
 
 
 def run_go(go: str, *arguments: str, cwd: Path, **environment: str) -> str:

@@ -1,63 +1,47 @@
 from __future__ import annotations
 
+import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Final
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from lab import cluster
 from lab.comparison import metallb
-from lab.errors import LabError, NotPossible
+from lab.errors import LabError
 from lab.gobuild import Progress
 from lab.kube import Kube, KubePrograms, programs, start_kube
 from lab.kube.install import Accounts, install
-from tests.image import image
-from tests.interop.gobuild import go_peers
 from tests.manifests import dashboard, helm
+from tests.programs import BUILDERS
+
+pytest_plugins = ["tests.suite"]
+collect_ignore = [] if os.environ.get("CRIER_TEST_CLUSTER") else ["cluster"]
 
 # No test may fail only because the machine is busy, or by chance.
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)
 settings.load_profile("seeded")
 
+FIRST: Final = ("tests/routed/", "tests/migration/", "tests/e2e/", "tests/interop/", "tests/bgp_lite/")
+"""The folders with the longest system tests.  They start first, so that the workers end together."""
 
-def pytest_configure() -> None:
-    """Make SIGTERM end the tests like Ctrl-C, so that their processes and network namespaces are removed."""
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Make SIGTERM end the tests like Ctrl-C, and fix the examples of hypothesis."""
     # A background job of a shell ignores SIGINT, and so do its children.  Restore the default.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
-
-
-LONG: Final = frozenset(
-    [
-        "test_controller",
-        "test_controller_kills",
-        "test_host_failures",
-        "test_l2_plan",
-        "test_network_changes",
-        "test_packages",
-        "test_reconcile_properties",
-        "test_reports",
-        "test_simulation",
-        "test_stories",
-        "test_supervisor",
-    ]
-)
-"""The modules that need many seconds of processor time."""
-BUILDERS: Final[Mapping[str, Callable[[Progress], object]]] = {
-    "dashboard_reader": dashboard.program,
-    "helm_program": helm.program,
-    "image": image.make_base,
-    "kube_programs": programs,
-    "metallb_programs": metallb.programs,
-    "programs": go_peers,
-}
-"""The fixtures that need programs, each with the function that builds these programs."""
+    if config.getoption("hypothesis_profile") != "random":
+        # Hypothesis also draws the constants that it finds in our modules, so any edit would change the
+        # examples of all tests.  It has no setting for that; tests/test_suite.py checks that this works.
+        providers.is_local_module_file = lambda _: False
 
 
 def _say(config: pytest.Config, line: str) -> None:
@@ -67,31 +51,31 @@ def _say(config: pytest.Config, line: str) -> None:
         print(f"\n{line}", file=sys.__stderr__, flush=True)
 
 
+def _programs_of(item: pytest.Item) -> set[tuple[str, ...]]:
+    """Return the keys of `BUILDERS` that a test needs, each with the parameter of its fixture."""
+    chosen = item.callspec.params if hasattr(item, "callspec") else {}
+    names = BUILDERS.keys() & getattr(item, "fixturenames", ())
+    if "kube" in chosen.values():
+        names.add("kube_programs")
+    return {(name, chosen[name]) if name in chosen else (name,) for name in names}
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the slow tests.  Run those that start real programs first: while they wait, others run."""
+    """Give the marker `system` to the tests whose fixtures need programs, and start with the long ones."""
     for item in items:
-        if _is_slow(item):
-            item.add_marker("slow")
-    items.sort(key=lambda item: item.get_closest_marker("e2e") is None)
-
-
-def _is_slow(item: pytest.Item) -> bool:
-    """Return whether a test is long, makes network namespaces or starts real programs."""
-    if item.path.stem in LONG or any(item.get_closest_marker(name) for name in ("netns", "e2e")):
-        return True
-    chosen = getattr(item, "callspec", None)
-    uses_kube = chosen is not None and "kube" in chosen.params.values()
-    return uses_kube or not BUILDERS.keys().isdisjoint(getattr(item, "fixturenames", ()))
+        if _programs_of(item) or item.get_closest_marker("long"):
+            item.add_marker("system")
+    items.sort(key=lambda item: [not item.nodeid.startswith(folder) for folder in FIRST])
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Build the programs that the selected tests need, before the first test runs."""
-    fixtures = {name for item in session.items for name in getattr(item, "fixturenames", ())}
-    for name in sorted(BUILDERS.keys() & fixtures):
-        with suppress(LabError):  # the fixture fails or skips with the reason
-            BUILDERS[name](lambda line: _say(session.config, line))
+    if not session.config.option.collectonly:
+        for name, *parameters in sorted({needed for item in session.items for needed in _programs_of(item)}):
+            with suppress(LabError):  # the fixture fails with the reason
+                BUILDERS[name](lambda line: _say(session.config, line), *parameters)
 
 
 @pytest.fixture(scope="session")
@@ -100,35 +84,30 @@ def progress(request: pytest.FixtureRequest) -> Progress:
     return lambda line: _say(request.config, line)
 
 
-def _built(name: str, progress: Progress) -> Any:
-    """Return the result of a builder.  Skip the test if the programs cannot be built here."""
-    try:
-        return BUILDERS[name](progress)
-    except NotPossible as missing:
-        pytest.skip(str(missing))
-
-
 @pytest.fixture(scope="session")
 def kube_programs(progress: Progress) -> KubePrograms:
     """The programs of a real API server."""
-    return cast("KubePrograms", _built("kube_programs", progress))
+    return programs(progress)
 
 
-@pytest.fixture(scope="session")
-def metallb_programs(progress: Progress) -> cluster.Programs:
-    """MetalLB's controller and speaker."""
-    return cast("cluster.Programs", _built("metallb_programs", progress))
+@pytest.fixture(
+    params=[*(pytest.param(old, marks=pytest.mark.long) for old in metallb.VERSIONS[:-1]), metallb.VERSION]
+)
+def metallb_programs(request: pytest.FixtureRequest, progress: Progress) -> cluster.Programs:
+    """MetalLB's controller and speaker, in each version."""
+    return metallb.programs(progress, request.param)
 
 
 @pytest.fixture(scope="session")
 def dashboard_reader(progress: Progress) -> Path:
     """A program that reads a dashboard with Grafana's own types."""
-    return cast("Path", _built("dashboard_reader", progress))
+    return dashboard.program(progress)
 
 
 @pytest.fixture(scope="session")
-def helm_program() -> None:
-    """Nothing.  The fixture makes `BUILDERS` build Helm before the first test."""
+def helm_program(progress: Progress) -> Path:
+    """Helm.  A test that runs it names this fixture, so that Helm is there before the first test."""
+    return helm.program(progress)
 
 
 @pytest.fixture(scope="module")

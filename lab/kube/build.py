@@ -1,8 +1,8 @@
 """Finds kube-apiserver, kube-proxy, kubectl and etcd on this machine, or builds the first three.
 
-It searches `KUBEBUILDER_ASSETS` (the directory of the Kubernetes test tools), then PATH.  If there is no
-kube-apiserver, it builds it from its Go module, together with kube-proxy and kubectl.  The programs stay in
-`$XDG_CACHE_HOME/crier/kube`.  etcd must be installed, for example from Debian.
+It searches `KUBEBUILDER_ASSETS` (the directory of the Kubernetes test tools), the downloads of hack/setup.sh,
+then PATH.  If there is no kube-apiserver, it builds it from its Go module, together with kube-proxy and
+kubectl.  The programs stay in `$XDG_CACHE_HOME/crier/kube`.  etcd must be installed, for example from Debian.
 
 The go.mod of k8s.io/kubernetes refers to directories of its own repository (its staging modules).  Other
 modules do not have these directories, so the go.mod here refers to the published versions: v0.X.Y for
@@ -110,7 +110,7 @@ def programs(progress: Callable[[str], None]) -> KubePrograms:
 
 def _find(name: str) -> Path | None:
     assets = os.environ.get("KUBEBUILDER_ASSETS")
-    path = os.pathsep.join([*([assets] if assets else []), os.environ.get("PATH", os.defpath), "/usr/sbin"])
+    path = os.pathsep.join([*([assets] if assets else []), gobuild.search_path(), "/usr/sbin"])
     program = shutil.which(name, path=path)
     return Path(program) if program else None
 

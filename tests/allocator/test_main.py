@@ -130,7 +130,7 @@ def api(request: pytest.FixtureRequest) -> Iterator[Server]:
         yield server
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_from_start_to_end(api: Server) -> None:
     with program(api.account, METALLB_ML_SECRET_NAME="memberlist") as running:
         running.until("started")
@@ -166,7 +166,7 @@ def named(name: str) -> dict[str, Any]:
     return {**SERVICE, "metadata": {"name": name, "namespace": "default"}}
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 def test_another_controller_takes_over(api: Server, number: signal.Signals) -> None:
     """The leader is killed or stopped while a Service waits, and the other controller gives it an address."""
@@ -196,7 +196,7 @@ def test_another_controller_takes_over(api: Server, number: signal.Signals) -> N
             )
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_it_stops_without_an_api(number: signal.Signals, tmp_path: Path) -> None:
     config = {
@@ -215,7 +215,7 @@ def test_it_stops_without_an_api(number: signal.Signals, tmp_path: Path) -> None
         assert running.end(number) == 0
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_a_pod_without_permission_sees_only_the_probes() -> None:
     """Any pod can connect to the health port, and `kubectl port-forward` connects from the pod itself."""
     with embedded() as server, program(server.account) as running:
@@ -236,7 +236,7 @@ def test_a_pod_without_permission_sees_only_the_probes() -> None:
                 assert b"port-forward" in body
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_bad_settings_and_no_cluster() -> None:
     with program(None, "--log-level=loud") as running:
         _, errors = running.process.communicate(timeout=PATIENCE)

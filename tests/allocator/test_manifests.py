@@ -12,6 +12,8 @@ from crier.kube.resources import Resource
 from tests.allocator.clusters import SYSTEM
 from tests.manifests.render import Document, find, kustomize
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture(scope="module")
 def base() -> tuple[Document, ...]:

@@ -12,7 +12,7 @@ import pytest
 
 from tests.bgp_lite.rig import Frr, Rig, eventually, ip, rig
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 ROUTER, NODE, OTHER = 1, 2, 3
 """The last octets of the hosts' addresses: the router of the node's own FRR, the node, and another router."""

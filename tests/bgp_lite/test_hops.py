@@ -19,7 +19,7 @@ from bgp_lite.config import PeerConfig
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, eventually, ip, rig
 from tests.bgp_lite.test_routers import FRR, bird_protocol, frr_neighbor
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 FAR, GUARDED, OPEN, OLD = "10.12.0.2", "10.9.0.40", "10.9.0.41", "10.9.0.42"
 

@@ -10,7 +10,7 @@ import pytest
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Gobgp, Rig, eventually, ip, rig
 from tests.bgp_lite.test_routers import BIRD, FRR, GOBGP, bird_protocol, frr_neighbor
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 UNKNOWN, OTHER_AS, KEYED, IPV6_ONLY, LIMITED, SMALL_MTU, FAR = range(20, 27)
 """The last octet of each host's address.  The host FAR is behind host 30."""

@@ -19,7 +19,7 @@ import pytest
 from tests.bgp_lite.rig import eventually, ip, need
 from tests.docs.blocks import FENCE
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 README = Path(__file__).parents[2] / "bgp_lite" / "README.md"
 BLOCKS = [match.groupdict() for match in FENCE.finditer(README.read_text(encoding="utf-8"))]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.bgp_lite.rig import Announcer, Frr, Rig, eventually, ip, rig
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 PEERS = "".join(
     f" neighbor {neighbor} remote-as 65001\n neighbor {neighbor} timers connect 1\n"

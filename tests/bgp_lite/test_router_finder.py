@@ -11,7 +11,7 @@ import pytest
 
 from tests.bgp_lite.rig import ip
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 PROGRAM = """
 import random, sys

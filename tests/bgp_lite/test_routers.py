@@ -23,7 +23,7 @@ import pytest
 from tests.bgp_lite import crowd
 from tests.bgp_lite.rig import Announcer, Bird, FibMonitor, Frr, Gobgp, Rig, eventually, rig
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 FRR, BIRD, GOBGP = "10.9.0.3", "10.9.0.4", "10.9.0.5"
 EBGP, IBGP, KEYS, SHORT, ECMP, OTHER, LISTENS, BLOCKED, UNNUMBERED, GRACE = range(20, 30)

@@ -12,7 +12,7 @@ import pytest
 
 from tests.bgp_lite.rig import Announcer, Frr, Rig, eventually, rig
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 CLOSES = """
 import socket

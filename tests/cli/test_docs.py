@@ -52,7 +52,7 @@ def test_the_document_has_commands() -> None:
     assert {command.split()[0] for command in COMMANDS} == {"crier", "kubectl"}
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("command", [line for line in COMMANDS if line.startswith("crier")])
 def test_a_crier_command(stage: Stage, command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -68,7 +68,7 @@ def test_a_crier_command(stage: Stage, command: str, tmp_path: Path, monkeypatch
         assert done.stdout
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("stage", ["kube"], indirect=True)
 @pytest.mark.parametrize("command", [line for line in COMMANDS if line.startswith("kubectl create")])
 def test_a_kubectl_command(stage: Stage, command: str) -> None:

@@ -20,7 +20,7 @@ import trio
 from crier.cli.main import main
 from tests.e2e.test_wire import Lab, lost_nothing, open_lab
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 CRIER: Final = Path(sys.executable).parent / "crier"
 PATIENCE: Final = 180.0
 ROUNDS: Final = 3

@@ -89,7 +89,7 @@ def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.Capt
     assert output.err.startswith("crier manifest: --peers: 'cp1' is not an IP address")
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_an_api_server_accepts_the_static_pod(
     real: tuple[Kube, Accounts], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -83,7 +83,7 @@ def hostile(stage: Stage) -> Iterator[Stage]:
     stage.rest.merge(f"{services}/waits", {"metadata": {"annotations": dict.fromkeys(notes)}})
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("verb", CLUSTER_VERBS)
 def test_no_verb_lets_hostile_text_through(hostile: Stage, verb: str, tmp_path: Path) -> None:
     arguments = {**ARGUMENTS, "why": ["waits"], "support-bundle": ["--output", str(tmp_path / "bundle")]}
@@ -105,7 +105,7 @@ def run_shell(script: str, stage: Stage) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize(
     "arguments", ["status", "status --json", "doctor", "events", "why web", "status --help", "--help"]
 )
@@ -116,7 +116,7 @@ def test_a_reader_that_stops_causes_no_error(stage: Stage, arguments: str) -> No
     assert int(done.stdout) in (Exit.OK, Exit.WRONG, Exit.PARTIAL)
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_streams_that_are_closed_or_full(stage: Stage) -> None:
     done = run_shell("crier status >&-; echo $?", stage)
     assert (done.stdout, done.stderr) == (f"{Exit.WRONG.value}\n", "")

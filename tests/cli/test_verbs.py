@@ -19,7 +19,7 @@ from crier.cli._command import Exit
 from crier.cli.main import main
 from tests.cli.conftest import NODES, SECRETS, Stage
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 CRIER = Path(sys.executable).parent / "crier"
 CLUSTER_VERBS = (
     "status",

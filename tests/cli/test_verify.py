@@ -175,7 +175,7 @@ def test_other_lines_in_the_log_explain_why_there_is_no_report() -> None:
     assert other == "No module named crier.cli._verify"
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("stage", ["kube"], indirect=True)
 def test_pod_security_admission_accepts_the_pods(stage: Stage) -> None:
     """The backend and a client without --lan fulfil the standard "restricted"."""

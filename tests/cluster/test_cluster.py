@@ -20,6 +20,8 @@ from tests.docs.blocks import BLOCKS, Shell
 if not os.environ.get("CRIER_TEST_CLUSTER") or not os.environ.get("KUBECONFIG"):
     pytest.skip("only `make test-cluster` runs them, on the cluster of KUBECONFIG", allow_module_level=True)
 
+pytestmark = pytest.mark.system
+
 KUBECONFIG = Path(os.environ["KUBECONFIG"]).absolute()
 WAIT = "kubectl -n metallb-system rollout status"
 DELAY = 2.0

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -15,8 +16,6 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import install
 from tests.allocator import test_main
 from tests.docs.blocks import BLOCKS, CHECKOUT, DOCUMENTS, MODES, Block, Shell
-
-pytestmark = pytest.mark.usefixtures("helm_program")
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)
@@ -48,11 +47,10 @@ def kube(kube_programs: KubePrograms) -> Iterator[Kube]:
 
 
 @pytest.fixture(scope="module")
-def shell(tmp_path_factory: pytest.TempPathFactory) -> Shell:
+def shell(tmp_path_factory: pytest.TempPathFactory, helm_program: Path) -> Shell:
     return Shell(tmp_path_factory.mktemp("checkout"))
 
 
-@pytest.mark.e2e
 @pytest.mark.parametrize(
     "block", [each for each in BLOCKS if each.language == "yaml" or each.mode in ("kube", "here")], ids=str
 )
@@ -67,7 +65,6 @@ def test_a_block_of_commands_succeeds(block: Block, shell: Shell, request: pytes
         shell(block.body, kube.kubeconfig)
 
 
-@pytest.mark.e2e
 def test_the_uninstallation_leaves_the_services_their_addresses(
     kube_programs: KubePrograms, shell: Shell
 ) -> None:

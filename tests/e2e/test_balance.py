@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.lab import run_demo, vips
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 
 def test_no_connection_ends_when_a_node_is_drained(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from lab import run_directory
 from lab.report import SCENARIOS
 from tests.e2e.lab import CRIER, PATIENCE, demo, left_of, run_demo, run_of, sweep, vips, wait_for
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 
 def _check(report: dict[str, Any], *, services: int) -> None:
@@ -57,6 +57,7 @@ def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     assert len(list(picture.iter("{http://www.w3.org/2000/svg}rect"))) > 20
 
 
+@pytest.mark.long
 def test_ten_nodes(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--nodes", "10", "--scenario", "power-off,return", "--seed", "5")
     assert report["nodes"] == 10

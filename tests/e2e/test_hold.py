@@ -11,7 +11,7 @@ from lab import netns
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.test_wire import Lab, open_lab
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 PATIENCE = 60
 

@@ -11,7 +11,7 @@ from lab.kubelet import SYSTEM, speaker_pod
 from lab.services import NAMESPACE
 from tests.e2e.test_placement import PATIENCE, STATUSES, open_cluster
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 BLOCK = {"key": "example.org/block", "value": "true", "effect": "NoSchedule"}
 NODE = "crier.dev/node"

@@ -15,7 +15,7 @@ from lab.kubelet import SYSTEM
 from lab.services import NAMESPACE, parse_services
 from tests.e2e.lab import remove_cluster
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 PATIENCE = 120.0
 STATUSES = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/servicel2statuses"

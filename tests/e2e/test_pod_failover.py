@@ -14,7 +14,7 @@ from lab.process import descendants
 from tests.e2e.test_hold import PATIENCE
 from tests.e2e.test_wire import Lab, open_lab
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 DURATION = 3.0
 """Seconds for which each fault lasts.  Speakers report a dead node after half a second."""

@@ -20,7 +20,7 @@ from lab.lan import Lan
 from lab.process import Processes
 from lab.standalone import VIP4, VIP6, StandaloneSpeakers, accepts
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 PATIENCE = 60
 CHECK = "--check=http://127.0.0.1:8080/"

@@ -24,7 +24,7 @@ from lab.lan import Lan
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 PATIENCE: Final = 60
 PORT: Final = 80

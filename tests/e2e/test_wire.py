@@ -36,7 +36,7 @@ from lab.services import NAMESPACE, parse_services
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.lab import remove_cluster
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 GOSSIP_PORT = 17946
 CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136)"

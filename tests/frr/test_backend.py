@@ -16,7 +16,7 @@ from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from tests.bgp_lite.rig import Bird, Frr, Rig, ip, rig
 from tests.frr.rig import Speaker, apply, paths, peer, session, until
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 SEVEN = parse_community("65001:7")
 assert isinstance(SEVEN, int)

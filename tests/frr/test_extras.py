@@ -135,7 +135,7 @@ router bgp 65001
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 async def test_incoming_routes_are_accepted_while_the_text_allows_it(
     tmp_path: Path, nursery: trio.Nursery
 ) -> None:
@@ -187,7 +187,7 @@ async def test_incoming_routes_are_accepted_while_the_text_allows_it(
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 async def test_without_sockets_it_is_in_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:

@@ -35,7 +35,7 @@ async def cluster() -> AsyncIterator[Cluster]:
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: Path) -> None:
     with rig(tmp_path) as lan:
         bird, us = Bird(lan, 1), frr.Speaker(lan)

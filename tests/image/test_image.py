@@ -58,14 +58,14 @@ def test_the_image_is_small(image: Path) -> None:
     assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_all_of_our_modules_load_in_the_image(image: Path) -> None:
     done = inside(image, "/usr/bin/python3.11", "-B", "-c", LOAD, *OURS)
     assert done.returncode == 0, done.stderr[-2000:]
     assert done.stdout.strip().partition("+")[0] == VERSION
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize("program", ["crier", "crier-controller", "crier-speaker"])
 def test_every_program_is_there(image: Path, program: str) -> None:
     done = inside(image, f"/usr/bin/{program}", "--help")

@@ -16,7 +16,6 @@ import trio
 
 from lab import netns
 from lab.cluster import ClusterSettings
-from lab.errors import NotPossible
 from lab.kube import KubePrograms
 from lab.pods import Workloads
 from lab.process import LabProcess, descendants
@@ -27,7 +26,7 @@ from tests.manifests.render import kustomize
 from tests.manifests.test_metrics import CONTROLLER, RULES, SPEAKER, expressions, promtool
 from tests.migration.stage import PATIENCE, Stage, open_stage
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 NET_RAW, SYS_NICE = 1 << 13, 1 << 23
 
@@ -188,12 +187,8 @@ def init_of(process: LabProcess) -> int:
 
 
 async def test_they_work_under_a_runtimes_seccomp_profile(image: Path, kube_programs: KubePrograms) -> None:
-    if shutil.which("runc") is None and shutil.which("runc", path="/usr/sbin") is None:
-        pytest.skip("no container runtime: runc is missing (Debian package runc)")
-    try:
-        profile = download_profile()
-    except NotPossible as missing:
-        pytest.skip(f"no seccomp profile: {missing}")
+    assert shutil.which("runc") or shutil.which("runc", path="/usr/sbin"), "install the Debian package runc"
+    profile = download_profile()
     workloads = RuncWorkloads(kustomize(), image, profile)
     services = (CATALOGUE["web"], CATALOGUE["web6"])
     run = ""

@@ -4,11 +4,10 @@ parallel."""
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import partial
 
 import pytest
 
-from tests.interop.gobuild import MODULE_FILES, cache_directory, go_peer
+from tests.interop.gobuild import cache_directory, go_peers
 from tests.interop.peer import PYTHON_PEERS
 from tests.interop.serf import serf_program
 from tests.interop.stage import Programs, Scene, Stage
@@ -17,13 +16,10 @@ from tests.places import alone_in
 
 @pytest.fixture(scope="session")
 def programs(progress: Callable[[str], None]) -> Programs:
-    """The command that runs each kind of member, or the reason why this machine cannot run it."""
-    programs = Programs(PYTHON_PEERS)
+    """The command that runs each kind of member."""
     with alone_in(cache_directory()):
-        for version in MODULE_FILES:
-            programs.find(version, partial(go_peer, version, progress))
-        programs.find("serf", partial(serf_program, progress))
-    return programs
+        found = {**go_peers(progress), "serf": serf_program(progress)}
+    return {**PYTHON_PEERS, **{kind: [str(program)] for kind, program in found.items()}}
 
 
 @pytest.fixture(scope="module")

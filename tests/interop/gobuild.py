@@ -11,15 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from lab import gobuild
-from lab.errors import LabError
 
 SOURCES: Final = Path(__file__).parents[1] / "peers" / "memberlist"
 MODULE_FILES: Final = {"0.5.1": "go.mod", "0.6.0": "v0.6.0.mod"}
 """The tested versions of hashicorp/memberlist, each with its Go module file."""
-
-
-class CannotBuildError(Exception):
-    """The Go program cannot be built.  The text says what is missing."""
 
 
 def cache_directory() -> Path:
@@ -32,34 +27,28 @@ def cache_directory() -> Path:
 def go_peer(version: str, progress: Callable[[str], None] = lambda line: None) -> Path:
     """Return the program for one version of the library, and build it if it is not in the cache.
 
-    Raises CannotBuildError if there is no Go compiler or it fails.
+    Raises NotPossible if there is no Go compiler, and LabError if it fails.
     """
-    try:
-        go = gobuild.find_go("the real memberlist peers are built from source")
-        compiler = gobuild.run_go(go, "version", cwd=SOURCES)
-        program = cache_directory() / f"memberlist-{version}-{_fingerprint(compiler)}"
+    compiler = gobuild.run_go(
+        gobuild.find_go("the real memberlist peers are built from source"), "version", cwd=SOURCES
+    )
+    program = cache_directory() / f"memberlist-{version}-{_fingerprint(compiler)}"
 
-        def build(go: str, scratch: Path) -> Path:
-            output = scratch / program.name
-            gobuild.run_go(
-                *(go, "build", "-trimpath", "-buildvcs=false", f"-modfile={MODULE_FILES[version]}"),
-                *("-o", str(output), "."),
-                cwd=SOURCES,
-            )
-            return output
+    def build(go: str, scratch: Path) -> Path:
+        output = scratch / program.name
+        gobuild.run_go(
+            *(go, "build", "-trimpath", "-buildvcs=false", f"-modfile={MODULE_FILES[version]}"),
+            *("-o", str(output), "."),
+            cwd=SOURCES,
+        )
+        return output
 
-        return gobuild.build_once(program, f"a peer with hashicorp/memberlist {version}", build, progress)
-    except LabError as problem:
-        raise CannotBuildError(str(problem)) from None
+    return gobuild.build_once(program, f"a peer with hashicorp/memberlist {version}", build, progress)
 
 
-def go_peers(progress: Callable[[str], None]) -> None:
-    """Build the peers of all versions.  Raises LabError."""
-    for version in MODULE_FILES:
-        try:
-            go_peer(version, progress)
-        except CannotBuildError as problem:
-            raise LabError(str(problem)) from None
+def go_peers(progress: Callable[[str], None]) -> dict[str, Path]:
+    """Return the peers of all versions.  Raises LabError."""
+    return {version: go_peer(version, progress) for version in MODULE_FILES}
 
 
 def _fingerprint(compiler: str) -> str:

@@ -14,7 +14,8 @@ from typing import Any, Final
 
 import trio
 
-from tests.interop.gobuild import CannotBuildError, cache_directory
+from lab.errors import NotPossible
+from tests.interop.gobuild import cache_directory
 
 RPC_PORT: Final = 17373
 CALL_SECONDS: Final = 60.0
@@ -24,7 +25,7 @@ def serf_program(progress: Callable[[str], None] = lambda line: None) -> Path:
     """Return the path of the program `serf`.  If it is not installed, unpack it from Debian's package.
 
     The package is not installed, because it would start an agent that listens on all interfaces.  Raises
-    CannotBuildError.
+    NotPossible.
     """
     installed = shutil.which("serf")
     if installed:
@@ -44,7 +45,7 @@ def _fetch(directory: Path) -> None:
                 subprocess.run(command, cwd=scratch, check=True, capture_output=True, text=True, timeout=120)
             except (OSError, subprocess.SubprocessError) as error:
                 output = getattr(error, "stderr", "") or ""
-                raise CannotBuildError(
+                raise NotPossible(
                     "no `serf`: install Debian's package of that name, or let `apt-get download serf` work "
                     f"(apt-get update); `{' '.join(command)}` says: {error} {output.strip()[-300:]}"
                 ) from None

@@ -11,39 +11,17 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 import pytest
 import trio
 
-from tests.interop.gobuild import CannotBuildError
-
 Play: TypeAlias = Callable[..., Awaitable[None]]
+Programs: TypeAlias = Mapping[str, Sequence[str]]
+"""The command that runs each kind of member, such as "python" or "0.6.0"."""
 
 AT_ONCE: Final = 4
 SCENE_SECONDS: Final = 400.0
-
-
-class Programs:
-    """The command that runs each kind of member, such as "python" or "0.6.0"."""
-
-    def __init__(self, commands: Mapping[str, Sequence[str]]) -> None:
-        self._commands = dict(commands)
-        self._missing: dict[str, str] = {}
-
-    def find(self, kind: str, finder: Callable[[], Path]) -> None:
-        """Store the program that the finder returns, or the reason why it cannot be built."""
-        try:
-            self._commands[kind] = [str(finder())]
-        except CannotBuildError as error:
-            self._missing[kind] = str(error)
-
-    def __getitem__(self, kind: str) -> Sequence[str]:
-        """Return the command of a kind.  Raises CannotBuildError if this machine has none."""
-        if kind in self._missing:
-            raise CannotBuildError(self._missing[kind])
-        return self._commands[kind]
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,16 +63,13 @@ class Stage:
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     def outcome(self, scene: Scene) -> None:
-        """Wait for the end of a scene, and raise its exception.  Skip the test if a program is missing."""
+        """Wait for the end of a scene, and raise its exception."""
         if self._thread is None:
             self._outcomes = {wanted: Future() for wanted in self.wanted}
             self._thread = threading.Thread(target=trio.run, args=(self._play_all,), name="stage")
             self._thread.start()
         # A scene may have to wait for those before it, each of which has a time limit.
-        try:
-            self._outcomes[scene].result(timeout=SCENE_SECONDS * len(self.wanted))
-        except CannotBuildError as error:
-            pytest.skip(str(error))
+        self._outcomes[scene].result(timeout=SCENE_SECONDS * len(self.wanted))
 
     def close(self) -> None:
         """Stop all scenes and wait until their processes have ended."""

@@ -122,8 +122,7 @@ class ApiServer:
 
 @contextmanager
 def _embedded() -> Iterator[ApiServer]:
-    kubectl = shutil.which("kubectl")
-    assert kubectl is not None, "kubectl is part of the setup"
+    kubectl = shutil.which("kubectl") or "kubectl"
     with start_api_process("--metallb-crds", "--seed", "1") as process:
         yield ApiServer(process.kubeconfig, kubectl, embedded=True)
 

@@ -34,7 +34,7 @@ def get(url: str, path: str, **headers: str) -> tuple[int, bytes]:
         connection.close()
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_the_process_prints_its_addresses() -> None:
     process = subprocess.Popen(
         [*COMMAND, "--listen", "127.0.0.1:0", "--listen", "[::1]:0"], stdout=subprocess.PIPE
@@ -51,7 +51,7 @@ def test_the_process_prints_its_addresses() -> None:
             process.stdout.close()
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_sigterm_ends_the_process_with_open_watches() -> None:
     with start_api_process() as api, contextlib.ExitStack() as open_connections:
         address = api.url.removeprefix("http://")
@@ -64,7 +64,7 @@ def test_sigterm_ends_the_process_with_open_watches() -> None:
         assert api.process.wait(PATIENCE) == 0
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_it_ends_with_its_parent() -> None:
     """A parent that was killed cannot end its children, so the kernel must do it."""
     code = (
@@ -89,7 +89,7 @@ def test_it_ends_with_its_parent() -> None:
         watching.close()
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_the_kubeconfig_is_private_and_leads_there() -> None:
     with start_api_process() as api:
         assert api.kubeconfig.stat().st_mode & 0o777 == 0o600
@@ -97,7 +97,7 @@ def test_the_kubeconfig_is_private_and_leads_there() -> None:
         assert config["clusters"][0]["cluster"]["server"] == api.url
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
@@ -112,7 +112,7 @@ def test_wrong_arguments_are_reported_in_one_line(arguments: list[str], message:
     assert message in done.stderr.splitlines()[-1]
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_a_failed_start_has_a_reason() -> None:
     with pytest.raises(ApiStartError, match="--seed"), start_api_process("--seed", "many"):
         pass
@@ -142,7 +142,7 @@ def netns() -> Iterator[Path]:
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 def test_one_process_serves_a_namespace_and_loopback(netns: Path) -> None:
     with start_api_process("--listen-netns", f"{netns}=192.0.2.1:0") as api:
         here, there = api.urls

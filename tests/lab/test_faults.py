@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 from collections.abc import Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any, cast
@@ -101,8 +100,11 @@ def test_the_program_does_what_the_remedy_says(stage: Stage) -> None:
     here.remedy = "look at the switch"
     with pytest.raises(LabError, match="no command"):
         here.obey("")
-    if shutil.which("kubectl") is None:
-        pytest.skip("needs kubectl")
+
+
+@pytest.mark.system
+def test_the_program_edits_what_the_remedy_names(stage: Stage) -> None:
+    here = Stage(stage.cluster)
     here.remedy = "correct it: kubectl -n metallb-system edit ipaddresspool lan"
     here.obey("s/172.30.0.250/172.30.0.240/")
     assert "172.30.0.200-172.30.0.240" in here.object("pool/lan")["spec"]["addresses"]

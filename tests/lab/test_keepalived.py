@@ -47,7 +47,7 @@ def test_without_keepalived_the_error_names_the_package(
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path) -> None:
     run = run_directory.create(tmp_path)
     try:

@@ -144,7 +144,7 @@ def test_without_access_to_the_source_the_build_is_not_possible(
         programs(print)
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_the_built_server_has_the_right_version(kube_programs: KubePrograms) -> None:
     done = subprocess.run([kube_programs.apiserver, "--version"], capture_output=True, text=True, timeout=60)
     assert done.stdout.startswith("Kubernetes v1.")

@@ -18,7 +18,7 @@ from lab.run_directory import start_time
 from tests.e2e.lab import run_demo
 from tests.lab.conftest import PATIENCE, eventually
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 
 def test_a_server_that_does_not_start_has_a_reason(kube_programs: KubePrograms, tmp_path: Path) -> None:

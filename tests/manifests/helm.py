@@ -9,11 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from lab import gobuild
-from lab.errors import NotPossible
 from lab.kube.install import MANIFESTS
 from tests.manifests.render import Document
 
@@ -24,7 +22,7 @@ CHART = MANIFESTS / "chart"
 
 def program(progress: Callable[[str], None] = lambda _: None) -> Path:
     """Return the path of Helm; build it if it is not installed.  Raises NotPossible if Go is missing, too."""
-    if found := shutil.which("helm"):
+    if found := shutil.which("helm", path=gobuild.search_path()):
         return Path(found)
     return gobuild.build_once(gobuild.cache_directory("tools") / f"helm-{VERSION}", "Helm", _build, progress)
 
@@ -34,20 +32,12 @@ def _build(go: str, scratch: Path) -> Path:
     return scratch / "helm"
 
 
-def _program() -> str:
-    """Return the path of Helm.  Skip the test if neither Helm nor Go is installed."""
-    try:
-        return str(program())
-    except NotPossible as missing:
-        pytest.skip(str(missing))
-
-
 def run(kubeconfig: Path, directory: Path, *arguments: str) -> str:
     """Run a Helm command that needs a cluster, and return its output.  The command must succeed."""
     environment = {
         "PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory), "KUBECONFIG": str(kubeconfig),
     }  # fmt: skip
-    command = [_program(), *arguments, "--namespace", "metallb-system"]
+    command = [str(program()), *arguments, "--namespace", "metallb-system"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=environment, check=False)
     assert done.returncode == 0, f"{' '.join(arguments)}: {done.stdout}{done.stderr}"
     return done.stdout
@@ -59,7 +49,7 @@ def template(
     """Run `helm template` with these values, and return the finished process."""
     file = directory / "values.yaml"
     file.write_text(yaml.safe_dump(values), encoding="utf-8")
-    command = [_program(), "template", release, str(CHART), "--namespace", "metallb-system"]
+    command = [str(program()), "template", release, str(CHART), "--namespace", "metallb-system"]
     command += ["--kube-version", KUBERNETES, "--values", str(file)]
     environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory)}
     return subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment, check=False)

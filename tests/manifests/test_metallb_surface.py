@@ -10,7 +10,6 @@ import pytest
 import yaml
 
 from lab.comparison import metallb
-from lab.errors import NotPossible
 from lab.kube.install import MANIFESTS
 
 SCRIPT = MANIFESTS.parent / "hack" / "metallb_surface.py"
@@ -21,12 +20,10 @@ def surface() -> dict[str, Any]:
     return runpy.run_path(str(SCRIPT))
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("version", metallb.VERSIONS)
 def test_nothing_of_metallb_is_missing_without_a_reason(surface: dict[str, Any], version: str) -> None:
-    try:
-        source = surface["download"](version)
-    except NotPossible as missing:
-        pytest.skip(str(missing))
+    source = surface["download"](version)
     found = set(surface["find_missing"](source))
     assert found, "some differences are intended"
     assert [thing for thing in sorted(found) if not surface["is_intended"](thing)] == []

@@ -212,6 +212,7 @@ TIMES: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.system
 @pytest.mark.parametrize("name", TIMES)
 def test_alerts_fire(name: str, tmp_path: Path) -> None:
     """Prometheus evaluates the alerts, including the labels in their texts."""
@@ -243,6 +244,7 @@ def test_alerts_fire(name: str, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.system
 def test_prometheus_takes_the_rules_and_the_page(tmp_path: Path) -> None:
     (tmp_path / "rules.yaml").write_text(yaml.safe_dump(RULES), encoding="utf-8")
     done = promtool("check", "rules", str(tmp_path / "rules.yaml"))

@@ -78,7 +78,7 @@ class Process:
         raise AssertionError(f"ended without {event} of {name}: {self.popen.communicate()[1]}")
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_members_meet_crash_and_leave(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     secret = tmp_path / "secretkey"
     secret.write_bytes(b"verysecret")
@@ -113,7 +113,7 @@ def test_members_meet_crash_and_leave(tmp_path: Path, capsys: pytest.CaptureFixt
         assert first.popen.wait(PATIENCE) == 0
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_keys_are_rotated_by_sighup(tmp_path: Path) -> None:
     old, new = bytes(32).hex(), bytes(range(32)).hex()
     files = {name: tmp_path / name for name in "abc"}
@@ -134,7 +134,7 @@ def test_keys_are_rotated_by_sighup(tmp_path: Path) -> None:
             a.until("join", "c")
 
 
-@pytest.mark.e2e
+@pytest.mark.system
 def test_a_member_leaves_when_its_output_is_closed() -> None:
     a, b = (host(number) for number in (4, 5))
     with join("--name", "a", "--bind", a) as first:

@@ -12,7 +12,6 @@ import yaml
 
 from lab import gobuild
 from lab.comparison import metallb
-from lab.errors import NotPossible
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import MANIFESTS
 from tests.manifests import helm
@@ -29,10 +28,7 @@ def theirs() -> Path:
 
 def source(version: str) -> Path:
     """Return the directory with MetalLB's manifests and chart, from its Go module."""
-    try:
-        go = gobuild.find_go("MetalLB's manifests come with its Go module")
-    except NotPossible as missing:
-        pytest.skip(str(missing))
+    go = gobuild.find_go("MetalLB's manifests come with its Go module")
     module = f"{metallb.MODULE}@v{version}"
     return Path(json.loads(gobuild.run_go(go, "mod", "download", "-json", module, cwd=Path("/")))["Dir"])
 

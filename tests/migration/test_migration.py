@@ -15,15 +15,13 @@ import trio
 
 from crier.kube.model.node import EXCLUDE_LABEL
 from lab.cluster import ClusterSettings, Programs, our_programs
-from lab.comparison import metallb
-from lab.errors import NotPossible
 from lab.kube import KubePrograms
 from lab.kubelet import Kubelet
 from lab.rest import Rest
 from lab.services import CATALOGUE, NAMESPACE
 from tests.migration.stage import PATIENCE, Stage, open_stage
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
 
@@ -107,16 +105,10 @@ async def change_controller(stage: Stage, programs: Programs, addresses: dict[st
     await trio.to_thread.run_sync(api.delete, f"{path}/{name}")
 
 
-@pytest.mark.timeout(1800)  # the first run compiles MetalLB
-@pytest.mark.parametrize("version", metallb.VERSIONS)
 async def test_there_and_back_again(
-    version: str, kube_programs: KubePrograms, progress: Callable[[str], None]
+    metallb_programs: Programs, kube_programs: KubePrograms, progress: Callable[[str], None]
 ) -> None:
     """Some speakers are replaced as in a rolling update, the others with a label."""
-    try:
-        metallb_programs = metallb.programs(progress, version)
-    except NotPossible as missing:
-        pytest.skip(str(missing))
     ours = our_programs()
     async with open_stage(
         ClusterSettings(3, SERVICES, programs=metallb_programs, kube=kube_programs)

@@ -21,6 +21,8 @@ from tests.manifests.render import Document
 from tests.migration import releases
 from tests.migration.test_in_place import source
 
+pytestmark = pytest.mark.system
+
 Right = tuple[str, str, str, str, str]
 """Namespace, API group, resource, name and verb.  An empty name stands for all objects."""
 

@@ -20,7 +20,7 @@ from tests.migration import releases
 from tests.migration.stage import Stage, logs, open_stage
 from tests.migration.test_migration import change_controller, label
 
-pytestmark = pytest.mark.e2e
+pytestmark = pytest.mark.system
 
 OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
 """Matches the traceback of an exception in this version, not in an earlier one."""

@@ -16,7 +16,7 @@ from crier.cli.main import main
 from lab.router import Router
 from tests.routed.stage import METALLB, NODES_AS, Stage, eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.netns]
+pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB, WEB6 = "198.51.100.1", "fd00:c71e:8::1"
 DB = "198.51.100.2"

@@ -8,7 +8,7 @@ import pytest
 
 from tests.routed.stage import NODES_AS, Stage, eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.netns]
+pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB = "198.51.100.1"
 IN_PLACE: list[tuple[str, str, dict[str, Any]]] = [

@@ -13,7 +13,7 @@ import pytest
 from crier.cli.main import main
 from tests.routed.stage import Stage, eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.netns]
+pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB, WEB6 = "198.51.100.1", "fd00:c71e:8::1"
 

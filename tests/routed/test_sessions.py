@@ -12,7 +12,7 @@ from lab.rest import RestError
 from lab.router import Neighbour
 from tests.routed.stage import NODES_AS, Stage, eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.netns]
+pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB = "198.51.100.1"
 NODE = "node-1"

@@ -13,7 +13,7 @@ import pytest
 from lab.router import FibLog, Router
 from tests.routed.stage import Stage, eventually
 
-pytestmark = [pytest.mark.e2e, pytest.mark.netns]
+pytestmark = [pytest.mark.system, pytest.mark.netns]
 
 WEB = "198.51.100.1"
 NODE = "node-1"

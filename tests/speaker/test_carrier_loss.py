@@ -16,7 +16,7 @@ from speaker.ipc.messages import Members
 from tests.speaker.lan import Station, lan, run
 from tests.speaker.running import PATIENCE, dataplane, until
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 VIP = "10.77.0.100"
 MACS = {"a": "02:00:00:00:0a:01", "b": "02:00:00:00:0b:01"}

@@ -16,7 +16,7 @@ from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane, until
 from tests.speaker.test_dataplane import ALL, V4, V6, arrived, vips, who_has, who_has_v6
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 
 @contextmanager

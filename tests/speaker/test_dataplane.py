@@ -32,7 +32,7 @@ from speaker.ipc.messages import (
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import PATIENCE, DataPlane, dataplane, until
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 V4, V6 = "10.77.0.100", "fd77::100"
 PING_PATIENCE = "15"

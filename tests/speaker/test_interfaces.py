@@ -10,7 +10,7 @@ from tests.speaker.lan import lan
 from tests.speaker.running import dataplane, until
 from tests.speaker.test_dataplane import EVERYTHING, V4, V6, ask, ask_v6, heard, vips, who_has, who_has_v6
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 
 def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from tests.speaker.lan import Station
 from tests.speaker.running import PATIENCE, DataPlane, until
 from tests.speaker.test_dataplane import V4, Prober, ask, ask_v6, three_nodes, who_has, who_has_v6
 
-pytestmark = [pytest.mark.netns, pytest.mark.e2e]
+pytestmark = [pytest.mark.netns, pytest.mark.system]
 
 NEIGHBOUR_TIMERS = {"base_reachable_time_ms": 300, "retrans_time_ms": 50, "delay_first_probe_time": 1}
 """A neighbour entry is verified after about a second instead of half a minute."""

@@ -167,7 +167,7 @@ def plug(station: Station, interface: str, way: str) -> None:
 
 
 @pytest.mark.netns
-@pytest.mark.e2e
+@pytest.mark.system
 def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tmp_path: Path) -> None:
     with lan(["client", "a"]) as (client, a):
         a.attach("eth1", mac="02:00:00:00:0a:01")

@@ -1,0 +1,107 @@
+#!/usr/bin/env python3
+"""Runs parts of the test suite: `hack/tests.py PART[,PART] [ARGUMENTS OF PYTEST]`.
+
+A part runs its tests in parallel, and then those with the marker `alone`.  A failed system test gets a second
+try.  tests/suite.py is the other half of this program, inside pytest.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+import pytest
+
+from lab import run_directory
+
+CORES: Final = min(len(os.sched_getaffinity(0)), 4)
+PARTS: Final = {
+    "test": ("not system", CORES),
+    "system": ("system and not long", CORES + 2),  # these tests wait for much of their time
+    "long": ("long", 0),
+}
+"""The markers and the number of workers of each part."""
+MOST_REPEATS: Final = 5
+"""If more tests fail, chance is not the cause."""
+INTERRUPTED: Final = 130
+
+Notes = defaultdict[str, dict[str, str]]
+"""The tests with their details, by what happened to them."""
+
+
+def run_pytest(arguments: Sequence[str]) -> Notes:
+    """Run pytest and return its notes.  Exit if it could not run its tests, or if a signal ended it."""
+    notes: Notes = defaultdict(dict)
+    signals: list[int] = []
+    with tempfile.NamedTemporaryFile("r", encoding="utf-8", prefix="crier-notes-") as file:
+        with subprocess.Popen([sys.executable, "-m", "pytest", f"--notes={file.name}", *arguments]) as tests:
+            # The terminal sends SIGINT to pytest as well.  A second one would interrupt its cleaning.
+            signal.signal(signal.SIGINT, lambda number, _: signals.append(number))
+            signal.signal(signal.SIGTERM, lambda number, _: (signals.append(number), tests.terminate()))
+            status = tests.wait()
+        for what, test, details in map(json.loads, file):
+            notes[what].setdefault(test, details)
+    if os.geteuid() == 0:
+        run_directory.create().remove()  # removes the programs and namespaces of workers that were killed
+    if signals:
+        sys.exit(INTERRUPTED)
+    explained = status == pytest.ExitCode.TESTS_FAILED and notes["failed"]
+    if notes["broken"] or not (
+        explained or status in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
+    ):
+        sys.exit(status or 1)
+    return notes
+
+
+def run_part(part: str, given: Sequence[str]) -> Notes:
+    """Run one part.  A test that passes its second try moves from "failed" to "unsteady"."""
+    markers, workers = PARTS[part]
+    arguments = ["-q", "-m", markers, "-n", str(workers), *given]
+
+    def run_alone(*tests: str) -> Notes:
+        return run_pytest([*arguments, "-n0", *(f"--only={test}" for test in tests)])
+
+    notes = run_pytest(arguments)
+    stopped = notes["failed"] and any(word in ("-x", "--exitfirst") for word in given)
+    if notes["alone"] and not stopped:
+        for what, tests in run_alone(*notes["alone"]).items():
+            notes[what].update(tests)
+    if part == "system" and len(notes["failed"]) <= MOST_REPEATS and not stopped:
+        for test in list(notes["failed"]):
+            print(f"\nsecond try: {test}", flush=True)
+            again = run_alone(test)
+            if test in again["passed"] and not again["failed"]:
+                notes["unsteady"][test] = notes["failed"].pop(test)
+                notes["passed"][test] = ""
+    return notes
+
+
+def main(parts: Sequence[str], given: Sequence[str]) -> int:
+    notes: Notes = defaultdict(dict)
+    for part in parts:
+        for what, tests in run_part(part, given).items():
+            notes[what].update(tests)
+    for test, failure in notes["unsteady"].items():
+        print(f"\n===== unsteady: {test} passed its second try.  The first failure: =====\n{failure}")
+    for what in ("unsteady", "skipped", "failed"):
+        for test in notes[what]:
+            print(f"{what}: {test}")
+    counts = [f"{len(notes['passed'].keys() - notes['failed'])} passed"]
+    counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "skipped", "failed") if notes[what]]
+    more = (
+        f"; `make test-all` adds {len(notes['system'])} tests with real programs: "
+        "API server, Helm, routers, gossip peers, labs, image, updates"
+    )
+    print(", ".join(counts) + (more if parts == ["test"] and notes["system"] else ""))
+    return 1 if notes["failed"] or not notes["passed"] else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1].split(","), sys.argv[2:]))

@@ -1,0 +1,19 @@
+"""Runs the one demo of `make test`.  It asserts only the final state, which no pause changes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.lab import run_demo
+
+pytestmark = [pytest.mark.netns, pytest.mark.alone]
+
+
+def test_another_node_serves_the_vip_after_a_power_loss(tmp_path: Path) -> None:
+    (scenario,) = run_demo(tmp_path, "--scenario", "power-off", "--services", "web")["scenarios"]
+    (vip,) = scenario["vips"]
+    assert vip["recovered"], vip
+    assert vip["owners_after"] == [vip["to"]], vip
+    assert vip["to"] != scenario["node"]
