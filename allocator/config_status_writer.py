@@ -31,6 +31,7 @@ from crier.kube.model.states import (
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 
 log = logs.get(__name__)
@@ -212,7 +213,9 @@ class ConfigStatusWriter:
             self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"
         )
         try:
-            document = condition_document(STATE_NAME, self._namespace, condition, datetime.now(UTC))
+            document = condition_document(
+                STATE_NAME, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)
+            )
             if not is_written:
                 await apply(document, field_manager=FIELD_MANAGER)
             if has_former:

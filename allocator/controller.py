@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
@@ -51,6 +50,7 @@ from crier.kube.resources import (
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
+from crier.ops.clock import monotonic, unix_time
 from crier.ops.wakeup import Wakeup
 
 log = logs.get(__name__)
@@ -95,7 +95,7 @@ class Controller:
         self.api = api
         self.recorder = recorder
         self._namespace = namespace
-        self._epoch = time.time() - time.monotonic()
+        self._epoch = unix_time() - monotonic()
         self._wakeup = Wakeup()
         self._queue = WriteQueue(
             api,
@@ -125,7 +125,7 @@ class Controller:
 
     def _now(self) -> float:
         """Return Unix time that does not jump when the system clock is set."""
-        return self._epoch + time.monotonic()
+        return self._epoch + monotonic()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch the cluster, and reconcile after each change.  Never returns.
@@ -238,7 +238,7 @@ class Controller:
     def _send(self, writes: Iterable[StatusWrite], received: Mapping[str, float], now: float) -> None:
         """Put writes into the queue, except those that another client undoes again and again.
 
-        `received`: for each changed Service, `time.monotonic()` when the watch delivered the change.
+        `received`: for each changed Service, `monotonic()` when the watch delivered the change.
         """
         for write in writes:
             service, overwrites = self.services.objects[write.service], self.overwrites
@@ -248,7 +248,7 @@ class Controller:
             if pause := overwrites.check(write.service, write.content, now):
                 self._pause(write.service, pause)
                 continue
-            received_at = received.get(write.service, time.monotonic())
+            received_at = received.get(write.service, monotonic())
             self._queue.put(shared if overwrites.is_shared(write.service) else write, received_at)
 
     def _find_others(self, write: StatusWrite, service: Service) -> frozenset[str]:

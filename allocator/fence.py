@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 
 from crier.kube.errors import Unavailable
 from crier.kube.transport import Transport, WrappedTransport
-
-
-def clock() -> float:
-    """Return the seconds since the machine started, including the time that it was suspended."""
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+from crier.ops.clock import uptime
 
 
 class Fence:
@@ -22,7 +17,7 @@ class Fence:
     Each thread enters the fence for one write.  The leader election opens the fence until the Lease expires.
     """
 
-    def __init__(self, now: Callable[[], float] = clock) -> None:
+    def __init__(self, now: Callable[[], float] = uptime) -> None:
         self._now = now
         self._lock = threading.Lock()
         self._open_until = float("-inf")

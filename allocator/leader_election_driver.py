@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
 import trio
 
-from allocator.fence import Fence, clock
+from allocator.fence import Fence
 from allocator.leader_election import (
     LEASE_DURATION,
     LeaseCandidate,
@@ -27,6 +26,7 @@ from crier.kube.model.lease import CONTROLLER_LEASE, READS_RECORDS_ANNOTATION, L
 from crier.kube.model.timestamps import format_micro_time
 from crier.kube.resources import LEASES
 from crier.ops import logs
+from crier.ops.clock import unix_time, uptime
 
 log = logs.get(__name__)
 
@@ -47,7 +47,7 @@ class LeaderElector:
         *,
         namespace: str,
         identity: str,
-        now: Callable[[], float] = clock,
+        now: Callable[[], float] = uptime,
     ) -> None:
         self.candidate = LeaseCandidate(identity, rng=random.Random(), now=now())
         self.elected = trio.Event()
@@ -134,7 +134,7 @@ class LeaderElector:
             return None
 
     async def _write(self, write: WriteLease) -> Lease:
-        now = format_micro_time(time.time())
+        now = format_micro_time(unix_time())
         metadata: dict[str, Any] = {
             "name": LEASE_NAME,
             "namespace": self._namespace,

@@ -11,7 +11,6 @@ the condition itself, and a pod whose kubelet does not work is rightly unready.
 from __future__ import annotations
 
 import math
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -43,6 +42,7 @@ from crier.kube.transport import Transport, WrappedTransport
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.metrics import Counter, Reported
 from crier.ops.wakeup import Wakeup
 
@@ -109,7 +109,7 @@ class ObservedTransport(WrappedTransport):
 class PodFailover:
     """Watches the speakers' reports, and changes the readiness of pods."""
 
-    def __init__(self, api: Api, settings: Settings, *, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, api: Api, settings: Settings, *, clock: Callable[[], float] = unix_time) -> None:
         self.handled: dict[str, int] = {}
         """Nodes whose pods are unready because of their reported failure, and the number of pods that this
         controller has changed."""

@@ -18,7 +18,7 @@ from allocator.bgp_password_role import keep_bgp_password_role
 from allocator.config_status_writer import ConfigStatusWriter
 from allocator.controller import Controller
 from allocator.events import COMPONENT
-from allocator.fence import Fence, FencedTransport, clock
+from allocator.fence import Fence, FencedTransport
 from allocator.leader_election_driver import LeaderElector
 from allocator.metrics import registry
 from allocator.pod_failover import PodFailover
@@ -29,6 +29,7 @@ from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.service import Service
 from crier.ops import logs
+from crier.ops.clock import uptime
 from crier.ops.http import Response
 from crier.ops.metrics import CONTENT_TYPE
 
@@ -47,7 +48,7 @@ class Term:
         settings: Settings,
         identity: str,
         *,
-        now: Callable[[], float] = clock,
+        now: Callable[[], float] = uptime,
         failover: PodFailover | None = None,
     ) -> None:
         self.elector: LeaderElector | None = None
@@ -144,7 +145,7 @@ class Terms:
         api: Api,
         settings: Settings,
         *,
-        now: Callable[[], float] = clock,
+        now: Callable[[], float] = uptime,
         failover: PodFailover | None = None,
     ) -> None:
         # All terms have the same identity.  So if no other controller has taken the Lease, the next term can

@@ -7,7 +7,6 @@ decision is based on a version that is older than the controller's own writes.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
@@ -25,6 +24,7 @@ from crier.kube.model.service import Service
 from crier.kube.watch_events import version_number
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import monotonic
 
 log = logs.get(__name__)
 
@@ -40,7 +40,7 @@ MAX_REFUSED: Final = 1000
 class _Attempt:
     write: StatusWrite
     received_at: float
-    """`time.monotonic()` when the watch delivered the change that led to the write."""
+    """`monotonic()` when the watch delivered the change that led to the write."""
     number: int = 0
 
 
@@ -88,7 +88,7 @@ class WriteQueue:
         return len(self._busy) - min(len(self._refused), MAX_REFUSED)
 
     def put(self, write: StatusWrite, received_at: float) -> None:
-        """Add a write.  `received_at`: `time.monotonic()` of the change that led to it."""
+        """Add a write.  `received_at`: `monotonic()` of the change that led to it."""
         self._busy.add(write.service)
         self._to_write.send_nowait(_Attempt(write, received_at))
 
@@ -161,7 +161,7 @@ class WriteQueue:
         self._refused.discard(service)
         freed = False
         if isinstance(outcome, Done):
-            seconds = time.monotonic() - attempt.received_at
+            seconds = monotonic() - attempt.received_at
             freed = self._written(attempt.write, seconds, outcome.other_writer)
         # If the watch has not delivered this version yet, the controller reconciles again when it does.
         self._awaited[service] = outcome.resource_version

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import itertools
 import logging
-import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -23,6 +22,7 @@ from crier.kube.errors import ApiError, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import EVENTS
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.rate_limit import RateLimit
 from crier.ops.wakeup import Wakeup
 
@@ -128,7 +128,7 @@ class Recorder:
     """Sends events about API objects. `record` puts an event into a queue, and `run` sends them."""
 
     def __init__(
-        self, api: Api, component: str, *, host: str = "", clock: Callable[[], float] = time.time
+        self, api: Api, component: str, *, host: str = "", clock: Callable[[], float] = unix_time
     ) -> None:
         self.dropped = 0
         """Number of events that were not sent: there were too many, or the API has refused them."""

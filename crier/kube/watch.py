@@ -11,7 +11,6 @@ import logging
 import math
 import random
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -28,6 +27,7 @@ from crier.kube.resources import Resource
 from crier.kube.transport import Stream
 from crier.kube.watch_events import Change, EventDecoder
 from crier.ops.backoff import backoff
+from crier.ops.clock import monotonic
 
 log = logging.getLogger(__name__)
 
@@ -113,7 +113,7 @@ class Mirror(Generic[T]):
         return set(self.take_change_times())
 
     def take_change_times(self) -> dict[str, float]:
-        """Do the same as `take_changes`, but also return the time of each change (`time.monotonic`)."""
+        """Do the same as `take_changes`, but also return the time of each change (`monotonic`)."""
         if self._changes is None:
             raise RuntimeError("this Mirror was created without keep_changes")
         changes, self._changes = self._changes, {}
@@ -149,7 +149,7 @@ class Mirror(Generic[T]):
         So the program decides nothing on older versions of it while the watch has not reported the write.
         """
         if change := EventDecoder(self.decode).decode_object(msgspec.Raw(answer)):
-            self.apply(change, received_at=time.monotonic())
+            self.apply(change, received_at=monotonic())
 
     def _accept_version(self, change: Change[T], *, listed: bool) -> bool:
         """Store the object's version. Return False if a newer one is known."""
@@ -286,10 +286,10 @@ class _Watcher(Generic[T]):
                 fetch, abandon_on_cancel=True, limiter=self._limiter
             )
             seen.update(change.key for change in changes)
-            different |= self._apply(changes, time.monotonic(), listed=True)
+            different |= self._apply(changes, monotonic(), listed=True)
             if not token:
                 break
-        different |= self._mirror.remove_except(seen, received_at=time.monotonic())
+        different |= self._mirror.remove_except(seen, received_at=monotonic())
         if reading != self._mirror.readings:
             return  # `read_again` was called meanwhile
         self._mirror.resource_version = version
@@ -321,7 +321,7 @@ class _Watcher(Generic[T]):
             )
         finally:
             handle.abort()
-            if time.monotonic() - self._opened_at >= min(_SHORT_WATCH, self._max_silence):
+            if monotonic() - self._opened_at >= min(_SHORT_WATCH, self._max_silence):
                 self.worked = True
 
     def _read_events(self, handle: _StreamHandle, reading: int) -> None:
@@ -338,7 +338,7 @@ class _Watcher(Generic[T]):
                 return
             trio.from_thread.run_sync(self._opened)
             for lines in stream.batches():
-                received_at = time.monotonic()
+                received_at = monotonic()
                 changes, version, error = self._decoder.decode_events(lines)
                 # This thread waits until the changes are applied. So it does not read too many events.
                 if changes or version:
@@ -350,7 +350,7 @@ class _Watcher(Generic[T]):
 
     def _opened(self) -> None:
         self._mirror.connected = True
-        self._opened_at = time.monotonic()
+        self._opened_at = monotonic()
 
     def _received(self, reading: int, changes: list[Change[T]], version: str, received_at: float) -> None:
         if reading != self._mirror.readings:

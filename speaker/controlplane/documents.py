@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -12,6 +11,7 @@ import trio
 from crier import __version__
 from crier.inspect.speaker_documents import Connection
 from crier.kube.client import Api
+from crier.ops.clock import unix_time
 from crier.ops.http import Handler, Queried, Response
 from speaker.controlplane import host, http_documents
 from speaker.controlplane.bgp.controller import BgpController
@@ -87,7 +87,7 @@ class Documents:
         If there are many VIPs, this node asks only for those whose last answers are the oldest.
         """
         if self._settings.self_check_interval:
-            vips = find_unasked(self._dataplane.vip_statuses, time.time())
+            vips = find_unasked(self._dataplane.vip_statuses, unix_time())
             await ask_lan(self._dataplane, self._send, vips)
             # one query can get lost
             silent = {each.address for each in self._dataplane.vip_statuses if not each.answered_by}

@@ -10,7 +10,6 @@ import fcntl
 import os
 import socket
 import struct
-import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from operator import itemgetter
@@ -19,6 +18,7 @@ from typing import Any, Final
 
 import trio
 
+from crier.ops.clock import unix_time
 from crier.ops.flags import SettingsError
 from speaker.controlplane import path_check
 from speaker.controlplane.gossip_port_check import check_tcp, check_udp, has_other_key
@@ -78,7 +78,7 @@ async def document(
             for member in _others(settings, members, speakers or {}):
                 nursery.start_soon(check, member)
     found["gossip"].sort(key=itemgetter("name"))
-    found["time"] = time.time()  # last: `crier` compares it with its own clock when the answer arrives
+    found["time"] = unix_time()  # last: `crier` compares it with its own clock when the answer arrives
     return found
 
 

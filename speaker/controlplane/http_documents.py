@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +12,7 @@ from bgp_lite.prefix import Prefix
 from crier.inspect.health import Cause
 from crier.inspect.obstacles import find_cause
 from crier.inspect.speaker_documents import Connection, KubeProxyStatus
+from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
@@ -58,7 +58,7 @@ def status(
         ],
         "vips": [_vip(dataplane, vip, states, shares) for vip in plan.vips],
         "unannounced": _unannounced(plan, has_bgp=bool(sessions)),
-        "time": time.time(),
+        "time": unix_time(),
         "kube_proxy": msgspec.structs.asdict(kube_proxy or KubeProxyStatus()),
         "dataplane": {
             "pid": pids[0],
@@ -153,7 +153,7 @@ def why(
     portions = balancing.find_portions() if balancing is not None else {}
     return {
         "node": node,
-        "time": time.time(),
+        "time": unix_time(),
         "configuration": configuration or "in use",
         "services": {
             key: {

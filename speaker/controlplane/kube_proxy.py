@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -11,6 +10,7 @@ import trio
 
 from crier.inspect.health import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
+from crier.ops.clock import unix_time
 from speaker.controlplane import events
 from speaker.controlplane.events import Event
 
@@ -101,11 +101,11 @@ class KubeProxyWatch:
             self.works = not self._failures
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             before, has_worked = self.problem, self.status.has_worked or not self._failures
-            self.status = KubeProxyStatus(reply.state, time.time(), has_worked)
+            self.status = KubeProxyStatus(reply.state, unix_time(), has_worked)
             if bool(self.problem) != bool(before):
                 self._record(events.kube_proxy(self._node, self.problem))
 
     @property
     def problem(self) -> str:
         """The reason why kube-proxy does not serve new and changed Services; "" if none is known."""
-        return kube_proxy_problem({self._node: self.status}, self._node, time.time())
+        return kube_proxy_problem({self._node: self.status}, self._node, unix_time())

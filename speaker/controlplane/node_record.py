@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import random
-import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -25,6 +24,7 @@ from crier.kube.model.node_record import NodeRecord, record_document
 from crier.kube.model.node_report import PREFIX
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
 from crier.ops import logs
+from crier.ops.clock import unix_time
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.node_facts import NodeFacts
 from speaker.controlplane.status_writers import WATCH_TIMEOUT, Writer
@@ -140,7 +140,7 @@ class NodeRecordWriter(Writer):
         facts, node = self._facts.collect(), self._nodes.objects.get(self._node)
         if facts is None or node is None or not self._records.synced:
             return check_at
-        records, now = self._records.objects, time.time()
+        records, now = self._records.objects, unix_time()
         existing = records.get(f"{self._namespace}/{PREFIX}{self._node}")
         former = find_former(existing, self._facts.list_addresses(), now)
         confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)

@@ -6,7 +6,6 @@ The controller then takes the pods of such a node out of all Services (`allocato
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -21,6 +20,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_report import PREFIX, NodeReport, report_document
 from crier.kube.watch import Mirror
 from crier.ops import logs
+from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kernel_check import connect
@@ -74,7 +74,7 @@ class NodeReportWriter(Writer):
 
     async def _ask(self, question: Question) -> None:
         answer = await connect(question.address, question.port)
-        self._lost.answered(question, answer, trio.current_time(), time.time())
+        self._lost.answered(question, answer, trio.current_time(), unix_time())
         self._members_changed.set()
 
     async def write(self) -> float:
@@ -91,7 +91,7 @@ class NodeReportWriter(Writer):
         down = dict(self._lost.down)
         if (node.uid, down) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
-            lease = report_document(self._node, node.uid, down, time.time())
+            lease = report_document(self._node, node.uid, down, unix_time())
             try:
                 await self._api.apply(
                     resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import socket
-import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from operator import attrgetter
@@ -23,6 +22,7 @@ from crier.kube.model.endpoints import SERVICE_LABEL, EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service, ServicePort
 from crier.kube.resources import ENDPOINT_SLICES, SERVICES
+from crier.ops.clock import unix_time
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.tcp_check import connect, explain, find_family
 from speaker.ipc.messages import AskLan, VipStatus
@@ -57,7 +57,7 @@ async def ask_lan(
     """Let the data plane ask the LAN who answers for these VIPs, and wait for the results."""
     if not addresses:
         return
-    began = time.time()
+    began = unix_time()
     send(AskLan(tuple(addresses)))
     with trio.move_on_after(LAN_TIMEOUT):
         while True:

@@ -25,6 +25,7 @@ from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane import configstate
 from speaker.controlplane.service_statuses import (
@@ -257,7 +258,7 @@ class ConfigurationStateWriter(Writer):
         kind = resources.CONFIGURATION_STATES
         await self._api.apply(
             kind,
-            condition_document(name, self._namespace, condition, datetime.now(UTC)),
+            condition_document(name, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)),
             namespace=self._namespace,
             subresource="status",
             field_manager=configstate.FIELD_MANAGER,

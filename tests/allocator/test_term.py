@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from allocator.fence import clock
 from allocator.leader_election_driver import LEASE_NAME
 from allocator.settings import parse
 from allocator.term import Term, Terms
@@ -19,6 +18,7 @@ from crier.kube.client import Api
 from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES
 from crier.kube.transport import Transport
+from crier.ops.clock import uptime
 from tests.allocator.clusters import PATIENCE, SYSTEM, Cluster, open_cluster
 
 
@@ -27,11 +27,11 @@ class Clock:
         self.suspended = 0.0
 
     def __call__(self) -> float:
-        return clock() + self.suspended
+        return uptime() + self.suspended
 
 
 @asynccontextmanager
-async def open_terms(cluster: Cluster, now: Callable[[], float] = clock) -> AsyncIterator[Terms]:
+async def open_terms(cluster: Cluster, now: Callable[[], float] = uptime) -> AsyncIterator[Terms]:
     environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
     api = Api(Transport(cluster.access()))
     cluster.apis.append(api)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
@@ -135,7 +135,7 @@ class _PeerSession:
     node: str
     rng: random.Random
     changed: Callable[[], None]
-    since: float = field(default_factory=time.time)
+    since: float = field(default_factory=unix_time)
     bfd: BfdChange = _NO_BFD
     """The last report about BFD with this peer."""
     last_error: str = ""
@@ -288,7 +288,7 @@ class _PeerSession:
 
     def _on_state(self, change: Changed) -> None:
         name, new = self.peer.name, _NAMES[change.new]
-        self.since = time.time()
+        self.since = unix_time()
         if change.new is State.ESTABLISHED:
             log.info("bgp_session_up", peer=name, address=str(self.peer.address or self.peer.interface))
         elif change.old is State.ESTABLISHED:

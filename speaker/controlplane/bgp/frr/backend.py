@@ -8,7 +8,6 @@ configuration, and a restarted control plane changes nothing.
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
@@ -25,6 +24,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import state
@@ -406,7 +406,7 @@ class FrrBackend:
             if since is None or abs(bgp.established_at - since) > JITTER:
                 since = bgp.established_at
         elif since is None:
-            since = time.time()
+            since = unix_time()
         error = refused or self._problem or (bgp.error if bgp is not None else "")
         wanted = self._routes.get(peer.name, {})
         withheld = find_withheld(wanted, bgp.versions) if bgp is not None else ()

@@ -6,7 +6,6 @@ The speaker writes an FRRConfiguration object for its node, and FRR-K8s configur
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -22,6 +21,7 @@ from crier.kube.model.node import Node
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import k8sdocument as document
@@ -59,7 +59,7 @@ class FrrK8sBackend:
         secret_passthrough: bool = False,
         pause: float = WRITE_INTERVAL,
         changed: Callable[[], None] = lambda: None,
-        wall: Callable[[], float] = time.time,
+        wall: Callable[[], float] = unix_time,
     ) -> None:
         """Create a backend that writes to the `namespace` of FRR-K8s.
 
