@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -22,9 +20,8 @@ from allocator.controller import Controller
 from allocator.events import COMPONENT
 from allocator.write_queue import is_at_least
 from crier.election.candidates import ServiceOptions
-from crier.kube.access import SERVICE_HOST, SERVICE_PORT, Access, AnonymousAccess, PodAccess
+from crier.kube.access import SERVICE_HOST, SERVICE_PORT, Access, PodAccess
 from crier.kube.client import Api
-from crier.kube.errors import Unavailable
 from crier.kube.events import Recorder
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
@@ -45,18 +42,17 @@ from crier.kube.resources import (
 )
 from crier.kube.transport import Transport
 from crier.kube.watch import Mirror, watch
-from crier.ops.wakeup import Wakeup
-from lab.api import Faults, open_api
+from lab.api import Faults
 from lab.kube import Kube
 from lab.kube.install import Accounts
 from tests.shared_api import at_rest, delete_all
+from tests.virtual.api import Embedded, open_embedded
+from tests.waiting import until
 
 SYSTEM = "metallb-system"
 CONFIGURATION: Final = (
     IP_ADDRESS_POOLS, L2_ADVERTISEMENTS, BGP_ADVERTISEMENTS, BGP_PEERS, BFD_PROFILES, COMMUNITIES,
 )  # fmt: skip
-PATIENCE = 60.0
-"""Seconds until a test fails.  Waits usually take milliseconds."""
 
 
 class Counted(Transport):
@@ -78,8 +74,8 @@ class Cluster:
 
     api: Api
     """The test's own access, with all rights."""
-    access: Callable[[], Access]
-    """Returns the controller's access."""
+    access: Access
+    """The controller's access."""
     apis: list[Api] = field(default_factory=list)
     """Clients of the controllers that were started."""
     controllers: list[Controller] = field(default_factory=list)
@@ -90,28 +86,16 @@ class Cluster:
     pools: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
     states: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
     events: Mirror[dict[str, Any]] = field(default_factory=lambda: Mirror(msgspec.json.decode))
-    _news: trio.Event = field(default_factory=trio.Event)
     _markers: Iterator[int] = field(default_factory=lambda: itertools.count(1000))
 
-    def changed(self) -> None:
-        self._news.set()
-        self._news = trio.Event()
-
-    async def until(self, true: Callable[[], object]) -> None:
-        """Wait until `true` returns a true value.  It is called after each change."""
-        with trio.fail_after(PATIENCE):
-            while not true():
-                await self._news.wait()
-
-    async def still(self, name: str) -> str:
-        """Wait until the controller has nothing left to write.  Return the Service's resourceVersion.
+    async def rest(self) -> None:
+        """Wait until the controller has nothing left to write.
 
         This creates a Service with an invalid request.  Its Event comes after all earlier writes.
         """
         marker = f"marker-{next(self._markers)}"
         await self.add_service(marker, load_balancer_ip="not an address")
-        await self.until(lambda: any(marker in item["message"] for item in self.events.objects.values()))
-        return str(self.services.objects[f"default/{name}"]["metadata"]["resourceVersion"])
+        await until(lambda: any(marker in item["message"] for item in self.events.objects.values()))
 
     # ------------------------------------------------------------------------ doing
 
@@ -133,14 +117,7 @@ class Cluster:
     async def serve(self, name: str, **spec: Any) -> None:
         """Add a Service, and wait until it has an address."""
         await self.add_service(name, **spec)
-        await self.until(lambda: self.ips(name))
-
-    async def add_service_at_last(self, name: str) -> None:
-        """Add a Service after an outage of the API.  Repeat this, because old connections may be closed."""
-        for _ in range(40):
-            with contextlib.suppress(Unavailable):
-                return await self.add_service(name)
-        raise AssertionError("the API stays away")
+        await until(lambda: self.ips(name))
 
     async def add_pool(self, name: str, *addresses: str, **spec: Any) -> None:
         """Add a pool, and wait until the controllers have it.  The next Service could overtake it."""
@@ -151,7 +128,7 @@ class Cluster:
             "spec": {"addresses": addresses, **spec},
         }
         await self.api.create(IP_ADDRESS_POOLS, body, namespace=SYSTEM)
-        await self.until(lambda: all(f"{SYSTEM}/{name}" in each.pools.objects for each in self.controllers))
+        await until(lambda: all(f"{SYSTEM}/{name}" in each.pools.objects for each in self.controllers))
 
     async def patch_service(self, name: str, body: Any, subresource: str = "") -> None:
         await self.api.patch(SERVICES, name, body, namespace="default", subresource=subresource)
@@ -176,7 +153,7 @@ class Cluster:
         def is_seen() -> bool:
             return is_at_least(mirror.objects[f"{namespace}/{name}"]["metadata"]["resourceVersion"], version)
 
-        await self.until(is_seen)
+        await until(is_seen)
 
     def pool_of(self, name: str) -> str:
         """Return the pool that the Service's annotation names."""
@@ -223,24 +200,27 @@ class Cluster:
                 (EVENTS, self.events),
             ]
             for resource, mirror in kinds:
-                await nursery.start(watch, self.api, resource, mirror, self.changed)
+                await nursery.start(watch, self.api, resource, mirror, lambda: None)
             yield
             nursery.cancel_scope.cancel()
         self.api.close()
 
 
 @dataclass(kw_only=True)
-class Embedded(Cluster):
+class EmbeddedCluster(Cluster):
+    server: Embedded
     faults: Faults
+
+    async def rest(self) -> None:
+        await self.server.rest()
 
 
 @asynccontextmanager
-async def open_cluster(*, seed: int = 1) -> AsyncIterator[Embedded]:
+async def open_cluster() -> AsyncIterator[EmbeddedCluster]:
     """Start the embedded API with Crier's namespace."""
-    async with open_api(seed=seed, metallb_crds=True) as lab:
-        cluster = Embedded(Api.at(lab.url), partial(AnonymousAccess, lab.url), faults=lab.faults)
-        body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": SYSTEM}}
-        await cluster.api.create(NAMESPACES, body)
+    async with open_embedded() as server:
+        cluster = EmbeddedCluster(server.connect(), server.access, server=server, faults=server.faults)
+        await cluster.api.create(NAMESPACES, {"metadata": {"name": SYSTEM}})
         async with cluster.watched():
             yield cluster
 
@@ -267,22 +247,10 @@ async def open_real(kube: Kube, accounts: Accounts) -> AsyncIterator[Cluster]:
     """Use a running kube-apiserver.  Controllers have the rights that the manifests give them."""
     clear(kube)
     admin = from_kubeconfig(str(kube.kubeconfig))
-    cluster = Cluster(Api(Transport(admin)), partial(as_in_a_pod, kube, accounts.controller))
+    cluster = Cluster(Api(Transport(admin)), as_in_a_pod(kube, accounts.controller))
     async with cluster.watched():
         yield cluster
     await at_rest(cluster.apis)
-
-
-class _ObservedWakeup(Wakeup):
-    """Also wakes tests that wait for a change in the controller's allocation table."""
-
-    def __init__(self, changed: Callable[[], None]) -> None:
-        super().__init__()
-        self._changed = changed
-
-    def set(self) -> None:
-        super().set()
-        self._changed()
 
 
 @asynccontextmanager
@@ -290,11 +258,10 @@ async def open_controller(
     cluster: Cluster, *, lb_class: str = "", api: Api | None = None
 ) -> AsyncIterator[Controller]:
     """Run a controller with all its tasks.  At the end it is cancelled, as if it were killed."""
-    api = api or Api(Counted(cluster.access(), cluster.sent))
+    api = api or Api(Counted(cluster.access, cluster.sent))
     cluster.apis.append(api)
     recorder = Recorder(api, COMPONENT)
     controller = Controller(api, recorder, namespace=SYSTEM, options=ServiceOptions(lb_class))
-    controller.reconciled = _ObservedWakeup(cluster.changed)
     status_writer = ConfigStatusWriter(api, controller, recorder, namespace=SYSTEM, pod_name="controller-0")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(recorder.run)

@@ -11,14 +11,18 @@ import pytest
 
 from allocator import former_addresses
 from tests.allocator.clusters import Cluster, open_cluster, open_real
+from tests.virtual import SEEDS, use_virtual_clock, virtual_clock
+
+__all__ = ["Opened", "virtual_clock"]
 
 Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 
 
-@pytest.fixture(params=["embedded", "kube"])
+@pytest.fixture(params=[*SEEDS, "kube"])
 def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Opened:
-    """Return a function that opens an empty cluster, for each kind of API server."""
-    monkeypatch.setattr(former_addresses, "KEEP_WITHOUT_POOL", 0.2)
-    if request.param == "embedded":
+    """Return a function that opens a cluster: a virtual one for each seed, and a real one."""
+    monkeypatch.setattr(former_addresses, "KEEP_WITHOUT_POOL", 0.2 if request.param == "kube" else 2.0)
+    if request.param != "kube":
+        use_virtual_clock(request, request.param)
         return open_cluster
     return partial(open_real, *request.getfixturevalue("real"))

@@ -30,8 +30,10 @@ from crier.kube.resources import (
     Resource,
 )
 from lab.api import FaultRule
-from tests.allocator.clusters import PATIENCE, SYSTEM, Cluster, Counted, open_cluster, open_controller
+from tests.allocator.clusters import SYSTEM, Cluster, Counted, open_cluster, open_controller
 from tests.allocator.conftest import Opened
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 
 def decided(cluster: Cluster, name: str) -> bool:
@@ -43,19 +45,19 @@ async def test_both_families_are_allocated_and_reported(opened: Opened) -> None:
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
         await cluster.add_service("four")
         await cluster.add_service("six", ipFamilies=["IPv6"], ipFamilyPolicy="SingleStack")
-        await cluster.until(lambda: cluster.ips("four") and cluster.ips("six"))
+        await until(lambda: cluster.ips("four") and cluster.ips("six"))
         await cluster.serve("both", ipFamilyPolicy="RequireDualStack")
         assert cluster.ips("four") == ["192.0.2.0"]
         assert cluster.ips("six") == ["2001:db8::"]
         assert cluster.ips("both") == ["192.0.2.1", "2001:db8::1"]
         four = cluster.services.objects["default/four"]
         assert four["metadata"]["annotations"][ALLOCATED_FROM] == "one"
-        await cluster.until(lambda: len(cluster.events_with("IPAllocated")) == 3)
+        await until(lambda: len(cluster.events_with("IPAllocated")) == 3)
         assert ("both", 'Assigned IP ["192.0.2.1" "2001:db8::1"]', 1) in cluster.events_with("IPAllocated")
         event = next(iter(cluster.events.objects.values()))
         assert event["source"]["component"] == "metallb-controller"
         assert event["involvedObject"]["uid"]
-        await cluster.until(lambda: cluster.counters("one") == (2, 2, 2, 2))
+        await until(lambda: cluster.counters("one") == (2, 2, 2, 2))
 
 
 async def test_one_write_for_a_change_and_none_for_nothing(opened: Opened) -> None:
@@ -68,10 +70,11 @@ async def test_one_write_for_a_change_and_none_for_nothing(opened: Opened) -> No
         ]
         for number in range(3):
             await cluster.patch_service("s", {"metadata": {"labels": {"n": str(number)}}})
-        await cluster.still("s")
+        await cluster.rest()
         assert cluster.sent["PUT services status"] == 1
 
 
+@on_virtual_clock
 async def test_labels_count_as_soon_as_a_pool_selects_them() -> None:
     """The controller keeps only the labels that selectors use, and reads the others when it needs them."""
     async with open_cluster() as cluster, open_controller(cluster):
@@ -82,16 +85,17 @@ async def test_labels_count_as_soon_as_a_pool_selects_them() -> None:
             spec = {"spec": {"serviceAllocation": allocation}}
             await cluster.api.patch(IP_ADDRESS_POOLS, "one", spec, namespace=SYSTEM)
             fits = value in ("blue", "x")
-            await cluster.until(lambda fits=fits: bool(cluster.ips("web")) is fits)
+            await until(lambda fits=fits: bool(cluster.ips("web")) is fits)
 
 
+@on_virtual_clock
 async def test_an_event_explains_why_the_api_server_refuses_a_write() -> None:
     """For example, a Service has 256 KiB of annotations, so that the controller's own do not fit."""
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
         cluster.faults.set(FaultRule(verb="update", resource="services/status", status=409, times=3))
         await cluster.serve("full")
-        await cluster.until(lambda: cluster.events_with("AllocationFailed"))
+        await until(lambda: cluster.events_with("AllocationFailed"))
         ((name, message, count),) = cluster.events_with("AllocationFailed")
         assert (name, count) == ("full", 1)
         assert "the API server refuses to store it" in message
@@ -102,7 +106,7 @@ async def test_a_released_address_goes_to_a_waiting_service(opened: Opened) -> N
         await cluster.add_pool("one", "192.0.2.0/32")
         await cluster.serve("first")
         await cluster.add_service("second")
-        await cluster.until(lambda: cluster.events_with("AllocationFailed"))
+        await until(lambda: cluster.events_with("AllocationFailed"))
         assert cluster.events_with("AllocationFailed") == [
             (
                 "second",
@@ -114,10 +118,10 @@ async def test_a_released_address_goes_to_a_waiting_service(opened: Opened) -> N
             )
         ]
         await cluster.patch_service("first", {"spec": {"type": "ClusterIP"}})
-        await cluster.until(lambda: cluster.ips("second") == ["192.0.2.0"])
+        await until(lambda: cluster.ips("second") == ["192.0.2.0"])
         assert cluster.ips("first") == []
         # a real API server empties the status itself when the type changes; the annotation is left to us
-        await cluster.until(lambda: cluster.pool_of("first") == "")
+        await until(lambda: cluster.pool_of("first") == "")
 
 
 async def test_warnings_that_still_apply_are_repeated(
@@ -135,15 +139,15 @@ async def test_warnings_that_still_apply_are_repeated(
         def counts(reason: str) -> dict[str, int]:
             return {name: count for name, _, count in cluster.events_with(reason)}
 
-        await cluster.until(lambda: counts("AllocationFailed").get("waits", 0) >= 3)
-        await cluster.until(lambda: counts("ConfigurationError").get("bad", 0) >= 3)
+        await until(lambda: counts("AllocationFailed").get("waits", 0) >= 3)
+        await until(lambda: counts("ConfigurationError").get("bad", 0) >= 3)
         await cluster.api.delete(IP_ADDRESS_POOLS, "bad", namespace=SYSTEM)
         await cluster.patch_service("served", {"spec": {"type": "ClusterIP"}})
-        await cluster.until(lambda: cluster.ips("waits"))
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.ips("waits"))
+        await until(lambda: cluster.state().get("result") == "Valid")
         counted = []
         for _ in range(2):
-            await cluster.still("served")
+            await cluster.rest()
             counted.append((counts("AllocationFailed")["waits"], counts("ConfigurationError")))
         assert counted[0] == counted[1], "no more Events after the repair"
 
@@ -172,8 +176,8 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
             other = cluster.node_of("db")
             labels = {NODE_LABEL: other, SERVICE_NAME_LABEL: "web", SERVICE_NAMESPACE_LABEL: "default"}
             await create(SERVICE_L2_STATUSES, "l2-web", **labels)
-            await cluster.until(lambda: cluster.node_of("web") == other)
-            await cluster.until(lambda: cluster.events_with("NodeChanged"))
+            await until(lambda: cluster.node_of("web") == other)
+            await until(lambda: cluster.events_with("NodeChanged"))
             assert cluster.ips("web") == ["192.0.2.0"]
             assert cluster.pool_of("web") == "one"
         await cluster.api.delete(SERVICE_L2_STATUSES, "l2-web", namespace=SYSTEM)
@@ -181,6 +185,7 @@ async def test_a_vip_gets_a_node_with_its_address_and_the_annotation_follows_a_f
             await cluster.api.delete(NODES, name)
 
 
+@on_virtual_clock
 async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -202,7 +207,7 @@ async def test_services_that_a_policy_protects_do_not_delay_the_annotations_of_o
                 body = {"apiVersion": kind.api_version, "kind": kind.kind, "spec": {}}
                 body["metadata"] = {"name": name}
                 await cluster.api.create(kind, body, namespace=None if kind is NODES else SYSTEM)
-            await cluster.until(lambda: cluster.node_of("web") == "node-1")
+            await until(lambda: cluster.node_of("web") == "node-1")
 
 
 async def test_a_restart_writes_nothing(opened: Opened) -> None:
@@ -211,32 +216,33 @@ async def test_a_restart_writes_nothing(opened: Opened) -> None:
         async with open_controller(cluster):
             for name in "abc":
                 await cluster.add_service(name)
-                await cluster.until(partial(decided, cluster, name))
+                await until(partial(decided, cluster, name))
         written = cluster.sent["PUT services status"]
         for _ in range(3):
             async with open_controller(cluster):
-                await cluster.still("a")
+                await cluster.rest()
         assert [cluster.ips(name) for name in "abc"] == [["192.0.2.0"], ["192.0.2.1"], []]
         assert cluster.sent["PUT services status"] == written
 
 
+@on_virtual_clock
 async def test_an_outage_is_waited_out() -> None:
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.serve("before")
         cluster.faults.set_outage(True)
-        with trio.fail_after(PATIENCE):
-            while controller.services.connected or controller.pools.connected:
-                await trio.lowlevel.checkpoint()
+        await until(lambda: not controller.services.connected and not controller.pools.connected)
+        await trio.sleep(60)
         # The controller keeps its last state during the outage.
         assert controller.allocator.table.assignments.keys() == {"default/before"}
         assert "default/before" in controller.services.objects
         cluster.faults.set_outage(False)
-        await cluster.add_service_at_last("after")
-        await cluster.until(lambda: cluster.ips("after"))
+        await cluster.add_service("after")
+        await until(lambda: cluster.ips("after"))
         assert (cluster.ips("before"), cluster.ips("after")) == (["192.0.2.0"], ["192.0.2.1"])
 
 
+@on_virtual_clock
 async def test_a_write_that_was_done_but_not_acknowledged_is_not_done_twice() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
@@ -246,11 +252,12 @@ async def test_a_write_that_was_done_but_not_acknowledged_is_not_done_twice() ->
         await cluster.serve("s")
         await cluster.serve("t")
         assert (cluster.ips("s"), cluster.ips("t")) == (["192.0.2.0"], ["192.0.2.1"])
-        await cluster.still("s")
+        await cluster.rest()
         # once more at most, to the version that is gone, when the watch is slower than the second attempt
         assert cluster.faults.counted["update services/status"] in (2, 3)
 
 
+@on_virtual_clock
 async def test_refused_writes_are_tried_again() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30")
@@ -260,9 +267,10 @@ async def test_refused_writes_are_tried_again() -> None:
             FaultRule(verb="update", resource="services/status", status=429, retry_after=0, times=1),
         )
         await cluster.add_service("s")
-        await cluster.until(lambda: cluster.ips("s") == ["192.0.2.0"])
+        await until(lambda: cluster.ips("s") == ["192.0.2.0"])
 
 
+@on_virtual_clock
 async def test_watches_that_break_and_history_that_is_lost() -> None:
     async with open_cluster() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/24")
@@ -271,7 +279,7 @@ async def test_watches_that_break_and_history_that_is_lost() -> None:
             if number % 2:
                 cluster.faults.forget_history()
             cluster.faults.drop_watches()
-        await cluster.until(lambda: all(cluster.ips(f"s{number}") for number in range(8)))
+        await until(lambda: all(cluster.ips(f"s{number}") for number in range(8)))
         assert sorted(cluster.ips(f"s{number}")[0] for number in range(8)) == [
             f"192.0.2.{n}" for n in range(8)
         ]
@@ -283,14 +291,15 @@ async def test_many_at_once(opened: Opened) -> None:
         for number in range(100):
             await cluster.add_service(f"s{number:03}")
         async with open_controller(cluster):
-            await cluster.until(lambda: all(cluster.ips(f"s{number:03}") for number in range(100)))
+            await until(lambda: all(cluster.ips(f"s{number:03}") for number in range(100)))
             given = [cluster.ips(f"s{number:03}")[0] for number in range(100)]
             assert sorted(given) == sorted(f"192.0.2.{n}" for n in range(100))
-            await cluster.until(lambda: cluster.counters("one") == (100, 0, 28, 0))
+            await until(lambda: cluster.counters("one") == (100, 0, 28, 0))
             # Gathered, not one write of the counters for each address.
             assert cluster.sent["PUT ipaddresspools status"] <= 25
 
 
+@on_virtual_clock
 async def test_many_at_once_while_some_writes_are_refused() -> None:
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/25")
@@ -306,15 +315,16 @@ async def test_many_at_once_while_some_writes_are_refused() -> None:
             )
         )  # fmt: skip
         async with open_controller(cluster):
-            await cluster.until(lambda: all(cluster.ips(f"s{number:02}") for number in range(60)))
+            await until(lambda: all(cluster.ips(f"s{number:02}") for number in range(60)))
         given = [cluster.ips(f"s{number:02}")[0] for number in range(60)]
         assert sorted(given) == sorted(f"192.0.2.{n}" for n in range(60))
 
 
+@on_virtual_clock
 async def test_a_batch_of_writes_ends_when_the_api_does_not_answer() -> None:
     async with open_cluster() as cluster:
         sent = Counter[str]()
-        api = Api(Counted(cluster.access(), sent))
+        api = Api(Counted(cluster.access, sent))
         writes = []
         for name in ("a", "b", "c"):
             await cluster.add_service(name)
@@ -335,6 +345,7 @@ async def test_a_batch_of_writes_ends_when_the_api_does_not_answer() -> None:
         api.close()
 
 
+@on_virtual_clock
 async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -342,9 +353,9 @@ async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
     async with open_cluster() as cluster, open_controller(cluster):
         refusal = FaultRule(verb="update", resource="ipaddresspools.metallb.io/status", status=422)
         cluster.faults.set(refusal)
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.state().get("result") == "Valid")
         await cluster.add_pool("old", "192.0.2.0/30", "192.168.1.240-250")
-        await cluster.until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.state().get("result") == "Invalid")
         assert "write 192.168.1.240-192.168.1.250" in cluster.state()["errorSummary"]
     assert "counters_not_written" in caplog.messages
     assert "status_not_written" not in caplog.messages
@@ -353,7 +364,7 @@ async def test_a_pool_that_the_api_refuses_to_change_delays_no_other_status(
 async def test_edited_counters_are_corrected(opened: Opened) -> None:
     async with opened() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
-        await cluster.until(lambda: cluster.counters("one") == (0, 0, 4, 4))
+        await until(lambda: cluster.counters("one") == (0, 0, 4, 4))
         wrong = {"assignedIPv4": 9, "assignedIPv6": 9, "availableIPv4": 9, "availableIPv6": 9}
         answer = await cluster.api.patch(
             IP_ADDRESS_POOLS, "one", {"status": wrong}, namespace=SYSTEM, subresource="status"
@@ -364,15 +375,15 @@ async def test_edited_counters_are_corrected(opened: Opened) -> None:
             version = int(cluster.pools.objects[f"{SYSTEM}/one"]["metadata"]["resourceVersion"])
             return version > edited and cluster.counters("one") == (0, 0, 4, 4)
 
-        await cluster.until(put_right)
+        await until(put_right)
 
 
 async def test_bad_pools_are_reported_and_the_last_good_ones_stay(opened: Opened) -> None:
     async with opened() as cluster, open_controller(cluster):
         await cluster.add_pool("good", "192.0.2.0/30")
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.state().get("result") == "Valid")
         await cluster.add_pool("worse", "192.0.2.2/32", "2001:db8:1::-2001:db8::")
-        await cluster.until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.state().get("result") == "Invalid")
         summary = cluster.state()["errorSummary"]
         assert summary.startswith("configuration error: ")
         assert "worse: spec.addresses[1]: invalid IP range" in summary
@@ -386,25 +397,25 @@ async def test_bad_pools_are_reported_and_the_last_good_ones_stay(opened: Opened
             "False",
             "ConfigurationError",
         )
-        await cluster.until(lambda: len(cluster.events_with("ConfigurationError")) == 3)
+        await until(lambda: len(cluster.events_with("ConfigurationError")) == 3)
         reported = [
             (name, text.partition(": ")[2]) for name, text, _ in cluster.events_with("ConfigurationError")
         ]
         assert [name for name, _ in reported] == ["good", "worse", "worse"], "an overlap concerns both"
         assert all(text.startswith("spec.addresses") for _, text in reported)
         await cluster.add_service("s")
-        await cluster.until(lambda: cluster.ips("s") == ["192.0.2.0"])
+        await until(lambda: cluster.ips("s") == ["192.0.2.0"])
         await cluster.api.delete(IP_ADDRESS_POOLS, "worse", namespace=SYSTEM)
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.state().get("result") == "Valid")
         assert cluster.state()["errorSummary"] == ""
 
 
 async def test_a_deleted_configuration_state_is_created_again(opened: Opened) -> None:
     async with opened() as cluster, open_controller(cluster):
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
+        await until(lambda: cluster.state().get("result") == "Valid")
         before = cluster.states.objects[f"{SYSTEM}/controller"]["metadata"]["uid"]
         await cluster.api.delete(CONFIGURATION_STATES, "controller", namespace=SYSTEM)
-        await cluster.until(
+        await until(
             lambda: (
                 cluster.state().get("result") == "Valid"
                 and cluster.states.objects[f"{SYSTEM}/controller"]["metadata"]["uid"] != before
@@ -463,9 +474,10 @@ async def test_a_status_cleared_by_hand_is_filled_again(opened: Opened) -> None:
             version = int(cluster.services.objects["default/s"]["metadata"]["resourceVersion"])
             return version > cleared and cluster.ips("s") == ["192.0.2.0"]
 
-        await cluster.until(filled_again)
+        await until(filled_again)
 
 
+@on_virtual_clock
 async def test_the_controller_stops_during_an_outage() -> None:
     async with open_cluster() as cluster:
         cluster.faults.set_outage(True)
@@ -476,16 +488,17 @@ async def test_the_controller_stops_during_an_outage() -> None:
         cluster.faults.set_outage(False)
 
 
+@on_virtual_clock
 async def test_a_replaced_pool_costs_no_write() -> None:
     """`kubectl replace --force` deletes the pool and creates it again."""
     async with open_cluster() as cluster, open_controller(cluster) as controller:
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.serve("s")
         await cluster.api.delete(IP_ADDRESS_POOLS, "one", namespace=SYSTEM)
-        await cluster.until(lambda: not controller.allocator.table.pools.pools)
-        await cluster.still("s")
+        await until(lambda: not controller.allocator.table.pools.pools)
+        await cluster.rest()
         await cluster.add_pool("one", "192.0.2.0/30")
-        await cluster.until(lambda: controller.allocator.table.assignments)
-        await cluster.still("s")
+        await until(lambda: controller.allocator.table.assignments)
+        await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
         assert cluster.sent["PUT services status"] == 1

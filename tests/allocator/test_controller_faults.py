@@ -7,19 +7,21 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 import pytest
 import trio
 
 from allocator import former_addresses
-from crier.kube.access import AnonymousAccess
+from allocator.controller import Controller
+from crier.kube.access import Access
 from crier.kube.client import Api
-from crier.kube.errors import ApiError, NotFound
+from crier.kube.errors import ApiError
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
 from crier.kube.transport import Stream, Transport
+from crier.ops import backoff
 from lab.api import FaultRule
-from tests.allocator.clusters import PATIENCE, SYSTEM, Cluster, Embedded, open_cluster, open_controller
+from tests.allocator.clusters import SYSTEM, Cluster, EmbeddedCluster, open_cluster, open_controller
+from tests.virtual import SEEDS, with_seeds
 
 NAMES = [f"s{number}" for number in range(8)]
 STEPS = 30
@@ -33,8 +35,8 @@ POOL_SPECS: list[list[str]] = [
 class Stuttering(Transport):
     """Delivers some watch events several times."""
 
-    def __init__(self, url: str, rng: random.Random) -> None:
-        super().__init__(AnonymousAccess(url))
+    def __init__(self, access: Access, rng: random.Random) -> None:
+        super().__init__(access)
         self._rng = rng
 
     def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
@@ -61,7 +63,7 @@ class _Stutter(Stream):
 
 
 class Storm:
-    def __init__(self, cluster: Embedded, rng: random.Random) -> None:
+    def __init__(self, cluster: EmbeddedCluster, rng: random.Random) -> None:
         self.cluster = cluster
         self.rng = rng
 
@@ -131,7 +133,7 @@ class Storm:
                 faults.set(rule)
 
     async def calm(self) -> None:
-        await trio.sleep(self.rng.random() * 0.05)
+        await trio.sleep(self.rng.random() * self.rng.choice([0.05, 1.0]))
 
 
 def check(cluster: Cluster, claims: Mapping[str, tuple[str, ...]]) -> None:
@@ -156,43 +158,30 @@ def check(cluster: Cluster, claims: Mapping[str, tuple[str, ...]]) -> None:
             assert len(ports) == len(set(ports)), f"{address}: {keys}"
 
 
-async def at_rest(cluster: Cluster, controller: Any) -> dict[str, tuple[str, ...]]:
+async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str, tuple[str, ...]]:
     """Wait until nothing changes any more.  Return the addresses of each Service."""
-
-    def versions(objects: Mapping[str, Any]) -> dict[str, str]:
-        return {key: service["metadata"]["resourceVersion"] for key, service in objects.items()}
-
-    def calm() -> bool:
-        seen = {key: service.resource_version for key, service in controller.services.objects.items()}
-        busy = controller._queue.busy or controller.allocator._former.kept
-        return not busy and seen == versions(cluster.services.objects)
-
-    with trio.fail_after(PATIENCE):
-        quiet = 0
-        while quiet < 5:  # what is to follow from the last change follows within a turn
-            quiet = quiet + 1 if calm() else 0
-            await trio.sleep(0.02)
+    await cluster.server.rest(backoff.MAX + 1)  # a watch that has failed often pauses for so long
+    assert not controller._queue.busy
     return {
         key: tuple(str(address) for address in claim.addresses)
         for key, claim in controller.allocator.table.assignments.items()
     }
 
 
-@pytest.mark.parametrize("seed", range(12))
-async def test_addresses_are_consistent_after_faults(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@with_seeds(8 * len(SEEDS))
+async def test_addresses_are_consistent_after_faults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(former_addresses, "KEEP_WITHOUT_POOL", 0.2)
-    rng = random.Random(seed)
-    async with open_cluster(seed=seed) as cluster:
+    rng = random.Random()  # the virtual clock gives it a seed
+    async with open_cluster() as cluster:
         await cluster.add_pool("one", *POOL_SPECS[0])
         storm = Storm(cluster, rng)
-        api = Api(Stuttering(cluster.api.transport.host, rng))
+        api = Api(Stuttering(cluster.access, rng))
         for _ in range(3):  # lives of a controller, each ended in the middle of whatever it does
             async with open_controller(cluster, api=api):
                 for _ in range(STEPS // 3):
                     await storm.step()
         cluster.faults.clear()
         async with open_controller(cluster, api=api) as controller:
-            await marker(cluster)
             claims = await at_rest(cluster, controller)
             check(cluster, claims)
             before = {key: cluster.ips(key.partition("/")[2]) for key in cluster.services.objects}
@@ -202,18 +191,3 @@ async def test_addresses_are_consistent_after_faults(seed: int, monkeypatch: pyt
             after = {key: cluster.ips(key.partition("/")[2]) for key in cluster.services.objects}
         assert after == before, "a restart changes no address"
         api.close()
-
-
-async def marker(cluster: Cluster) -> None:
-    """Wait until the test's own watch works again."""
-    with trio.fail_after(PATIENCE):
-        while True:
-            try:
-                await cluster.api.delete(SERVICES, "s0", namespace="default")
-            except NotFound:
-                break
-            except ApiError:
-                continue
-        await cluster.until(lambda: "default/s0" not in cluster.services.objects)
-        await cluster.add_service_at_last("s0")
-        await cluster.until(lambda: "default/s0" in cluster.services.objects)

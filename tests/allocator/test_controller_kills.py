@@ -6,20 +6,21 @@ The transport simulates the kill: it drops the N-th request or its answer, and a
 from __future__ import annotations
 
 import itertools
-import threading
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
 import trio
 
-from crier.kube.access import AnonymousAccess
+from crier.kube.access import Access
 from crier.kube.client import Api
 from crier.kube.errors import unavailable
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import SERVICES
 from crier.kube.transport import Stream, Transport
-from tests.allocator.clusters import PATIENCE, Cluster, open_cluster, open_controller
+from tests.allocator.clusters import Cluster, open_cluster, open_controller
+from tests.virtual import with_seeds
+from tests.waiting import PATIENCE, until
 
 SHARED = {"metallb.io/allow-shared-ip": "k"}
 
@@ -27,13 +28,12 @@ SHARED = {"metallb.io/allow-shared-ip": "k"}
 class Mortal(Transport):
     """Fails from the N-th request on."""
 
-    def __init__(self, url: str, lives: int, *, applied: bool) -> None:
-        super().__init__(AnonymousAccess(url))
+    def __init__(self, access: Access, lives: int, *, applied: bool) -> None:
+        super().__init__(access)
         self.died = trio.Event()
         self.last = ""
         self._lives = lives
         self._applied = applied
-        self._lock = threading.Lock()
         self._token = trio.lowlevel.current_trio_token()
 
     def request(self, method: str, path: str, **options: Any) -> bytes:
@@ -52,13 +52,12 @@ class Mortal(Transport):
 
     def _spend(self, what: str) -> bool:
         """Count a request.  Return True for the N-th and all later ones."""
-        with self._lock:
-            self._lives -= 1
-            if self._lives == 0:
-                self.last = what
-            elif self._lives < 0:
-                self._applied = False
-            return self._lives <= 0
+        self._lives -= 1
+        if self._lives == 0:
+            self.last = what
+        elif self._lives < 0:
+            self._applied = False
+        return self._lives <= 0
 
 
 async def furnish(cluster: Cluster) -> None:
@@ -70,8 +69,8 @@ async def furnish(cluster: Cluster) -> None:
     await cluster.add_service("held")
     await cluster.add_service("leaves")
     async with open_controller(cluster):
-        await cluster.until(lambda: cluster.ips("held") and cluster.ips("leaves"))
-        await cluster.still("held")
+        await until(lambda: cluster.ips("held") and cluster.ips("leaves"))
+        await cluster.rest()
     await cluster.patch_service("leaves", {"spec": {"loadBalancerIP": "192.0.2.3"}})
     await cluster.add_service("both", ipFamilyPolicy="RequireDualStack")
     await cluster.add_service("share-1", annotations=SHARED, ports=[{"port": 80, "name": "a"}])
@@ -113,14 +112,14 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
     """Kill a controller and start the next one.  Return the last request; "" if none was interrupted."""
     async with open_cluster() as cluster:
         await furnish(cluster)
-        transport = Mortal(cluster.api.transport.host, lives, applied=applied)
+        transport = Mortal(cluster.access, lives, applied=applied)
         with trio.fail_after(PATIENCE):
             async with trio.open_nursery() as nursery:
 
                 async def live() -> None:
                     async with open_controller(cluster, api=Api(transport)):
-                        await cluster.until(lambda: served(cluster))
-                        await cluster.still("held")
+                        await until(lambda: served(cluster))
+                        await cluster.rest()
                     nursery.cancel_scope.cancel()
 
                 nursery.start_soon(live)
@@ -133,8 +132,8 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
             if cluster.ips(name) and name != "leaves"
         }
         async with open_controller(cluster) as controller:
-            await cluster.until(lambda: served(cluster))
-            await cluster.still("held")
+            await until(lambda: served(cluster))
+            await cluster.rest()
             check(cluster)
             assert {name: cluster.ips(name) for name in had} == had, "no address changes without a reason"
             ledger = {
@@ -146,14 +145,15 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
             }
             assert ledger == statuses
             used = len({ip for ips in statuses.values() for ip in ips if ":" not in ip})
-            await cluster.until(lambda: cluster.counters("one") == (used, 1, 4 - used, 3))
-            await cluster.until(lambda: cluster.state().get("result") == "Valid")
+            await until(lambda: cluster.counters("one") == (used, 1, 4 - used, 3))
+            await until(lambda: cluster.state().get("result") == "Valid")
             await cluster.api.delete(SERVICES, "held", namespace="default")
-            await cluster.until(lambda: "default/held" not in controller.allocator.table.assignments)
+            await until(lambda: "default/held" not in controller.allocator.table.assignments)
         return transport.last
 
 
 @pytest.mark.parametrize("applied", [False, True], ids=["never sent", "never answered"])
+@with_seeds(1)  # each of the many runs has other delays
 async def test_killed_at_every_call(applied: bool) -> None:
     died_at: set[str] = set()
     for lives in itertools.count(1):
@@ -161,7 +161,7 @@ async def test_killed_at_every_call(applied: bool) -> None:
         if not last:
             break
         died_at.add(last)
-    # Requests go out side by side: which is the N-th is chance, that all sorts of them are hit is not.
+    # The seed decides which request is the N-th.  But all sorts of them must be hit.
     writes = {call for call in died_at if call.startswith("PUT /api/v1/") and call.endswith("/status")}
     events = {call for call in died_at if call.startswith("POST ") and call.endswith("/events")}
     watches = {call for call in died_at if call.startswith("WATCH ")}

@@ -15,6 +15,8 @@ from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.allocator.conftest import Opened
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 SHARED = {"metallb.io/allow-shared-ip": "k"}
 WEB = {"matchLabels": {"app": "web"}}
@@ -27,7 +29,7 @@ async def set_pool(cluster: Cluster, name: str, *addresses: str) -> None:
 
 async def has(cluster: Cluster, name: str, *addresses: str) -> None:
     """Wait until the Service has exactly these addresses."""
-    await cluster.until(lambda: cluster.ips(name) == list(addresses))
+    await until(lambda: cluster.ips(name) == list(addresses))
 
 
 async def waits(cluster: Cluster, name: str, why: str) -> None:
@@ -38,7 +40,7 @@ async def waits(cluster: Cluster, name: str, why: str) -> None:
             service == name and why in text for service, text, _ in cluster.events_with("AllocationFailed")
         )
 
-    await cluster.until(lambda: reported() and not cluster.ips(name))
+    await until(lambda: reported() and not cluster.ips(name))
 
 
 async def test_pools_come_shrink_and_go(opened: Opened) -> None:
@@ -47,24 +49,24 @@ async def test_pools_come_shrink_and_go(opened: Opened) -> None:
         await cluster.add_pool("two", "198.51.100.0/30")
         for name in ("a", "b"):
             await cluster.add_service(name)
-            await cluster.until(partial(cluster.ips, name))
+            await until(partial(cluster.ips, name))
         assert (cluster.ips("a"), cluster.ips("b")) == (["192.0.2.0"], ["192.0.2.1"])
         # The pool loses an address that is in use: only its holder moves.
         await set_pool(cluster, "one", "192.0.2.0/32")
         await has(cluster, "b", "198.51.100.0")
         assert cluster.ips("a") == ["192.0.2.0"]
-        await cluster.until(lambda: [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"])
-        await cluster.until(lambda: cluster.counters("one") == (1, 0, 0, 0))
+        await until(lambda: [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"])
+        await until(lambda: cluster.counters("one") == (1, 0, 0, 0))
         # A pool with another name takes over the address: only the annotation changes.
         await cluster.add_pool("renamed", "198.51.100.0/24")
-        await cluster.until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.state().get("result") == "Invalid")
         await cluster.api.delete(IP_ADDRESS_POOLS, "two", namespace=SYSTEM)
-        await cluster.until(lambda: cluster.pool_of("b") == "renamed")
+        await until(lambda: cluster.pool_of("b") == "renamed")
         assert cluster.ips("b") == ["198.51.100.0"]
-        await cluster.still("b")
+        await cluster.rest()
         assert [name for name, _, _ in cluster.events_with("ClearAssignment")] == ["b"], "no more than before"
         await cluster.api.delete(IP_ADDRESS_POOLS, "one", namespace=SYSTEM)
-        await cluster.until(lambda: cluster.ips("a") and cluster.ips("a")[0].startswith("198.51.100."))
+        await until(lambda: cluster.ips("a") and cluster.ips("a")[0].startswith("198.51.100."))
         await cluster.api.delete(IP_ADDRESS_POOLS, "renamed", namespace=SYSTEM)
         for name in ("a", "b"):
             await waits(cluster, name, "no available IPs (no pool is configured)")
@@ -88,10 +90,10 @@ async def test_dual_stack_comes_and_goes(opened: Opened) -> None:
         await has(cluster, "s", "192.0.2.0")
         why = "no available IPs in pool p for ipv6 IPFamily (p: has no ipv6 addresses)"
         failed = f"cannot assign additional IP in PreferDualStack: {why}"
-        await cluster.until(lambda: cluster.events_with("AdditionalAssignFailed") == [("s", failed, 1)])
+        await until(lambda: cluster.events_with("AdditionalAssignFailed") == [("s", failed, 1)])
         # it does not leave for a pool that has both
         await cluster.add_pool("dual", "198.51.100.0/31", "2001:db8:9::/127", autoAssign=False)
-        await cluster.still("s")
+        await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0"]
         await policy("s", "RequireDualStack")
         await waits(cluster, "s", "no available IPs (dual: autoAssign is false; p: is not dual-stack)")
@@ -101,7 +103,7 @@ async def test_dual_stack_comes_and_goes(opened: Opened) -> None:
         await set_pool(cluster, "p", four, six)
         await has(cluster, "s", "192.0.2.0", "2001:db8::")
         await policy("s", "RequireDualStack")
-        await cluster.still("s")
+        await cluster.rest()
         assert cluster.ips("s") == ["192.0.2.0", "2001:db8::"]
         # down to one family and up again
         await policy("s", "SingleStack", "IPv4")
@@ -122,13 +124,13 @@ async def test_overlapping_pools_one_after_the_other(opened: Opened) -> None:
         await cluster.add_service("a", load_balancer_ip="192.0.2.200")
         await has(cluster, "a", "192.0.2.200")
         await cluster.add_pool("two", "192.0.2.128/25")
-        await cluster.until(lambda: cluster.state().get("result") == "Invalid")
+        await until(lambda: cluster.state().get("result") == "Invalid")
         text = (
             'spec.addresses: CIDR "192.0.2.128/25" in pool "two" overlaps with already defined '
             'CIDR "192.0.2.0/24" in pool "one"'
         )
         assert cluster.state()["errorSummary"] == f"configuration error: two: {text}"
-        await cluster.until(lambda: len(cluster.events_with("ConfigurationError")) == 2)
+        await until(lambda: len(cluster.events_with("ConfigurationError")) == 2)
         assert {(name, said) for name, said, _ in cluster.events_with("ConfigurationError")} == {
             (name, f"configuration error: {text}") for name in ("one", "two")
         }
@@ -138,10 +140,10 @@ async def test_overlapping_pools_one_after_the_other(opened: Opened) -> None:
         assert cluster.ips("a") == ["192.0.2.200"], "it keeps what it has"
         await set_pool(cluster, "one", "192.0.2.0/25")
         await has(cluster, "b", "192.0.2.128")
-        await cluster.until(lambda: cluster.state().get("result") == "Valid")
-        await cluster.still("a")
+        await until(lambda: cluster.state().get("result") == "Valid")
+        await cluster.rest()
         assert cluster.ips("a") == ["192.0.2.200"]
-        await cluster.until(lambda: cluster.pool_of("a") == "two")
+        await until(lambda: cluster.pool_of("a") == "two")
 
 
 def counted(cluster: Cluster, *numbers: int) -> Callable[[], bool]:
@@ -153,13 +155,13 @@ async def test_the_status_of_a_pool(opened: Opened, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(config_status_writer, "COUNTERS_INTERVAL", 0.0)
     async with opened() as cluster, open_controller(cluster):
         await cluster.add_pool("one", "192.0.2.0/30", "2001:db8::/126")
-        await cluster.until(counted(cluster, 0, 0, 4, 4))
+        await until(counted(cluster, 0, 0, 4, 4))
         await cluster.add_service("s", ipFamilyPolicy="RequireDualStack")
-        await cluster.until(counted(cluster, 1, 1, 3, 3))
+        await until(counted(cluster, 1, 1, 3, 3))
         await set_pool(cluster, "one", "192.0.2.0/29", "2001:db8::/125")
-        await cluster.until(counted(cluster, 1, 1, 7, 7))
+        await until(counted(cluster, 1, 1, 7, 7))
         await cluster.api.delete(SERVICES, "s", namespace="default")
-        await cluster.until(counted(cluster, 0, 0, 8, 8))
+        await until(counted(cluster, 0, 0, 8, 8))
 
 
 async def test_configuration_findings_appear_and_disappear(opened: Opened) -> None:
@@ -173,7 +175,7 @@ async def test_configuration_findings_appear_and_disappear(opened: Opened) -> No
 
         await add(resources.L2_ADVERTISEMENTS, "ad", {"ipAddressPools": ["p", "later"]})
         text = "spec.ipAddressPools[1]: there is no IPAddressPool 'later': the name selects nothing"
-        await cluster.until(lambda: cluster.events_with("UnknownReference") == [("ad", text, 1)])
+        await until(lambda: cluster.events_with("UnknownReference") == [("ad", text, 1)])
         (event,) = [
             event for event in cluster.events.objects.values() if event["reason"] == "UnknownReference"
         ]
@@ -181,16 +183,15 @@ async def test_configuration_findings_appear_and_disappear(opened: Opened) -> No
         assert event["type"] == "Warning"
 
         await add(resources.BGP_ADVERTISEMENTS, "wide", {"aggregationLength": 24})
-        await cluster.until(
-            lambda: [name for name, _, _ in cluster.events_with("ConfigurationError")] == ["wide"]
-        )
+        await until(lambda: [name for name, _, _ in cluster.events_with("ConfigurationError")] == ["wide"])
         # what the controller acts upon goes on, and its ConfigurationState is about that alone, as in MetalLB
         await cluster.serve("t")
-        await cluster.until(lambda: cluster.state().get("result"))
+        await until(lambda: cluster.state().get("result"))
         assert [each["type"] for each in cluster.state()["conditions"]] == ["poolReconcilerValid"]
         assert cluster.state()["result"] == "Valid"
 
 
+@on_virtual_clock
 async def test_the_condition_of_older_controllers_is_removed() -> None:
     """MetalLB has no such condition, and its tests compare whole objects."""
     async with open_cluster() as cluster:
@@ -205,7 +206,7 @@ async def test_the_condition_of_older_controllers_is_removed() -> None:
             field_manager="configurationReview",
         )
         async with open_controller(cluster):
-            await cluster.until(lambda: cluster.state().get("result") == "Valid")
-            await cluster.until(
+            await until(lambda: cluster.state().get("result") == "Valid")
+            await until(
                 lambda: [each["type"] for each in cluster.state()["conditions"]] == ["poolReconcilerValid"]
             )

@@ -16,19 +16,20 @@ from crier.kube.resources import LEASES, SERVICES
 from crier.kube.watch import Mirror, watch
 from tests.allocator.clusters import SYSTEM, open_controller
 from tests.allocator.conftest import Opened
+from tests.waiting import until
 
 
 async def test_a_deleted_service_gets_its_address_from_the_next_controller(opened: Opened) -> None:
     leases = Mirror(decode_meta)
     async with opened() as cluster, trio.open_nursery() as nursery:
-        await nursery.start(watch, cluster.api, LEASES, leases, cluster.changed)
+        await nursery.start(watch, cluster.api, LEASES, leases, lambda: None)
         await cluster.add_pool("one", "192.0.2.0/29")
         async with open_controller(cluster):
             for name in ("a", "b", "c"):
                 await cluster.serve(name)
             before = cluster.ips("b")
             await cluster.api.delete(SERVICES, "b", namespace="default")
-            await cluster.until(lambda: "default/b=" in find_stored(leases))
+            await until(lambda: "default/b=" in find_stored(leases))
         async with open_controller(cluster):
             await cluster.serve("new")
             assert cluster.ips("new") != before

@@ -12,6 +12,7 @@ from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, open_cluster
+from tests.virtual import on_virtual_clock
 
 
 def test_keys_are_22_characters_and_differ() -> None:
@@ -20,6 +21,7 @@ def test_keys_are_22_characters_and_differ() -> None:
     assert all(re.fullmatch(rb"[A-Za-z0-9+/]{22}", key) for key in keys)
 
 
+@on_virtual_clock
 async def test_the_secret_is_created_once() -> None:
     async with open_cluster() as cluster:
         await ensure_secret(cluster.api, SYSTEM, "memberlist", "controller")
@@ -30,6 +32,7 @@ async def test_the_secret_is_created_once() -> None:
         assert await cluster.api.get(SECRETS, "memberlist", namespace=SYSTEM) == raw
 
 
+@on_virtual_clock
 async def test_the_deployment_owns_the_secret() -> None:
     async with open_cluster() as cluster:
         body = {
@@ -52,6 +55,7 @@ async def test_the_deployment_owns_the_secret() -> None:
         assert (owner.kind, owner.name, owner.uid) == ("Deployment", "controller", decode_meta(made).uid)
 
 
+@on_virtual_clock
 async def test_an_existing_key_stays() -> None:
     async with open_cluster() as cluster:
         body = {
@@ -67,6 +71,7 @@ async def test_an_existing_key_stays() -> None:
         }
 
 
+@on_virtual_clock
 async def test_failures_are_retried() -> None:
     async with open_cluster() as cluster:
         cluster.faults.set(

@@ -29,6 +29,7 @@ from crier.kube.errors import NotFound, Unavailable
 from crier.kube.model.lease import Lease
 from crier.kube.resources import NAMESPACES
 from tests.allocator.clusters import open_cluster
+from tests.virtual import on_virtual_clock
 
 
 def lease(holder: str, version: int = 1, *, duration: int = 6, transitions: int = 0) -> Lease:
@@ -436,6 +437,7 @@ def test_a_closed_fence_refuses_writes() -> None:
         pass
 
 
+@on_virtual_clock
 async def test_only_a_leader_writes() -> None:
     async with open_cluster() as cluster:
         fence = Fence()

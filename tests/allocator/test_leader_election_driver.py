@@ -17,9 +17,12 @@ from crier.kube.client import Api
 from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES, NAMESPACES
 from lab.api.faults import FaultRule
-from tests.allocator.clusters import PATIENCE, SYSTEM, open_cluster
+from tests.allocator.clusters import SYSTEM, open_cluster
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 
+@on_virtual_clock
 async def test_a_controller_that_stops_during_its_election_releases_the_lease() -> None:
     """Otherwise the other controllers would wait until the Lease of the stopped controller expires."""
     async with open_cluster() as cluster, trio.open_nursery() as nursery:
@@ -27,9 +30,7 @@ async def test_a_controller_that_stops_during_its_election_releases_the_lease() 
         faults.set(FaultRule(verb="create", resource="leases.coordination.k8s.io", latency=0.2))
         elector = LeaderElector(cluster.api, Fence(), namespace=SYSTEM, identity="controller-0")
         nursery.start_soon(elector.run)
-        with trio.fail_after(PATIENCE):
-            while not faults.counted.get("create leases.coordination.k8s.io"):  # noqa: ASYNC110 - it sets no event
-                await trio.sleep(0.005)
+        await until(lambda: faults.counted.get("create leases.coordination.k8s.io"))
         await elector.stop()
         nursery.cancel_scope.cancel()
         with trio.CancelScope(shield=True):
@@ -71,6 +72,7 @@ async def open_relay(url: str) -> AsyncIterator[tuple[str, Callable[[], None]]]:
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.system  # the Lease expires on the real clock
 async def test_a_leader_whose_api_server_dies_reaches_another_one_in_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -88,8 +90,6 @@ async def test_a_leader_whose_api_server_dies_reaches_another_one_in_time(
             await elector.elected.wait()
             candidate, before = elector.candidate, elector.candidate.valid_until
             silence()
-            with trio.fail_after(PATIENCE):
-                while candidate.leading and candidate.valid_until == before:  # noqa: ASYNC110 - it sets no event
-                    await trio.sleep(0.01)
+            await until(lambda: not candidate.leading or candidate.valid_until != before)
             assert candidate.leading
             nursery.cancel_scope.cancel()

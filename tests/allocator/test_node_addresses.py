@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from ipaddress import ip_address
 
 from allocator.node_addresses import FORMER_TIME, ReservedNodeAddresses
@@ -11,7 +10,10 @@ from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.node_record import NodeRecord, record_document
+from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 VIP = ip_address("192.0.2.0")
 NOW = 1_800_000_000.0
@@ -43,6 +45,7 @@ async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
 
 
+@on_virtual_clock
 async def test_no_service_gets_an_address_that_a_node_had_a_moment_ago() -> None:
     """Also after a restart of the controller."""
     async with open_cluster() as cluster:
@@ -50,15 +53,13 @@ async def test_no_service_gets_an_address_that_a_node_had_a_moment_ago() -> None
         async with open_controller(cluster):
             await cluster.add_pool("tiny", f"{VIP}/32")
             await cluster.add_service("greedy")
-            await cluster.until(lambda: cluster.events_with("AllocationFailed"))
-            await publish(cluster, "", {VIP: time.time()})
+            await until(lambda: cluster.events_with("AllocationFailed"))
+            await publish(cluster, "", {VIP: unix_time()})
             why = "was an address of node a a few minutes ago"
             await cluster.patch_service("greedy", {"spec": {"loadBalancerIP": str(VIP)}})
-            await cluster.until(
-                lambda: any(why in text for _, text, _ in cluster.events_with("AllocationFailed"))
-            )
+            await until(lambda: any(why in text for _, text, _ in cluster.events_with("AllocationFailed")))
         async with open_controller(cluster):
-            await cluster.still("greedy")
+            await cluster.rest()
             assert cluster.ips("greedy") == []
             await publish(cluster, "", {})  # an administrator frees it
-            await cluster.until(lambda: cluster.ips("greedy") == [str(VIP)])
+            await until(lambda: cluster.ips("greedy") == [str(VIP)])

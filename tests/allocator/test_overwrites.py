@@ -6,8 +6,10 @@ from functools import partial
 from typing import Any
 
 import msgspec
+import pytest
 import trio
 
+from allocator import overwrites
 from allocator.overwrites import (
     FIRST_PAUSE,
     MAX_PAUSE,
@@ -21,6 +23,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import CONFIGURATION_STATES, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_controller
 from tests.allocator.conftest import Opened
+from tests.waiting import until
 
 WRITE = ("default/s", ("192.0.2.0", "p"))
 """Name and content of a write."""
@@ -88,7 +91,7 @@ def test_managed_fields_name_the_other_client() -> None:
 async def undo(cluster: Cluster, address: str) -> None:
     """Remove the controller's annotation, and write another address if one is given, after each write."""
     while True:
-        await cluster.until(lambda: cluster.pool_of("s"))
+        await until(lambda: cluster.pool_of("s"))
         pointer = ALLOCATED_FROM.replace("/", "~1")
         patch: list[dict[str, Any]] = [{"op": "remove", "path": f"/metadata/annotations/{pointer}"}]
         if address:
@@ -100,14 +103,17 @@ async def undo(cluster: Cluster, address: str) -> None:
         )  # fmt: skip
 
 
-async def test_the_controller_stops_to_fight_and_names_the_other_client(opened: Opened) -> None:
+async def test_the_controller_stops_to_fight_and_names_the_other_client(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overwrites, "FIRST_PAUSE", overwrites.MAX_PAUSE)
     for address in ("", "203.0.113.9"):
         async with opened() as cluster, open_controller(cluster) as controller:
             await cluster.add_pool("one", "192.0.2.0/30")
             async with trio.open_nursery() as nursery:
                 await cluster.serve("s")
                 nursery.start_soon(undo, cluster, address)
-                await cluster.until(lambda: cluster.events_with("StatusOverwritten"))
+                await until(lambda: cluster.events_with("StatusOverwritten"))
                 ((name, message, _),) = cluster.events_with("StatusOverwritten")
                 document = await cluster.api.get(SERVICES, "s", namespace="default")
                 assert name == "s"
@@ -115,7 +121,7 @@ async def test_the_controller_stops_to_fight_and_names_the_other_client(opened: 
                 assert "If it only removes annotations" in message
                 assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
                 before = controller.writes
-                await cluster.still("s")
+                await cluster.rest()
                 assert controller.writes == before == 3
                 assert cluster.ips("s") == [address or "192.0.2.0"]
                 nursery.cancel_scope.cancel()
@@ -138,7 +144,7 @@ async def write_host_name(cluster: Cluster) -> None:
 
 async def insist_on_host_name(cluster: Cluster) -> None:
     while True:
-        await cluster.until(lambda: HOST_NAME not in ingress(cluster))
+        await until(lambda: HOST_NAME not in ingress(cluster))
         await write_host_name(cluster)
 
 
@@ -149,13 +155,13 @@ async def test_addresses_of_two_load_balancers_stay_in_one_status(opened: Opened
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.serve("s")
         nursery.start_soon(insist_on_host_name, cluster)
-        await cluster.until(lambda: ingress(cluster) == both)
-        await cluster.until(lambda: cluster.events_with("StatusShared"))
+        await until(lambda: ingress(cluster) == both)
+        await until(lambda: cluster.events_with("StatusShared"))
         ((_, message, _),) = cluster.events_with("StatusShared")
         assert '["192.0.2.0"] continues to work' in message
         before = controller.writes
         await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}}})
-        await cluster.still("s")
+        await cluster.rest()
         assert (ingress(cluster), controller.writes) == (both, before)
         nursery.cancel_scope.cancel()
 
@@ -165,20 +171,20 @@ async def test_a_single_change_of_the_status_leaves_nothing(opened: Opened) -> N
         await cluster.add_pool("one", "192.0.2.0/30")
         await cluster.serve("s")
         await write_host_name(cluster)
-        await cluster.until(lambda: ingress(cluster) == [{"ip": "192.0.2.0"}])
+        await until(lambda: ingress(cluster) == [{"ip": "192.0.2.0"}])
 
 
 async def test_a_fight_about_the_configuration_state_ends(opened: Opened) -> None:
     """Another controller writes its own result each time."""
     async with opened() as cluster, open_controller(cluster):
-        await cluster.until(lambda: cluster.condition("poolReconcilerValid"))
+        await until(lambda: cluster.condition("poolReconcilerValid"))
         for _ in range(MAX_UNDONE):
-            await cluster.until(lambda: cluster.state().get("result") == "Valid")
+            await until(lambda: cluster.state().get("result") == "Valid")
             await cluster.patch(
                 cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
                 namespace=SYSTEM, subresource="status",
             )  # fmt: skip
         for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
             await cluster.add_pool(name, addresses)
-            await cluster.until(partial(lambda name: cluster.counters(name) == (0, 0, 4, 0), name))
+            await until(partial(lambda name: cluster.counters(name) == (0, 0, 4, 0), name))
         assert cluster.state()["result"] == "Unknown", "the controller wrote other statuses, but not this one"

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import itertools
-import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
@@ -12,7 +11,6 @@ from typing import Any
 import msgspec
 import pytest
 import trio
-import trio.testing
 
 from allocator import pod_failover, pod_policies
 from allocator.node_failures import MAX_TIME_DIFFERENCE, REPORT_LIFETIME
@@ -20,7 +18,7 @@ from allocator.pod_failover import SHORT_FAILURE, ObservedTransport, PodFailover
 from allocator.pod_policies import POLICIES
 from allocator.pod_readiness import REASON
 from allocator.settings import parse
-from crier.kube.access import AnonymousAccess
+from crier.kube.access import Access
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, Forbidden, Invalid, Unavailable, unavailable
 from crier.kube.model.node_report import PREFIX, report_document
@@ -37,8 +35,11 @@ from crier.kube.resources import (
 )
 from crier.kube.transport import Transport
 from crier.kube.watch import Mirror, watch
-from tests.allocator.clusters import PATIENCE, SYSTEM, Cluster, open_cluster
+from crier.ops.clock import unix_time
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.allocator.test_controller_kills import Mortal
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 NAMES = ("a", "b", "c", "d")
 DEAD = "d"
@@ -82,12 +83,12 @@ class World:
         return readiness(listed["items"], node)
 
     async def until_ready(self, *wanted: str, node: str = DEAD) -> None:
-        await self.cluster.until(lambda: self.ready(node) == list(wanted))
+        await until(lambda: self.ready(node) == list(wanted))
 
     async def report(self, speakers: Sequence[str], *down: str, age: float = 0.0) -> None:
         """Write the reports of some speakers.  `age`: seconds since they found the nodes to be down."""
         for speaker in speakers:
-            now = time.time()
+            now = unix_time()
             await self.cluster.api.patch(
                 LEASES,
                 PREFIX + speaker,
@@ -105,20 +106,13 @@ class World:
 
     async def set_ready(self, name: str, ready: str) -> None:
         """Write the pod's status, as its kubelet does."""
-        since = format_time(time.time())
+        since = format_time(unix_time())
         conditions = [
             {"type": "Initialized", "status": "True"},
             {"type": "Ready", "status": ready, "lastTransitionTime": since},
         ]
         status = {"status": {"phase": "Running", "conditions": conditions}}
         await self.cluster.api.patch(PODS, name, status, namespace="default", subresource="status")
-
-
-async def until(true: Callable[[], object]) -> None:
-    """Wait for a state of the controller that no object in the API shows."""
-    with trio.fail_after(PATIENCE):
-        while not true():  # noqa: ASYNC110 - there is no event to wait for
-            await trio.sleep(0.01)
 
 
 async def create_policies(api: Api) -> None:
@@ -142,7 +136,7 @@ async def open_world() -> AsyncIterator[World]:
         await world.add_pod("living", "a")
         await world.add_pod("web-0", DEAD)
         await world.add_pod("web-1", DEAD)
-        await nursery.start(watch, cluster.api, PODS, world.pods, cluster.changed)
+        await nursery.start(watch, cluster.api, PODS, world.pods, lambda: None)
         yield world
         nursery.cancel_scope.cancel()
 
@@ -158,13 +152,14 @@ async def running(
         nursery.cancel_scope.cancel()
 
 
+@on_virtual_clock
 async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
     async with open_world() as world, running(world) as failover:
         await world.report(("a", "b"), DEAD)
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
         assert await world.stored("a") == ["True"]
-        await world.cluster.until(lambda: world.cluster.events_with("NodeDown"))
+        await until(lambda: world.cluster.events_with("NodeDown"))
         ((node, message, _),) = world.cluster.events_with("NodeDown")
         assert node == DEAD
         assert "took 2 pods out of all Services" in message
@@ -172,24 +167,27 @@ async def test_pods_of_a_dead_node_become_unready_and_return() -> None:
 
         await world.report(NAMES)
         await world.until_ready("True", "True")
-        await world.cluster.until(lambda: world.cluster.events_with("NodeReturned"))
+        await until(lambda: world.cluster.events_with("NodeReturned"))
         assert failover.document() == {}
         assert failover.pods_changed.value("false") == failover.pods_changed.value("true") == 2
 
 
+@on_virtual_clock
 async def test_pods_that_the_kubelet_has_changed_stay_as_they_are() -> None:
     async with open_world() as world, running(world) as failover:
         await world.set_ready("web-1", "False")
         await world.report(("a", "b", "c"), DEAD)
-        await world.cluster.until(lambda: world.cluster.events_with("NodeDown"))
+        await until(lambda: world.cluster.events_with("NodeDown"))
         await world.set_ready("web-0", "True")
         await world.report(("a",), DEAD)
         await world.report(("b", "c"))
         await until(lambda: not failover.handled)
+        await world.cluster.rest()
         assert await world.stored(DEAD) == ["True", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
+@on_virtual_clock
 async def test_pods_of_a_deleted_node_stay_unready() -> None:
     """The speakers withdraw their reports, but the node is still dead."""
     async with open_world() as world, running(world) as failover:
@@ -199,27 +197,31 @@ async def test_pods_of_a_deleted_node_stay_unready() -> None:
         await until(lambda: DEAD not in failover._nodes.objects)
         await world.report(("a", "b", "c"))
         await until(lambda: not failover.handled)
+        await world.cluster.rest()
         assert await world.stored(DEAD) == ["False", "False"]
         assert world.cluster.events_with("NodeReturned") == []
 
 
+@on_virtual_clock
 async def test_too_many_dead_nodes_are_only_reported() -> None:
     async with open_world() as world, running(world) as failover:
         await world.report(("d",), "c")
         await world.report(("c",), DEAD)
         await world.report(("a", "b"), "c", DEAD)  # the last report makes a majority for both at once
-        await world.cluster.until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
+        await until(lambda: len(world.cluster.events_with("NodeDownIgnored")) == 2)
+        await world.cluster.rest()
         assert await world.stored(DEAD) == ["True", "True"]
         assert "the limit is 1" in failover.document()[DEAD]
 
 
-async def test_a_standby_acts_if_the_leader_does_not(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pod_failover, "STANDBY_DELAY", 0.01)
+@on_virtual_clock
+async def test_a_standby_acts_if_the_leader_does_not() -> None:
     async with open_world() as world, running(world, Leads(leading=False, leader="other")):
         await world.report(("a", "b", "c"), DEAD)
         await world.until_ready("False", "False")
 
 
+@on_virtual_clock
 async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pod_failover, "STANDBY_DELAY", float("inf"))
     async with open_world() as world:
@@ -236,8 +238,8 @@ async def test_a_standby_does_not_wait_for_a_leader_on_the_dead_node(monkeypatch
 class Refusing(Transport):
     """Refuses all changes of one pod, as a policy of the cluster can do, and the first change of another."""
 
-    def __init__(self, url: str, refusal: ApiError) -> None:
-        super().__init__(AnonymousAccess(url))
+    def __init__(self, access: Access, refusal: ApiError) -> None:
+        super().__init__(access)
         self.refusal = refusal
         self.is_changed = True
 
@@ -251,24 +253,26 @@ class Refusing(Transport):
 
 
 @pytest.mark.parametrize(("status", "kind"), [(403, Forbidden), (422, Invalid)])
+@on_virtual_clock
 async def test_a_pod_that_may_not_be_changed_does_not_stop_the_others(
     monkeypatch: pytest.MonkeyPatch, status: int, kind: type[ApiError]
 ) -> None:
     monkeypatch.setattr(pod_failover, "WRITERS", 1)
     async with open_world() as world:
         refusal = kind(status, kind.__name__, "policy labels denied the request")
-        api = Api(Refusing(world.cluster.api.transport.host, refusal))
+        api = Api(Refusing(world.cluster.access, refusal))
         async with running(world, api=api) as failover:
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("True", "False")
             await until(lambda: failover.handled)
-            await world.cluster.until(lambda: world.cluster.events_with("NodeDown"))
+            await until(lambda: world.cluster.events_with("NodeDown"))
             ((_, message, _),) = world.cluster.events_with("NodeDown")
             assert "took 1 pods" in message
             assert "default/web-0: policy labels denied the request" in message
 
 
 @pytest.mark.parametrize("applied", [True, False])
+@on_virtual_clock
 async def test_another_controller_finishes_the_work_of_a_killed_one(applied: bool) -> None:
     """The first controller is killed at each of its requests in turn, and the second one does the rest."""
     async with open_world() as world:
@@ -277,7 +281,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
             for name in ("web-0", "web-1"):
                 await world.set_ready(name, "True")
             await world.report(NAMES)
-            transport = Mortal(world.cluster.api.transport.host, lives, applied=applied)
+            transport = Mortal(world.cluster.access, lives, applied=applied)
             async with running(world, api=Api(transport)) as first:
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: transport.died.is_set() or first.handled)  # noqa: B023
@@ -297,6 +301,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
         assert lives > 8
 
 
+@on_virtual_clock
 async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone() -> None:
     """It is killed at each of its requests in turn.  Too few speakers report a node, or too long ago."""
     async with open_world() as world:
@@ -305,20 +310,22 @@ async def test_a_killed_controller_leaves_the_pods_of_living_nodes_alone() -> No
         await world.report(("a", "b", "c"), "a", age=REPORT_LIFETIME + 1)
         before = dict(world.pods.objects)
         for lives in itertools.count(1):
-            transport = Mortal(world.cluster.api.transport.host, lives, applied=True)
+            transport = Mortal(world.cluster.access, lives, applied=True)
             async with running(world, api=Api(transport)) as failover:
                 mirrors = (failover._nodes, failover._reports, failover._speakers)
                 await until(lambda: transport.died.is_set() or all(one.connected for one in mirrors))  # noqa: B023
-                await trio.testing.wait_all_tasks_blocked()
+                await world.cluster.rest()
             if not transport.died.is_set():
                 break
         assert lives > 8
         await world.report(("a", "b", "c"), DEAD)
+        await world.cluster.rest()
         assert world.pods.objects == before
         async with running(world):
             await world.until_ready("False", "False")
 
 
+@on_virtual_clock
 async def test_pods_that_run_again_after_a_short_failure_stay_ready() -> None:
     """The node has returned, and a new controller reads the reports before the speakers withdraw them."""
     async with open_world() as world:
@@ -335,8 +342,8 @@ async def test_pods_that_run_again_after_a_short_failure_stay_ready() -> None:
 class Interrupted(Transport):
     """Does not answer some requests, as if one of several API servers had died."""
 
-    def __init__(self, url: str, failures: int) -> None:
-        super().__init__(AnonymousAccess(url))
+    def __init__(self, access: Access, failures: int) -> None:
+        super().__init__(access)
         self.failures = failures
 
     def request(self, method: str, path: str, **options: Any) -> bytes:
@@ -346,22 +353,24 @@ class Interrupted(Transport):
         return super().request(method, path, **options)
 
 
+@on_virtual_clock
 async def test_a_dead_api_server_does_not_stop_the_failover() -> None:
     async with open_world() as world:
-        transport = Interrupted(world.cluster.api.transport.host, 1)
+        transport = Interrupted(world.cluster.access, 1)
         async with running(world, api=Api(transport)):
             await world.report(("a", "b", "c"), DEAD)
             await world.until_ready("False", "False")
-            await world.cluster.until(lambda: world.cluster.events_with("NodeDown"))
+            await until(lambda: world.cluster.events_with("NodeDown"))
             ((_, message, _),) = world.cluster.events_with("NodeDown")
             assert "took 2 pods out of all Services" in message
 
 
 @pytest.mark.parametrize(("seconds", "counts"), [(SHORT_FAILURE, False), (SHORT_FAILURE + 0.1, True)])
+@on_virtual_clock
 async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: bool) -> None:
     now = 1e9
     async with open_cluster() as cluster:
-        transport = ObservedTransport(Interrupted(cluster.api.transport.host, 1), lambda: now)
+        transport = ObservedTransport(Interrupted(cluster.access, 1), lambda: now)
         api = Api(transport)
         with pytest.raises(Unavailable):
             await api.patch(PODS, "web", {}, namespace="default")
@@ -371,10 +380,11 @@ async def test_only_a_longer_failure_of_the_api_counts(seconds: float, counts: b
         assert (transport.failed_at > 0) is counts
 
 
+@on_virtual_clock
 async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
     now = 1e9
     async with open_cluster() as cluster:
-        interrupted = Interrupted(cluster.api.transport.host, 1)
+        interrupted = Interrupted(cluster.access, 1)
         transport = ObservedTransport(interrupted, lambda: now)
         api = Api(transport)
         for seconds in (SHORT_FAILURE + 1, 0.1):
@@ -386,6 +396,7 @@ async def test_a_short_failure_after_a_long_one_does_not_hide_it() -> None:
         assert transport.failed_at == 1e9
 
 
+@on_virtual_clock
 async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -402,9 +413,9 @@ async def test_speakers_without_reports_are_a_problem_before_a_node_fails(
         await until(lambda: "no DaemonSet speaker" in failover.problem)
 
 
+@on_virtual_clock
 async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
-    monkeypatch.setattr(pod_policies, "POLICY_INTERVAL", 0.01)
     async with open_world() as world:
         await world.cluster.api.delete(ADMISSION_POLICY_BINDINGS, f"{POLICIES[1]}.{SYSTEM}")
         async with running(world) as failover:
@@ -412,6 +423,7 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
             assert "Binding crier-speaker.metallb-system" in failover.problem
             assert "Kubernetes 1.30" in failover.problem
             await world.report(("a", "b", "c"), DEAD)
+            await world.cluster.rest()
             assert await world.stored(DEAD) == ["True", "True"]
             body = {"metadata": {"name": f"{POLICIES[1]}.{SYSTEM}"}, "spec": {}}
             await world.cluster.api.create(ADMISSION_POLICY_BINDINGS, body)
@@ -419,11 +431,11 @@ async def test_no_pod_changes_before_the_admission_policies_exist(monkeypatch: p
             assert failover.problem == ""
 
 
+@on_virtual_clock
 async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     """The controller tries it, at the start and later, and goes on trying."""
     monkeypatch.setattr(pod_policies, "POLICY_PATIENCE", -1.0)
-    monkeypatch.setattr(pod_policies, "POLICY_INTERVAL", 0.01)
-    monkeypatch.setattr(pod_policies, "RECHECK_INTERVAL", 0.01)
+    monkeypatch.setattr(pod_policies, "RECHECK_INTERVAL", 5.0)
     async with open_world() as world:
         api = world.cluster.api
         only_audits = {"spec": {"validationActions": ["Audit"]}}
@@ -439,6 +451,7 @@ async def test_no_pod_changes_while_the_policies_have_no_effect(monkeypatch: pyt
                 await until(lambda: failover.problem)
                 await world.report(("a", "b", "c"), DEAD)
                 await until(lambda: failover._decide().make_unready)
+                await world.cluster.rest()
                 assert await world.stored(DEAD) == ["True", "True"]
                 await api.patch(ADMISSION_POLICY_BINDINGS, name, {"spec": {"validationActions": ["Deny"]}})
                 await world.until_ready("False", "False")

@@ -19,7 +19,9 @@ from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES
 from crier.kube.transport import Transport
 from crier.ops.clock import uptime
-from tests.allocator.clusters import PATIENCE, SYSTEM, Cluster, open_cluster
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 
 class Clock:
@@ -33,7 +35,7 @@ class Clock:
 @asynccontextmanager
 async def open_terms(cluster: Cluster, now: Callable[[], float] = uptime) -> AsyncIterator[Terms]:
     environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
-    api = Api(Transport(cluster.access()))
+    api = Api(Transport(cluster.access))
     cluster.apis.append(api)
     terms = Terms(api, parse(["--leader-elect"], environ), now=now)
     async with trio.open_nursery() as nursery:
@@ -43,16 +45,11 @@ async def open_terms(cluster: Cluster, now: Callable[[], float] = uptime) -> Asy
         nursery.cancel_scope.cancel()
 
 
-async def until(true: Callable[[], object]) -> None:
-    with trio.fail_after(PATIENCE):
-        while not true():  # noqa: ASYNC110 - the election sets no event that a test can wait for
-            await trio.sleep(0.01)
-
-
 async def patch_lease(cluster: Cluster, holder: str) -> None:
     await cluster.api.patch(LEASES, LEASE_NAME, {"spec": {"holderIdentity": holder}}, namespace=SYSTEM)
 
 
+@on_virtual_clock
 async def test_a_controller_that_lost_its_lease_waits_for_the_next_one() -> None:
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
@@ -64,15 +61,17 @@ async def test_a_controller_that_lost_its_lease_waits_for_the_next_one() -> None
             assert not first.is_leading()
             await cluster.add_service("after")
             await until(lambda: terms.current.elector and terms.current.elector.candidate.holder == "thief")
+            await trio.sleep(2)  # the thief's Lease lasts longer
             assert not terms.current.is_leading()
             assert cluster.ips("after") == []
             await patch_lease(cluster, "")
-            await cluster.until(lambda: cluster.ips("after"))
+            await until(lambda: cluster.ips("after"))
             assert (cluster.ips("before"), cluster.ips("after")) == (["192.0.2.0"], ["192.0.2.1"])
         lease = Lease.decode(await cluster.api.get(LEASES, LEASE_NAME, namespace=SYSTEM))
         assert lease.holder == "", "released by the second term"
 
 
+@on_virtual_clock
 async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCaptureFixture) -> None:
     """After 20 s the Lease has expired, but no other controller has taken it."""
     caplog.set_level(logging.CRITICAL)  # pytest keeps logged exceptions, and with them the controller

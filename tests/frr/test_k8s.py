@@ -22,7 +22,6 @@ from crier.kube.errors import AlreadyExists
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.errors import DecodeError
 from crier.kube.resources import Resource
-from lab.api import inprocess
 from lab.api.faults import FaultRule
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import k8sdocument as document
@@ -31,6 +30,7 @@ from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CON
 from tests.frr.rig import NODE, paths, peer, until
 from tests.shared_api import at_rest
 from tests.speaker.controlplane import lab
+from tests.virtual.api import open_embedded
 
 SPACE = "metallb-system"
 NAME = "metallb-node-2"
@@ -149,7 +149,7 @@ class Cluster(lab.Cluster):
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[Cluster]:
-    async with inprocess.open_api() as server:
+    async with open_embedded(metallb_crds=False) as server:
         found = Cluster(server)
         await found.make(resources.NAMESPACES, SPACE)
         for crd in yaml.safe_load_all((Path(__file__).parent / "frrk8s-crds.yaml").read_text()):
@@ -281,7 +281,7 @@ async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nu
 
 async def test_without_frr_k8s(nursery: trio.Nursery) -> None:
     """The sessions report that the kinds do not exist."""
-    async with inprocess.open_api() as server:
+    async with open_embedded(metallb_crds=False) as server:
         api = Cluster(server).api
         routers = FrrK8sBackend(api, "node-2", SPACE)
         nursery.start_soon(routers.run)

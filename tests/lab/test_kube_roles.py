@@ -27,7 +27,8 @@ from speaker.controlplane.bgp.passwords import PasswordSecrets
 from speaker.ipc.messages import NodeAddresses
 from tests.allocator.test_main import PATIENCE, Program, program
 from tests.places import free_port
-from tests.speaker.controlplane.lab import NODES, RealCluster, Speaker, running, until, wait_until
+from tests.speaker.controlplane.lab import NODES, RealCluster, Speaker, running
+from tests.waiting import until
 
 CONTROLLER: Final = f"{SYSTEM}:controller"
 SPEAKER: Final = f"{SYSTEM}:speaker"
@@ -245,7 +246,7 @@ async def test_speakers_may_read_exactly_the_secrets_that_peers_refer_to(
                 speaker
             ) in speakers:  # both, because a request that is still being sent would be refused later
                 passwords = speaker.program.watches.passwords
-                await wait_until(partial(has_read, passwords, b"tor"))
+                await until(partial(has_read, passwords, b"tor"))
         rest.delete(f"{peers}/tor")
         await eventually(readable, lambda names: names == [])
     assert refusals(kube) == []
@@ -318,7 +319,7 @@ async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
     statuses = partial(web_statuses, rest)
     async with control_planes(kube) as speakers:
         for speaker in speakers:
-            await wait_until(partial(has, speaker, "203.0.113.3"))
+            await until(partial(has, speaker, "203.0.113.3"))
             await speaker.dataplane.confirm_state()
             await speaker.dataplane.tell(NodeAddresses(()))
         (vip,) = [v for v in speakers[0].dataplane.desired_state.vips if v.address == "203.0.113.3"]
@@ -343,7 +344,7 @@ async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
 
         rest.delete("/api/v1/namespaces/default/services/web")
         for speaker in speakers:
-            await wait_until(partial(lacks, speaker, "203.0.113.3"))
+            await until(partial(lacks, speaker, "203.0.113.3"))
             await speaker.dataplane.confirm_state()
         await eventually(statuses, lambda result: result == [])
     rest.delete("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/web-1")

@@ -22,17 +22,16 @@ from tests.speaker.controlplane.lab import (
     open_cluster,
     running,
     statuses,
-    until,
     wait_for_events,
-    wait_until,
 )
+from tests.waiting import until
 
 IP = "10.20.30.2"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[Cluster]:
+async def cluster(virtual_clock: None) -> AsyncIterator[Cluster]:
     async with open_cluster() as found:
         yield found
 
@@ -67,7 +66,7 @@ def candidates(speaker: Speaker, address: str = IP) -> tuple[str, ...]:
 
 
 async def until_candidates(speaker: Speaker, *expected: str, address: str = IP) -> None:
-    await wait_until(lambda: candidates(speaker, address) == expected)
+    await until(lambda: candidates(speaker, address) == expected)
 
 
 def interfaces(speaker: Speaker) -> tuple[str, ...] | None:
@@ -81,13 +80,13 @@ async def test_should_work_when_adding_nodes(cluster: Cluster) -> None:
     await advertise(cluster, "all", nodeSelectors=[{"matchLabels": {"announces": "yes"}}])
     await cluster.make_service("web", IP)
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         assert speaker.dataplane.addresses == ()
         await cluster.api.patch(resources.NODES, "iris2", {"metadata": {"labels": {"announces": "yes"}}})
         await until_candidates(speaker, "iris2")
         metadata = {"labels": {"announces": "yes", "kubernetes.io/hostname": "iris3"}}
         await cluster.make(resources.NODES, "iris3", metadata=metadata)
-        await wait_until(lambda: set(candidates(speaker)) == {"iris2", "iris3"})
+        await until(lambda: set(candidates(speaker)) == {"iris2", "iris3"})
 
 
 @pytest.mark.parametrize("how", ["NetworkUnavailable", "NodeExcludeBalancers"])
@@ -122,7 +121,7 @@ async def test_modify_l2_interface(cluster: Cluster) -> None:
         for names in (["eth0"], ["eth1"], ["eth0", "eth1"], None):
             await advertise(cluster, "all", interfaces=names)
             expected = None if names is None else tuple(names)
-            await wait_until(lambda: interfaces(speaker) == expected)  # noqa: B023
+            await until(lambda: interfaces(speaker) == expected)  # noqa: B023
             restrictions.add(speaker.dataplane.desired_state.vips[0].restriction)
         assert len(restrictions) == 4, "a different hash for each list"
 
@@ -137,7 +136,7 @@ async def test_only_services_matching_both_pool_and_service_selectors(cluster: C
     await cluster.make_service("web", IP)
     await cluster.make_service("elsewhere", "10.20.31.2")
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         assert speaker.dataplane.addresses == ()
         await label(cluster, "elsewhere", tier="front")
         await label(cluster, "web", tier="front")
@@ -205,6 +204,6 @@ async def test_mass_endpoint_churn_moves_nothing_it_need_not(cluster: Cluster) -
                 resources.ENDPOINT_SLICES, "web-1", {"endpoints": endpoints}, namespace="default"
             )
         await cluster.make_service("last", "10.20.30.3")
-        await wait_until(lambda: "10.20.30.3" in speaker.dataplane.addresses)
+        await until(lambda: "10.20.30.3" in speaker.dataplane.addresses)
         assert len(speaker.dataplane.desired_states) == before + 1
         assert candidates(speaker) == ("iris1", "iris2")

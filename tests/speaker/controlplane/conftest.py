@@ -11,25 +11,23 @@ import pytest
 
 from speaker.controlplane import probes
 from tests.speaker.controlplane.lab import Cluster, open_cluster, open_real
+from tests.virtual import SEEDS, use_virtual_clock
 
 Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 
 
-@pytest.fixture(params=["embedded", "kube"])
-def opened(request: pytest.FixtureRequest) -> Opened:
-    if request.param == "embedded":
+@pytest.fixture(params=[*SEEDS, "kube"])
+def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Opened:
+    """Return a function that opens a cluster: a virtual one for each seed, and a real one."""
+    if request.param != "kube":
+        use_virtual_clock(request, request.param)
         return open_cluster
+    monkeypatch.setattr(probes, "READY_TIMEOUT", 0.0)  # the answer "not ready" takes no real seconds
     kube, _ = request.getfixturevalue("real")
     return partial(open_real, kube)
 
 
 @pytest.fixture
-async def cluster(opened: Opened, impatient: None) -> AsyncIterator[Cluster]:
+async def cluster(opened: Opened) -> AsyncIterator[Cluster]:
     async with opened() as found:
         yield found
-
-
-@pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let /readyz answer at once, although the speaker is not ready."""
-    monkeypatch.setattr(probes, "READY_TIMEOUT", 0.0)

@@ -5,23 +5,21 @@ from __future__ import annotations
 import contextlib
 import json
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import pytest
 import trio
 
 from crier.kube import resources
-from crier.kube.access import AnonymousAccess
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, NotFound
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.resources import Resource
 from crier.kube.transport import Transport
-from lab.api import inprocess
 from lab.kube import Kube
 from speaker import settings as speaker_settings
 from speaker.controlplane.main import ControlPlane
@@ -43,12 +41,11 @@ from speaker.settings import Settings
 from speaker.vip_candidates import list_vips
 from tests.places import free_port
 from tests.shared_api import at_rest, delete_all
-
-T = TypeVar("T")
+from tests.virtual import SEEDS
+from tests.virtual.api import Embedded, open_embedded
+from tests.waiting import eventually, until
 
 SPACE: Final = "metallb-system"
-PATIENCE: Final = 60.0
-"""Seconds until a test fails.  Waits usually take milliseconds."""
 NODES: Final = ("iris1", "iris2")
 MADE: Final = (
     resources.IP_ADDRESS_POOLS, resources.L2_ADVERTISEMENTS, resources.CONFIGURATION_STATES,
@@ -70,35 +67,20 @@ def settings(node: str = "iris1", *flags: str, port: int | None = None) -> Setti
     )
 
 
-async def until(look: Callable[[], Awaitable[T]], right: Callable[[T], object]) -> T:
-    """Call `look` until `right` accepts its result.  Return the result."""
-    with trio.fail_after(PATIENCE):
-        while True:
-            found = await look()
-            if right(found):
-                return found
-            await trio.sleep(0.005)
-
-
-async def wait_until(what: Callable[[], object]) -> None:
-    """Wait until `what()` returns a true value."""
-
-    async def look() -> object:
-        return what()
-
-    await until(look, bool)
-
-
 class Cluster:
     """Changes the API's objects for a test."""
 
-    def __init__(self, server: inprocess.EmbeddedApi) -> None:
+    def __init__(self, server: Embedded) -> None:
         self.server = server
         self.faults = server.faults
         self.api = self.connect()
 
     def connect(self, node: str = "") -> Api:
-        return Api(Transport(AnonymousAccess(self.server.url)))
+        return self.server.connect()
+
+    async def rest(self) -> None:
+        """Wait until no object changes any more, and the control planes know all changes."""
+        await self.server.rest()
 
     async def make(self, kind: Resource, name: str, namespace: str | None = None, **body: Any) -> None:
         metadata = {"name": name, **body.pop("metadata", {})}
@@ -254,6 +236,14 @@ class FakeDataPlane:
                 del buffer[: messages.HEADER + size]
 
 
+async def connect(port: int) -> trio.SocketStream:
+    """Connect to a port of a control plane, as soon as it is open."""
+    async for attempt in eventually(OSError):
+        with attempt:
+            stream = await trio.open_tcp_stream("127.0.0.1", port)
+    return stream
+
+
 class Speaker:
     """A running control plane and its simulated data plane."""
 
@@ -270,24 +260,19 @@ class Speaker:
 
     async def fetch(self, path: str) -> tuple[int, bytes]:
         """Return the HTTP status and the body.  Wait until the port is open."""
-
-        async def connect() -> trio.SocketStream | None:
-            try:
-                return await trio.open_tcp_stream("127.0.0.1", self.port)
-            except OSError:
-                return None
-
-        stream = await until(connect, bool)
-        assert stream is not None
+        stream = await connect(self.port)
         async with stream:
             await stream.send_all(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
             answer = b"".join([chunk async for chunk in stream])
         head, _, body = answer.partition(b"\r\n\r\n")
         return int(head.split()[1]), body
 
+    async def until_ready(self) -> None:
+        await until(lambda: self.fetch("/readyz"), lambda answer: answer[0] == 200)
+
     async def settle(self, *addresses: str) -> None:
         """Wait until the desired state has exactly these addresses, then apply it."""
-        await wait_until(lambda: self.dataplane.addresses == addresses)
+        await until(lambda: self.dataplane.addresses == addresses)
         await self.dataplane.confirm_state()
 
 
@@ -336,7 +321,7 @@ async def announcing(cluster: Cluster) -> AsyncIterator[Speaker]:
 
 @asynccontextmanager
 async def open_cluster(*, furnished: bool = True) -> AsyncIterator[Cluster]:
-    async with inprocess.open_api(metallb_crds=True) as server:
+    async with open_embedded() as server:
         cluster = Cluster(server)
         try:
             if furnished:
@@ -359,7 +344,10 @@ class RealCluster(Cluster):
         return self._connected[-1]
 
     async def rest(self) -> None:
-        """Wait for requests of ended control planes, which the API server still completes."""
+        """Wait for the requests that are under way.  A real API server cannot show that no more will follow.
+
+        The API server also completes the requests of ended control planes.
+        """
         await at_rest(self._connected)
 
 
@@ -385,11 +373,11 @@ async def open_real(kube: Kube) -> AsyncIterator[Cluster]:
         cluster.api.close()
 
 
-faulty = pytest.mark.parametrize("opened", ["embedded"], indirect=True)
+faulty = pytest.mark.parametrize("opened", SEEDS, indirect=True)
 """Marks tests that need faults or garbage collection, which only the embedded API has."""
 
 
-async def eventually(
+async def with_status(
     cluster: Cluster, kind: resources.Resource, name: str, **expected: Any
 ) -> dict[str, Any]:
     """Wait until the object's status has these fields, and return it."""

@@ -13,21 +13,14 @@ from crier.kube import resources
 from lab.api.faults import FaultRule
 from speaker.controlplane.bgp import passwords
 from speaker.ipc.messages import BfdPeer, BfdStatus, BfdStatuses
-from tests.speaker.controlplane.lab import (
-    SPACE,
-    Cluster,
-    announcing,
-    open_cluster,
-    running,
-    until,
-    wait_until,
-)
+from tests.speaker.controlplane.lab import SPACE, Cluster, announcing, open_cluster, running
+from tests.waiting import until
 
 HERE = "127.0.0.1"
 
 
 @pytest.fixture
-async def cluster() -> AsyncIterator[Cluster]:
+async def cluster(virtual_clock: None) -> AsyncIterator[Cluster]:
     async with open_cluster() as found:
         yield found
 
@@ -52,15 +45,15 @@ async def test_only_the_secrets_that_peers_refer_to_are_read(cluster: Cluster) -
         await make_secret(cluster, name)
     async with running(cluster) as speaker:
         await cluster.make(resources.BGP_PEERS, "plain", SPACE, spec=peer_spec())
-        await wait_until(lambda: speaker.program.bgp.sessions)
+        await until(lambda: speaker.program.bgp.sessions)
         secrets = speaker.program.watches.passwords.secrets
         assert secrets() == {}
         signed = peer_spec(passwordSecret={"name": "tor"}, peerPort=2)
         await cluster.make(resources.BGP_PEERS, "signed", SPACE, spec=signed)
-        await wait_until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain", "signed"])
+        await until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain", "signed"])
         assert [secret.name for secret in secrets().values()] == ["tor"]
         await cluster.api.delete(resources.BGP_PEERS, "signed", namespace=SPACE)
-        await wait_until(lambda: not secrets())
+        await until(lambda: not secrets())
 
 
 async def test_a_secret_that_cannot_be_read_delays_only_its_peer(
@@ -73,11 +66,11 @@ async def test_a_secret_that_cannot_be_read_delays_only_its_peer(
     signed = peer_spec(passwordSecret={"name": "tor"}, peerPort=2)
     await cluster.make(resources.BGP_PEERS, "signed", SPACE, spec=signed)
     async with running(cluster) as speaker:
-        await wait_until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain"])
+        await until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain"])
         text = "Secret 'tor': it cannot be read yet, and is tried again"
         await until(lambda: state(cluster), lambda status: text in status.get("errorSummary", ""))
         cluster.faults.set()
-        await wait_until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain", "signed"])
+        await until(lambda: [view.peer for view in speaker.program.bgp.sessions] == ["plain", "signed"])
         await until(lambda: state(cluster), lambda status: status.get("result") == "Valid")
 
 
@@ -88,17 +81,17 @@ async def test_a_speaker_that_may_not_read_its_passwords_is_not_ready(cluster: C
     signed = peer_spec(passwordSecret={"name": "tor"})
     await cluster.make(resources.BGP_PEERS, "signed", SPACE, spec=signed)
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.program.watches.passwords.unread == ["tor"])
+        await until(lambda: speaker.program.watches.passwords.unread == ["tor"])
         status, body = await speaker.fetch("/readyz")
         assert status == 503
         assert "Secret tor" in body.decode()
         cluster.faults.set()
-        await wait_until(lambda: not speaker.program.watches.passwords.unread)
+        await until(lambda: not speaker.program.watches.passwords.unread)
         assert (await speaker.fetch("/readyz"))[0] == 200
         cluster.faults.set(FaultRule(verb="list", resource="secrets", status=403))
         later = peer_spec(passwordSecret={"name": "new"}, peerPort=2)
         await cluster.make(resources.BGP_PEERS, "later", SPACE, spec=later)
-        await wait_until(lambda: speaker.program.watches.passwords.unread == ["new"])
+        await until(lambda: speaker.program.watches.passwords.unread == ["new"])
         assert (await speaker.fetch("/readyz"))[0] == 200, "a new peer does not concern the others"
 
 
@@ -117,10 +110,10 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
     async with running(cluster) as speaker:
         kept = BfdStatus(HERE, "", False, "Up", "No Diagnostic", 0.0, 1, 0, 9, 9)
         await speaker.dataplane.tell(BfdStatuses((kept,)))
-        await wait_until(lambda: speaker.program.plan.vips)
+        await until(lambda: speaker.program.plan.vips)
         assert speaker.dataplane.desired_states == []
         cluster.faults.clear()
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         assert speaker.dataplane.desired_state.bfd == (BfdPeer(HERE, receive=50),)
         assert speaker.dataplane.addresses == ("10.20.30.2",)
 
@@ -128,7 +121,7 @@ async def test_a_new_controlplane_ends_no_bfd_session_before_it_knows_the_peers(
 async def test_an_unreachable_peer_has_its_reason_in_status(cluster: Cluster) -> None:
     await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec())
     async with running(cluster) as speaker:
-        await wait_until(lambda: any("refused" in view.last_error for view in speaker.program.bgp.sessions))
+        await until(lambda: any("refused" in view.last_error for view in speaker.program.bgp.sessions))
         document = json.loads((await speaker.fetch("/status"))[1])
         (session,) = document["bgp"]
         assert (session["peer"], session["address"], session["port"]) == ("router", HERE, 1)

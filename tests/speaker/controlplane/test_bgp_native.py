@@ -23,7 +23,7 @@ from crier.kube.model.selector import Selector
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend, peer_config
 from speaker.controlplane.bgp.router_id import from_name, router_id
-from tests.speaker.controlplane.lab import wait_until
+from tests.waiting import until
 
 WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")
@@ -96,11 +96,11 @@ async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
     async with running() as (routers, router):
         here = peer(port=router.port)
         routers.apply([here], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         routers.apply([peer(port=router.port)], {"tor": {WEB: ONE[WEB], DB: Path()}}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB, DB})
+        await until(lambda: router.prefixes() == {WEB, DB})
         routers.apply([here], {"tor": {DB: Path((1,))}}, NODE)
-        await wait_until(lambda: router.prefixes() == {DB})
+        await until(lambda: router.prefixes() == {DB})
         (view,) = routers.sessions()
         assert (view.state, view.wanted, view.sent, view.last_error) == ("Established", 1, 1, "")
         assert view.counters["opens_sent"] == 1
@@ -110,9 +110,9 @@ async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
 async def test_a_changed_peer_gets_a_new_session() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         routers.apply([peer(port=router.port, hold_time=30)], {"tor": ONE}, NODE)
-        await wait_until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.goodbye(0) == (6, 6)
         hold = [each.hold_time for routes in router.connections for each in routes if isinstance(each, Open)]
         assert hold == [90, 30]
@@ -142,11 +142,11 @@ async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change
     async with running() as (routers, router):
         before = peer(port=router.port)
         routers.apply([before], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         since = routers.sessions()[0].since
         after = replace(before, **change)
         routers.apply([after], {after.name: {DB: Path()}}, NODE)
-        await wait_until(lambda: router.prefixes() == {DB})
+        await until(lambda: router.prefixes() == {DB})
         assert len(router.connections) == 1
         assert routers.sessions()[0].since == since
 
@@ -155,27 +155,27 @@ async def test_with_graceful_restart_a_changed_peer_keeps_its_routes() -> None:
     async with running() as (routers, router):
         before = peer(port=router.port, graceful_restart=True)
         routers.apply([before], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         routers.apply([replace(before, hold_time=30)], {"tor": ONE}, NODE)
-        await wait_until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.goodbye(0) is None
 
 
 async def test_a_removed_peer_gets_a_notification() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         routers.apply([], {}, NODE)
         assert said(routers) == {}
-        await wait_until(lambda: router.goodbye(0) == (6, 3))
+        await until(lambda: router.goodbye(0) == (6, 3))
 
 
 async def test_close_drains_then_withdraws_then_sends_cease() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         await routers.close()
-        await wait_until(lambda: router.goodbye(0) == (6, 2))
+        await until(lambda: router.goodbye(0) == (6, 2))
         updates = [each for each in router.connections[0] if isinstance(each, Update) and not each.end_of_rib]
         leaving, gone = updates[-2:]
         value = GRACEFUL_SHUTDOWN.to_bytes(4, "big")
@@ -189,7 +189,7 @@ async def test_close_drains_then_withdraws_then_sends_cease() -> None:
 async def test_cancellation_closes_without_a_notification() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         (hello,) = [each for each in router.connections[0] if isinstance(each, Open)]
         promised = hello.capabilities.graceful_restart
         assert isinstance(promised, GracefulRestart)
@@ -204,7 +204,7 @@ async def test_cancellation_closes_without_a_notification() -> None:
 async def test_with_graceful_restart_close_sends_no_notification() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         before = len(router.connections[0])
         await routers.close()
     assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
@@ -213,9 +213,9 @@ async def test_with_graceful_restart_close_sends_no_notification() -> None:
 async def test_bfd_ends_the_session_and_it_tries_again() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
-        await wait_until(lambda: router.prefixes() == {WEB})
+        await until(lambda: router.prefixes() == {WEB})
         routers.handle_bfd(BfdChange("tor", "Down", True, {}))
-        await wait_until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
         assert router.goodbye(0) == (6, 10)
         routers.handle_bfd(BfdChange("removed", "Down", True, {}))  # a peer that no longer exists
 
@@ -224,8 +224,8 @@ async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None
     async with running() as (routers, router):
         nowhere = peer("nowhere", address=None, interface="nosuch0")
         routers.apply([peer(port=router.port), nowhere], {"tor": ONE, "nowhere": ONE}, NODE)
-        await wait_until(lambda: said(routers)["tor"] == "Established")
-        await wait_until(lambda: routers.sessions()[0].last_error)
+        await until(lambda: said(routers)["tor"] == "Established")
+        await until(lambda: routers.sessions()[0].last_error)
         first = routers.sessions()[0]
         assert (first.peer, first.state, first.address) == ("nowhere", "Idle", "nosuch0")
         assert first.last_error == "cannot prepare the session: there is no interface 'nosuch0'"

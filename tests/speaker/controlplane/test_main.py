@@ -28,30 +28,30 @@ from speaker.ipc.messages import (
 from tests.places import free_port
 from tests.speaker.controlplane.lab import (
     NODES,
-    PATIENCE,
     SPACE,
     Cluster,
     announcing,
     assigned,
-    eventually,
+    connect,
     faulty,
     open_cluster,
     running,
     statuses,
-    until,
     wait_for_events,
-    wait_until,
+    with_status,
 )
+from tests.virtual import on_virtual_clock
+from tests.waiting import PATIENCE, until
 
 # ----------------------------------------------------------------------------------- desired state
 
 
 async def test_a_service_with_an_address_is_in_the_desired_state(cluster: Cluster) -> None:
     async with running(cluster, generation=41) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         assert speaker.dataplane.desired_state == DesiredState(42, ())
         await cluster.make_service("web", "10.20.30.2")
-        await wait_until(lambda: speaker.dataplane.addresses)
+        await until(lambda: speaker.dataplane.addresses)
         (vip,) = speaker.dataplane.desired_state.vips
         assert vip == Vip("10.20.30.2", ("default/web",), ("iris1", "iris2"), None)
 
@@ -77,28 +77,28 @@ async def test_a_new_controlplane_sends_nothing_before_all_lists_are_complete(cl
     for plural in ("services", "endpointslices.discovery.k8s.io", "nodes", "ipaddresspools.metallb.io"):
         cluster.faults.set(FaultRule(verb="list", resource=plural, status=503))
         async with running(cluster, generation=7) as speaker:
-            await wait_until(lambda: len(speaker.program.watches.unsynced) == 1)
+            await until(lambda: len(speaker.program.watches.unsynced) == 1)
             status, body = await speaker.fetch("/readyz")
             assert status == 503
             assert plural.split(".")[0] in body.decode()
             assert speaker.dataplane.desired_states == []
             cluster.faults.clear()
-            await wait_until(lambda: speaker.dataplane.desired_states)
+            await until(lambda: speaker.dataplane.desired_states)
             assert [(each.generation, len(each.vips)) for each in speaker.dataplane.desired_states] == [
                 (8, 1)
             ]
-            assert (await speaker.fetch("/readyz"))[0] == 200
+            await speaker.until_ready()
 
 
 async def test_a_speaker_without_gossip_key_is_not_ready(cluster: Cluster, tmp_path: Path) -> None:
     """Otherwise a rollout would replace all speakers by ones that cannot join the others."""
     async with running(cluster, f"--ml-secret-key-path={tmp_path}") as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         status, body = await speaker.fetch("/readyz")
         assert status == 503
         assert body.decode().startswith(f"waiting for the gossip key {tmp_path}/secretkey")
         (tmp_path / "secretkey").write_bytes(b"secret")
-        assert (await speaker.fetch("/readyz"))[0] == 200
+        await speaker.until_ready()
 
 
 async def test_the_startup_probe_waits_for_the_gossip_key(
@@ -106,7 +106,7 @@ async def test_the_startup_probe_waits_for_the_gossip_key(
 ) -> None:
     """The kubelet fills the Secret's volume after the probe, so the Secret should exist by then."""
     async with running(cluster, f"--ml-secret-key-path={tmp_path}") as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         answers: list[int] = []
 
         async def probe() -> None:
@@ -129,12 +129,12 @@ async def test_the_annotated_node_comes_first_until_a_speaker_of_metallb_joins(c
         hashed = dataplane.desired_state.vips[0].candidates
         placed = {"metadata": {"annotations": {NODE_ANNOTATION: hashed[1]}}}
         await cluster.api.patch(resources.SERVICES, "web", placed, namespace="default")
-        await wait_until(lambda: dataplane.desired_state.vips[0].candidates == hashed[::-1])
+        await until(lambda: dataplane.desired_state.vips[0].candidates == hashed[::-1])
         assert dataplane.desired_state.vips[0].tiers == (2,)
         for metallb, expected in ((True, hashed), (False, hashed[::-1])):
             member = MemberStatus("iris2", "192.0.2.9", 7946, "alive", True, metallb_election=metallb)
             await dataplane.tell(Members((member,), True))
-            await wait_until(lambda: dataplane.desired_state.vips[0].candidates == expected)  # noqa: B023
+            await until(lambda: dataplane.desired_state.vips[0].candidates == expected)  # noqa: B023
             assert dataplane.desired_state.vips[0].tiers == (() if metallb else (2,))
 
 
@@ -146,7 +146,7 @@ async def test_after_a_change_of_a_node_the_control_plane_makes_no_lists_of_cand
         plan, before = speaker.program.plan, len(speaker.dataplane.desired_states)
         excluded = {"metadata": {"labels": {EXCLUDE_LABEL: ""}}}
         await cluster.api.patch(resources.NODES, "iris2", excluded)
-        await wait_until(lambda: len(speaker.dataplane.desired_states) > before)
+        await until(lambda: len(speaker.dataplane.desired_states) > before)
         assert speaker.dataplane.desired_state.vips[0].candidates == ("iris1",)
         assert "vips" not in vars(plan) | vars(speaker.program.plan)
 
@@ -168,11 +168,11 @@ async def test_a_speaker_that_starts_before_the_others_reports_it(cluster: Clust
 
 async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         async with trio.open_nursery() as nursery:
             for number in range(60):
                 nursery.start_soon(cluster.make_service, f"web-{number}", f"10.20.30.{number + 10}")
-        await wait_until(lambda: len(speaker.dataplane.addresses) == 60)
+        await until(lambda: len(speaker.dataplane.addresses) == 60)
         # three objects each; a plan for every one of them would be 180
         assert speaker.program.metrics.plans.value() < 180
         assert [each.generation for each in speaker.dataplane.desired_states] == sorted(
@@ -182,7 +182,7 @@ async def test_many_changes_at_once_cause_few_plans(cluster: Cluster) -> None:
 
 async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))
+        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))
         await cluster.make(
             resources.PODS,
             "speaker-3",
@@ -200,9 +200,9 @@ async def test_speakers_are_found_by_their_pods(cluster: Cluster) -> None:
         await cluster.set_status(
             resources.PODS, "speaker-3", SPACE, {"podIP": "192.0.2.3", "phase": "Running"}
         )
-        await wait_until(lambda: speaker.dataplane.seeds == ("192.0.2.2", "192.0.2.3"))
+        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2", "192.0.2.3"))
         await cluster.set_status(resources.PODS, "speaker-3", SPACE, {"phase": "Failed"})
-        await wait_until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))
+        await until(lambda: speaker.dataplane.seeds == ("192.0.2.2",))
 
 
 # ------------------------------------------------------------------------------ the API comes and goes
@@ -216,39 +216,41 @@ async def test_a_lost_watch_withdraws_no_vip_and_catches_up(cluster: Cluster, fo
             cluster.faults.forget_history()
         cluster.faults.drop_watches()
         await cluster.make_service("db", "10.20.30.3")
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
         assert all(
             "10.20.30.2" in {vip.address for vip in each.vips} for each in speaker.dataplane.desired_states
         )
 
 
 @faulty
-async def test_after_an_interruption_of_the_network_the_watches_start_again(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_after_an_interruption_of_the_network_the_watches_start_again(cluster: Cluster) -> None:
     """Otherwise the node may know an old state for as long as it was cut off."""
-    monkeypatch.setattr(controlplane, "MIN_CUT", 0.0)
     counted = cluster.faults.counted
     async with announcing(cluster) as speaker:
-        watches = counted["watch services"]
-        speaker.dataplane.reachable = {"iris1"}
-        await speaker.dataplane.confirm_state()
-        speaker.dataplane.reachable = set(NODES)
-        await speaker.dataplane.confirm_state()
-        await wait_until(lambda: counted["watch services"] > watches)
+        await cluster.rest()
+        for seconds, watches in ((controlplane.MIN_CUT / 2, 1), (controlplane.MIN_CUT * 2, 2)):
+            speaker.dataplane.reachable = {"iris1"}
+            await speaker.dataplane.confirm_state()
+            await trio.sleep(seconds)
+            speaker.dataplane.reachable = set(NODES)
+            await speaker.dataplane.confirm_state()
+            await cluster.rest()
+            assert counted["watch services"] == watches
 
 
 @faulty
 async def test_an_outage_of_the_api_withdraws_no_vip(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
+        await speaker.until_ready()
         before = len(speaker.dataplane.desired_states)
         cluster.faults.set_outage(True)
-        await wait_until(lambda: not speaker.program.watches.services.connected)
+        await trio.sleep(60)
+        assert not speaker.program.watches.services.connected
         assert (await speaker.fetch("/readyz"))[0] == 200
         assert len(speaker.dataplane.desired_states) == before
         cluster.faults.set_outage(False)
         await cluster.make_service("db", "10.20.30.3")
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
         assert all(
             "10.20.30.2" in {vip.address for vip in each.vips} for each in speaker.dataplane.desired_states
         )
@@ -265,7 +267,7 @@ async def test_a_controlplane_that_starts_during_an_outage_sends_nothing_until_i
         assert (await speaker.fetch("/readyz"))[0] == 503
         assert speaker.dataplane.down == []
         cluster.faults.set_outage(False)
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
         assert len(speaker.dataplane.desired_states) == 1
 
 
@@ -275,7 +277,7 @@ async def test_a_restarted_controlplane_sends_the_same_desired_state(cluster: Cl
         await first.settle("10.20.30.2")
         (made,) = await statuses(cluster, {("iris1", "web")})
     async with running(cluster, generation=first.dataplane.desired_state.generation) as second:
-        await wait_until(lambda: second.dataplane.desired_states)
+        await until(lambda: second.dataplane.desired_states)
         assert second.dataplane.desired_state.vips == first.dataplane.desired_state.vips
         assert second.dataplane.desired_state.generation > first.dataplane.desired_state.generation
         await second.dataplane.confirm_state()
@@ -287,7 +289,7 @@ async def test_a_restarted_controlplane_sends_the_same_desired_state(cluster: Cl
 
 async def test_without_its_dataplane_the_controlplane_ends(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         speaker.dataplane.end()
         with trio.fail_after(PATIENCE):
             await speaker.gone.wait()
@@ -303,7 +305,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
     state = (cluster, resources.CONFIGURATION_STATES, "speaker-iris1")
     async with running(cluster) as speaker:
         await speaker.settle("10.20.30.2")
-        good = await eventually(*state, result="Valid")
+        good = await with_status(*state, result="Valid")
         assert good["metadata"]["labels"] == {
             "metallb.io/component-type": "speaker",
             "metallb.io/node-name": "iris1",
@@ -311,7 +313,7 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         assert [each["name"] for each in good["metadata"]["ownerReferences"]] == ["speaker-iris1"]
         before = len(speaker.dataplane.desired_states)
         await cluster.make_pool("overlapping", "10.20.30.128/25")
-        bad = await eventually(*state, result="Invalid")
+        bad = await with_status(*state, result="Invalid")
         (condition,) = bad["status"]["conditions"]
         assert (condition["type"], condition["status"]) == ("configReconcilerValid", "False")
         assert condition["reason"] == "ConfigurationError"
@@ -322,9 +324,9 @@ async def test_an_invalid_configuration_changes_only_the_configuration_state(clu
         assert len(speaker.dataplane.desired_states) == before
         # what else changes is still acted upon, by the last good configuration
         await cluster.make_service("db", "10.20.30.3")
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2", "10.20.30.3"))
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "overlapping", namespace=SPACE)
-        mended = await eventually(*state, result="Valid")
+        mended = await with_status(*state, result="Valid")
         assert "errorSummary" not in mended["status"]
         assert not speaker.config_is_stale
         assert b"\nmetallb_k8s_client_config_loaded_bool 1\n" in speaker.program.metrics.registry.render()
@@ -336,10 +338,10 @@ async def test_a_speaker_that_starts_leaves_out_only_what_is_invalid(cluster: Cl
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster) as speaker:
         await speaker.settle("10.20.30.2")
-        bad = await eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
+        bad = await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
         assert "overlapping: spec.addresses: " in bad["status"]["errorSummary"]
         assert "wrong: spec.nodeSelectors[0]." in bad["status"]["errorSummary"]
-        assert (await speaker.fetch("/readyz"))[0] == 200
+        await speaker.until_ready()
 
 
 async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: Cluster) -> None:
@@ -348,23 +350,23 @@ async def test_without_a_valid_configuration_the_speaker_is_not_ready(cluster: C
     await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
     await cluster.make(resources.L2_ADVERTISEMENTS, "wrong", SPACE, spec=WRONG_SELECTOR)
     async with running(cluster, generation=5) as speaker:
-        await eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
+        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Invalid")
         assert speaker.dataplane.desired_states == []
         status, body = await speaker.fetch("/readyz")
         assert (status, b"a valid configuration: wrong: spec.nodeSelectors[0]" in body) == (503, True)
         await cluster.make(resources.L2_ADVERTISEMENTS, "all", SPACE, spec={})
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
-        assert (await speaker.fetch("/readyz"))[0] == 200
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
+        await speaker.until_ready()
 
 
 async def test_a_removed_pool_waits_for_the_controller(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await cluster.make_pool("new", "10.20.40.0/24")
         await cluster.api.delete(resources.IP_ADDRESS_POOLS, "default", namespace=SPACE)
-        await wait_until(lambda: speaker.config_is_stale)
+        await until(lambda: speaker.config_is_stale)
         assert speaker.dataplane.addresses == ("10.20.30.2",)
         await cluster.assign("web", "10.20.40.1")
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.40.1",))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.40.1",))
         assert not speaker.config_is_stale
         assert not [each for each in speaker.dataplane.desired_states if not each.vips]
 
@@ -382,10 +384,10 @@ async def test_an_overwritten_status_stops_neither_the_vip_nor_new_pools(cluster
 
 async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> None:
     async with running(cluster):
-        first = await eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        first = await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
         await cluster.api.delete(resources.CONFIGURATION_STATES, "speaker-iris1", namespace=SPACE)
         await until(
-            lambda: eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"),
+            lambda: with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid"),
             lambda again: again["metadata"]["uid"] != first["metadata"]["uid"],
         )
 
@@ -393,6 +395,7 @@ async def test_a_deleted_configuration_state_comes_back(cluster: Cluster) -> Non
 # ------------------------------------------------------------------------------------- the documents
 
 
+@on_virtual_clock
 async def test_labels_count_as_soon_as_an_advertisement_selects_them() -> None:
     """Speakers keep only the labels that selectors use.  Meanwhile, no other VIP may fall silent."""
     async with open_cluster() as cluster:
@@ -459,7 +462,7 @@ async def test_the_status_document(cluster: Cluster) -> None:
 async def test_the_metrics(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await speaker.dataplane.happen("took_over", "10.20.30.2")
-        await wait_until(lambda: speaker.program.metrics.events.value("took_over"))
+        await until(lambda: speaker.program.metrics.events.value("took_over"))
         await statuses(cluster, {("iris1", "web")})
         text = (await speaker.fetch("/metrics"))[1].decode()
         labels = 'service="default/web",protocol="layer2",node="iris1",ip="10.20.30.2"'
@@ -500,16 +503,7 @@ async def test_a_port_in_use_does_not_stop_the_announcements(cluster: Cluster) -
 async def test_the_https_port_refuses_an_unknown_token(cluster: Cluster) -> None:
     port = free_port()
     async with running(cluster, f"--port={port}"):
-
-        async def connect() -> trio.SocketStream | None:
-            try:
-                return await trio.open_tcp_stream("127.0.0.1", port)
-            except OSError:
-                return None
-
-        raw = await until(connect, bool)
-        assert raw is not None
-        async with raw:
+        async with await connect(port) as raw:
             context = ssl.create_default_context()
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
             stream = trio.SSLStream(raw, context, https_compatible=True)

@@ -12,7 +12,8 @@ from speaker.controlplane.kernel_check import connect
 from speaker.controlplane.lost_nodes import Answer
 from speaker.ipc.messages import Members, MemberStatus
 from tests.places import free_port
-from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running, until, wait_until
+from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
+from tests.waiting import until
 
 HERE = "127.0.0.1"
 
@@ -56,7 +57,7 @@ async def report_members(speaker: Speaker, port: int, *, reachable: bool) -> Non
 async def wait_for_first_answer(speaker: Speaker) -> None:
     """Wait until the port of `iris2` has answered, because its silence has no meaning before."""
     nodes = speaker.program._node_reports._lost._nodes
-    await wait_until(lambda: "iris2" in nodes and nodes["iris2"].has_answered)
+    await until(lambda: "iris2" in nodes and nodes["iris2"].has_answered)
 
 
 async def wait_for_report(cluster: Cluster, *down: str) -> None:
@@ -95,7 +96,7 @@ async def test_a_node_without_a_speaker_is_not_reported() -> None:
             await wait_for_first_answer(speaker)
         await report_members(speaker, port, reachable=False)
         lost = speaker.program._node_reports._lost
-        await wait_until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_asked)
+        await until(lambda: not lost._nodes["iris2"].reachable and not lost._nodes["iris2"].is_asked)
         assert lost.down == {}
         await wait_for_report(cluster)  # without failures, too, so that the controller knows this speaker
 

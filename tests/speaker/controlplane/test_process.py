@@ -18,7 +18,7 @@ from lab.api.process import start_api_process
 from speaker.ipc import messages
 from speaker.ipc.messages import DesiredState, Hello
 from tests.places import free_port
-from tests.speaker.controlplane.lab import PATIENCE
+from tests.waiting import PATIENCE
 
 ENVIRON = {
     "METALLB_NODE_NAME": "iris1",

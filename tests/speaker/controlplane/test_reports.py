@@ -6,7 +6,6 @@ import math
 from functools import partial
 
 import msgspec
-import trio
 
 from crier.kube import resources
 from lab.api.faults import FaultRule
@@ -25,14 +24,13 @@ from tests.speaker.controlplane.lab import (
     Cluster,
     announcing,
     assigned,
-    eventually,
     faulty,
     running,
     statuses,
-    until,
     wait_for_events,
-    wait_until,
+    with_status,
 )
+from tests.waiting import until
 
 
 async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:
@@ -114,7 +112,7 @@ async def test_services_that_change_node_together_cause_no_crash(cluster: Cluste
         label = "node.kubernetes.io/exclude-from-external-load-balancers"
         await cluster.api.patch(resources.NODES, "iris1", {"metadata": {"labels": {label: "x"}}})
         for speaker in (one, two):
-            await wait_until(
+            await until(
                 lambda: {vip.candidates for vip in speaker.dataplane.desired_state.vips} == {("iris2",)}  # noqa: B023
             )
         for speaker in (one, two):
@@ -133,7 +131,7 @@ async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> Non
         await cluster.api.patch(
             resources.L2_ADVERTISEMENTS, "all", {"spec": {"interfaces": None}}, namespace=SPACE
         )
-        await wait_until(lambda: speaker.dataplane.desired_state.vips[0].interfaces is None)
+        await until(lambda: speaker.dataplane.desired_state.vips[0].interfaces is None)
         await speaker.dataplane.confirm_state()
         await until(
             lambda: cluster.listed(resources.SERVICE_L2_STATUSES, SPACE),
@@ -144,7 +142,7 @@ async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> Non
 async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -> None:
     await cluster.make_service("web", "10.20.30.2")
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
+        await until(lambda: speaker.dataplane.addresses == ("10.20.30.2",))
         await speaker.dataplane.confirm_state(missing=["10.20.30.2"])
         text = (
             'the interfaces specified by LB IP "10.20.30.2" doesn\'t exist in assigned node "iris1" '
@@ -158,7 +156,7 @@ async def test_missing_interfaces_and_conflicts_cause_events(cluster: Cluster) -
         await wait_for_events(cluster, assigned("web"), failed, used)
         mac = "02:00:00:00:00:99"
         await speaker.dataplane.happen("conflict", "10.20.30.2", "heard", mac)
-        await wait_until(lambda: speaker.program.metrics.conflicts.value("10.20.30.2", mac))
+        await until(lambda: speaker.program.metrics.conflicts.value("10.20.30.2", mac))
 
 
 async def record(cluster: Cluster, node: str) -> dict[str, str]:
@@ -189,7 +187,7 @@ async def test_a_vip_belongs_to_the_nodes_in_its_subnet(cluster: Cluster) -> Non
             text = "10.20.0.0/16=eth1" if inside in subnets else ""
             await until(partial(subnets_of, "iris2"), lambda found: found == text)  # noqa: B023
             for speaker in (one, two):
-                await wait_until(
+                await until(
                     lambda: [vip.candidates for vip in speaker.dataplane.desired_state.vips] == [wanted]  # noqa: B023
                 )
         assert not await state_annotations(cluster, "iris1")
@@ -211,7 +209,7 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
             partial(record, cluster, "iris2"), lambda it: it.get("crier.dev/node-addresses") == f"{vip}=eth1"
         )
         # a stolen token of iris2 suffices for that, so the VIP stays until another speaker confirms it
-        await wait_until(lambda: one.dataplane.desired_state.claimed == (vip,))
+        await until(lambda: one.dataplane.desired_state.claimed == (vip,))
         assert one.dataplane.addresses == two.dataplane.addresses == (vip,)
         used = VipStatus(vip, "iris1", True, (), False, 5, 4, 3)
         used = msgspec.structs.replace(used, answered_by=("iris1", "iris2"), anomaly="answered_twice")
@@ -233,7 +231,7 @@ async def test_an_address_that_a_node_has_is_not_announced(cluster: Cluster) -> 
 
 async def test_a_speaker_corrects_what_others_write_about_its_node(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         await speaker.dataplane.tell(NodeAddresses(()))
         look = partial(record, cluster, "iris1")
         before = await until(look, bool)
@@ -251,7 +249,7 @@ async def test_older_programs_find_the_facts_in_annotations(cluster: Cluster) ->
     facts = {"crier.dev/node-subnets": "10.20.0.0/16=eth1"}
     read = partial(state_annotations, cluster, "iris1")
     async with running(cluster) as speaker:
-        await wait_until(lambda: speaker.dataplane.desired_states)
+        await until(lambda: speaker.dataplane.desired_states)
         await speaker.dataplane.tell(NodeAddresses((), (InterfaceSubnet("10.20.0.0/16", "eth1"),)))
         ours, theirs = (MemberStatus(name, "192.0.2.9", 7946, "alive", reachable=True) for name in NODES)
         old = msgspec.structs.replace(theirs, needs_annotations=True)
@@ -278,7 +276,7 @@ async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
     async with running(cluster) as speaker:
         await speaker.settle("10.20.30.2")
         await statuses(cluster, {("iris1", "web")})
-        await eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
         await wait_for_events(cluster, assigned("web"))
         assert speaker.program.metrics.api_errors.value("ServiceL2Status") >= 1
 
@@ -287,7 +285,7 @@ async def test_failed_writes_are_repeated(cluster: Cluster) -> None:
 async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None:
     async with announcing(cluster) as speaker:
         await statuses(cluster, {("iris1", "web")})
-        await eventually(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
+        await with_status(cluster, resources.CONFIGURATION_STATES, "speaker-iris1", result="Valid")
         await wait_for_events(cluster, assigned("web"))
 
         def writes() -> dict[str, int]:
@@ -298,15 +296,15 @@ async def test_unchanged_objects_are_not_written_again(cluster: Cluster) -> None
                 and "service" not in what.split()[1:]
             }
 
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await cluster.rest()
         before = writes()
         for _ in range(20):
             await speaker.dataplane.confirm_state()
         # a change that the control plane has to look at, and that changes nothing it writes
         plans = speaker.program.metrics.plans.value()
         await cluster.api.patch(resources.NODES, "iris2", {"metadata": {"labels": {"x": "y"}}})
-        await wait_until(lambda: speaker.program.metrics.plans.value() > plans)
-        await trio.testing.wait_all_tasks_blocked(0.05)
+        await until(lambda: speaker.program.metrics.plans.value() > plans)
+        await cluster.rest()
         after = writes()
         after["patch nodes"] = before.get("patch nodes", 0)
         assert after == {**before, "patch nodes": before.get("patch nodes", 0)}

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from crier.election.cluster_state import ObjectsByService, group_by_service
 from crier.kube import resources
-from crier.kube.access import AnonymousAccess
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden
 from crier.kube.model.endpoints import EndpointSlice
@@ -19,7 +18,9 @@ from crier.kube.watch import Mirror, watch
 from crier.kube.watch_events import Change
 from speaker.controlplane.watches import Watches
 from tests.speaker.controlplane.builders import endpoint, node
-from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings, wait_until
+from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
 
 
 def test_the_subnets_of_a_node_count_while_its_speaker_is_updated() -> None:
@@ -40,16 +41,17 @@ class ListOnly(Transport):
         raise Forbidden(403, "Forbidden", "pods is forbidden: cannot watch resource")
 
 
+@on_virtual_clock
 async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
     async with open_cluster() as cluster, trio.open_nursery() as nursery:
-        api = Api(ListOnly(AnonymousAccess(cluster.server.url)))
+        api = Api(ListOnly(cluster.server.access))
         pods = Mirror(Pod.decode)
         await nursery.start(watch, api, resources.PODS, pods, lambda: None)
         assert len(pods.objects) == len(NODES)
         await cluster.make(
             resources.PODS, "late", SPACE, spec={"containers": [{"name": "speaker", "image": "x"}]}
         )
-        await wait_until(lambda: len(pods.objects) == len(NODES) + 1)
+        await until(lambda: len(pods.objects) == len(NODES) + 1)
         nursery.cancel_scope.cancel()
         api.close()
 
