@@ -32,7 +32,7 @@ _LONGEST_PAUSE: Final = 0.05
 class Attempts:
     """Repeats a `with` block until it raises no AssertionError.  `eventually` creates it."""
 
-    def __init__(self, patience: float, tolerated: tuple[type[Exception], ...]) -> None:
+    def __init__(self, patience: float, tolerated: tuple[type[BaseException], ...]) -> None:
         self._patience = patience
         self._tolerated = (AssertionError, *tolerated)
         self._deadline: float | None = None
@@ -87,7 +87,7 @@ class Attempts:
         return self
 
 
-def eventually(*tolerated: type[Exception], patience: float = PATIENCE) -> Attempts:
+def eventually(*tolerated: type[BaseException], patience: float = PATIENCE) -> Attempts:
     """Return attempts for `for` or `async for`.  After `patience` seconds, the last one raises its failure.
 
     `tolerated`: other exceptions than AssertionError that mean "not yet".

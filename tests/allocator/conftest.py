@@ -12,8 +12,9 @@ import pytest
 from allocator import former_addresses
 from tests.allocator.clusters import Cluster, open_cluster, open_real
 from tests.virtual import SEEDS, use_virtual_clock, virtual_clock
+from tests.virtual.steady import steady_clock
 
-__all__ = ["Opened", "virtual_clock"]
+__all__ = ["Opened", "steady_clock", "virtual_clock"]
 
 Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 

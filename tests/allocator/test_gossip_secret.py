@@ -13,6 +13,7 @@ from crier.kube.resources import DEPLOYMENTS, SECRETS
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, open_cluster
 from tests.virtual import on_virtual_clock
+from tests.waiting import PATIENCE
 
 
 def test_keys_are_22_characters_and_differ() -> None:
@@ -78,7 +79,7 @@ async def test_failures_are_retried() -> None:
             FaultRule(verb="get", resource="secrets", status=503, times=1),
             FaultRule(verb="create", resource="secrets", status=504, applied=True, times=1),
         )
-        with trio.fail_after(60):
+        with trio.fail_after(PATIENCE):
             await ensure_secret(cluster.api, SYSTEM, "memberlist", "")
         assert cluster.faults.counted["create secrets"] == 1, (
             "the first request had an effect although it failed"

@@ -8,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,8 +20,8 @@ import pytest
 from lab.api import start_api_process
 from tests.allocator.clusters import clear
 from tests.places import free_port
+from tests.waiting import PATIENCE, wait_until
 
-PATIENCE = 60.0
 ENVIRON = {"METALLB_NAMESPACE": "metallb-system", "METALLB_POD_NAME": "controller-0"}
 
 
@@ -149,9 +148,7 @@ def test_from_start_to_end(api: Server) -> None:
         assert "metallb_k8s_client_config_loaded_bool 1" in metrics
         assert "metallb_k8s_client_config_stale_bool 0" in metrics
         secret = ("get", "secret", "-n", "metallb-system", "memberlist", "--ignore-not-found", "-o", "name")
-        deadline = time.monotonic() + PATIENCE
-        while kubectl(api.kubeconfig, *secret).strip() != "secret/memberlist":
-            assert time.monotonic() < deadline, "made beside all else"
+        wait_until(lambda: kubectl(api.kubeconfig, *secret).strip() == "secret/memberlist")
         assert running.end(signal.SIGTERM) == 0
     web = json.loads(kubectl(api.kubeconfig, "get", "service", "web", "-o", "json"))
     assert [entry["ip"] for entry in web["status"]["loadBalancer"]["ingress"]] == ["192.0.2.0"]

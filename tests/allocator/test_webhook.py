@@ -35,8 +35,12 @@ from allocator.webhook.reviews import (
 from crier.kube.client import Api
 from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES
 from crier.ops.tls import load_pem
-from lab.api import open_api
 from tests.allocator.clusters import SYSTEM
+from tests.virtual.api import open_embedded
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import PATIENCE
+
+pytestmark = on_steady_clock
 
 V1 = "metallb.io/v1beta1"
 PEER = {"myASN": 64512, "peerASN": 64513, "peerAddress": "192.0.2.1"}
@@ -231,8 +235,8 @@ def test_there_and_back_nothing_is_lost(spec: dict[str, Any]) -> None:
 
 @contextlib.asynccontextmanager
 async def webhook() -> AsyncIterator[Webhook]:
-    async with open_api(seed=1, metallb_crds=True) as lab:
-        api = Api.at(lab.url)
+    async with open_embedded() as lab:
+        api = lab.connect()
         yield Webhook(api, SYSTEM)
         api.close()
 
@@ -433,7 +437,7 @@ async def talk(port: int, context: ssl.SSLContext, octets: bytes) -> bytes:
     answer = b""
     async with stream:
         await stream.send_all(octets)
-        with trio.move_on_after(30):
+        with trio.move_on_after(PATIENCE):
             while b"\r\n\r\n" not in answer or not answer.endswith((b"}", b"\n")):
                 found = await stream.receive_some(65536)
                 if not found:
@@ -474,7 +478,7 @@ async def test_a_body_has_a_bound() -> None:
         )
         await stream.send_all(b"POST /convert HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         chunk = b"100000\r\n" + b"x" * 0x100000 + b"\r\n"
-        with pytest.raises(trio.BrokenResourceError), trio.fail_after(60):  # noqa: PT012
+        with pytest.raises(trio.BrokenResourceError), trio.fail_after(PATIENCE):  # noqa: PT012
             for _ in range(64):
                 await stream.send_all(chunk)
         await trio.aclose_forcefully(stream)
@@ -486,7 +490,7 @@ async def test_clients_without_tls_are_disconnected() -> None:
     async with serving() as (port, context):
         plain = await trio.open_tcp_stream("localhost", port)
         await plain.send_all(b"GET / HTTP/1.0\r\n\r\n")
-        with trio.fail_after(60), contextlib.suppress(trio.BrokenResourceError):
+        with trio.fail_after(PATIENCE), contextlib.suppress(trio.BrokenResourceError):
             while await plain.receive_some():
                 pass
         await plain.aclose()

@@ -9,13 +9,14 @@ from __future__ import annotations
 import base64
 import datetime
 import json
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import trio
+from trio.to_thread import run_sync
 
 from allocator.webhook import app
 from allocator.webhook.certificates import AUTHORITY_LIFETIME, LIFETIME, renew
@@ -27,6 +28,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import RestError
 from tests.places import free_port
+from tests.waiting import until
 
 POOLS = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/ipaddresspools"
 PROFILES = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/bfdprofiles"
@@ -37,9 +39,6 @@ CONFIGURATION = (
 )
 SECRET = f"/api/v1/namespaces/{SYSTEM}/secrets/metallb-webhook-cert"
 NAMES = (f"metallb-webhook-service.{SYSTEM}.svc",)
-PATIENCE = 60.0
-
-T = TypeVar("T")
 
 
 @pytest.fixture(scope="module")
@@ -87,14 +86,6 @@ async def running(kube: Kube, port: int) -> AsyncIterator[None]:
     api.close()
 
 
-async def eventually(look: Callable[[], T], right: Callable[[T], object] = bool) -> T:
-    """Repeat `look` until its result is right, because the API server needs a moment."""
-    with trio.fail_after(PATIENCE):
-        while not right(found := await trio.to_thread.run_sync(look)):  # noqa: ASYNC110 - of another program
-            await trio.sleep(0.1)
-    return found
-
-
 def attempt(kube: Kube, path: str, body: Any) -> str:
     """Create an object.  Return the API server's refusal, or ""."""
     try:
@@ -106,13 +97,17 @@ def attempt(kube: Kube, path: str, body: Any) -> str:
 
 async def refused(kube: Kube, path: str, body: Any, why: str) -> None:
     """Check that the webhook refused the object with this text."""
-    found = await eventually(partial(attempt, kube, path, body), lambda text: "failed calling" not in text)
+    found = await until(
+        partial(run_sync, attempt, kube, path, body), lambda text: "failed calling" not in text
+    )
     assert "denied the request" in found
     assert why in found
 
 
 async def admitted(kube: Kube, path: str, body: Any) -> None:
-    found = await eventually(partial(attempt, kube, path, body), lambda text: "failed calling" not in text)
+    found = await until(
+        partial(run_sync, attempt, kube, path, body), lambda text: "failed calling" not in text
+    )
     assert found == ""
 
 
@@ -180,5 +175,5 @@ async def test_a_rotated_certificate_keeps_working(
                 bundles = {entry["clientConfig"]["caBundle"] for entry in configured["webhooks"]}
                 return secret["data"]["tls.crt"] != data["tls.crt"] and bundles == {secret["data"]["ca.crt"]}
 
-            await eventually(renewed)
+            await until(partial(run_sync, renewed))
             await refused(kube, POOLS, pool("probe", "2001:db8:1::-2001:db8::"), "is after the end IP")

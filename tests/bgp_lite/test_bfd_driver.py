@@ -13,8 +13,7 @@ from bgp_lite.bfd.driver import Driver, Peer, _ancillary
 from bgp_lite.bfd.session import Profile
 from tests.bgp_lite.loops import on_both_loops
 from tests.places import free_port
-
-PATIENCE = 60.0
+from tests.waiting import PATIENCE
 
 
 @on_both_loops

@@ -24,6 +24,7 @@ from bgp_lite.messages import Capabilities, Keepalive, Notification, Open
 from bgp_lite.prefix import Family
 from bgp_lite.wire import encode
 from tests.bgp_lite import fuzz
+from tests.waiting import PATIENCE
 
 GOOD = "--peer 127.0.0.1 --peer-as 1 --local-as 2"
 
@@ -187,7 +188,7 @@ def announcing() -> Iterator[subprocess.Popen[str]]:
         )
         ended.enter_context(process)
         ended.callback(process.kill)
-        timer = threading.Timer(30, process.kill)  # ends the test if the process hangs
+        timer = threading.Timer(PATIENCE, process.kill)  # ends the test if the process hangs
         timer.start()
         ended.callback(timer.cancel)
         peer, _ = server.accept()

@@ -23,8 +23,7 @@ from bgp_lite.wire import Framer, decode, encode
 from tests.bgp_lite.loops import on_both_loops
 from tests.bgp_lite.test_collision import HIGH
 from tests.bgp_lite.test_session import ROUTER_OPEN
-
-PATIENCE = 60
+from tests.waiting import PATIENCE, until
 
 
 async def dial_loopback(port: int) -> Connection:
@@ -66,17 +65,12 @@ class Watched:
         self.session = Session(config, rng=random.Random(1))
         self.driver = Driver(self.session, self._changed)
         self.states: list[State] = []
-        self._news = anyio.Event()
 
     def _changed(self, change: Changed) -> None:
         self.states.append(change.new)
-        self._news.set()
-        self._news = anyio.Event()
 
     async def reach(self, state: State) -> None:
-        with anyio.fail_after(PATIENCE):
-            while self.session.state is not state:
-                await self._news.wait()
+        await until(lambda: self.session.state, lambda found: found is state)
 
 
 @on_both_loops

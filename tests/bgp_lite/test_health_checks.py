@@ -19,8 +19,7 @@ from trio.testing import MockClock
 from bgp_lite.health_checks import CommandCheck, HttpCheck, TcpCheck, parse_check, repeat, run_once
 from crier.ops import selfsigned
 from tests.bgp_lite.loops import on_both_loops
-
-PATIENCE = 60
+from tests.waiting import PATIENCE, eventually, until
 
 
 @contextmanager
@@ -100,13 +99,13 @@ async def test_a_command_that_hangs_is_killed_with_its_children_and_counts_as_fa
     with anyio.fail_after(PATIENCE):
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(check.run)
-            while not await child.exists() or not await child.read_text():  # noqa: ASYNC110
-                await anyio.sleep(0.01)
+            async for attempt in eventually(FileNotFoundError):
+                with attempt:
+                    assert await child.read_text()
             tasks.cancel_scope.cancel()
         state = anyio.Path("/proc", (await child.read_text()).strip(), "stat")
         with suppress(FileNotFoundError, ProcessLookupError):
-            while (await state.read_text()).split()[2] != "Z":  # noqa: ASYNC110
-                await anyio.sleep(0.01)
+            await until(state.read_text, lambda text: text.split()[2] == "Z")
 
 
 @on_both_loops

@@ -18,8 +18,8 @@ from bgp_lite.messages import Keepalive, Message, Notification, Update
 from bgp_lite.wire import Framer, decode, encode
 from tests.bgp_lite.test_session import ROUTER_OPEN
 from tests.places import free_port
+from tests.waiting import PATIENCE
 
-PATIENCE = 60
 STOPPED = Notification(6, Cease.ADMIN_SHUTDOWN)
 Open: TypeAlias = Callable[[PeerConfig], AbstractContextManager[BlockingDriver]]
 
@@ -90,7 +90,7 @@ def test_a_route_is_announced_until_the_block_ends(opened: Open, router: Router)
     with opened(config(router.port)) as driver:
         driver.announce("192.0.2.10")
         router.accept()
-        driver.wait_sent()
+        driver.wait_sent(PATIENCE)
         assert driver.state is State.ESTABLISHED
         update = router.next(Update)
         assert isinstance(update, Update)
@@ -101,7 +101,7 @@ def test_a_route_is_announced_until_the_block_ends(opened: Open, router: Router)
 def test_with_graceful_restart_the_router_keeps_the_routes(opened: Open, router: Router) -> None:
     with opened(config(router.port, restart_time=60)) as driver:
         router.accept()
-        driver.wait_sent()
+        driver.wait_sent(PATIENCE)
     assert router.next(Notification) is None
 
 
@@ -110,7 +110,7 @@ def test_an_error_in_the_block_is_raised_as_it_is(opened: Open, router: Router) 
     def fail() -> None:
         with opened(config(router.port)) as driver:
             router.accept()
-            driver.wait_sent()
+            driver.wait_sent(PATIENCE)
             driver.announce("192.0.2.300")
 
     with pytest.raises(UsageError, match=r"'192\.0\.2\.300' is not an IP address"):
@@ -134,14 +134,14 @@ def test_an_asyncio_program_opens_and_closes_in_different_tasks(router: Router) 
         session = open_session(config(router.port))
         driver = await asyncio.create_task(session.__aenter__())
         await asyncio.to_thread(router.accept)
-        await driver.wait_sent()
+        await driver.wait_sent(PATIENCE)
         await asyncio.create_task(session.__aexit__(None, None, None))
         assert await asyncio.to_thread(router.next, Notification) == STOPPED
 
         async def work() -> None:
             async with open_session(config(router.port)) as driver:
                 await asyncio.to_thread(router.accept)
-                await driver.wait_sent()
+                await driver.wait_sent(PATIENCE)
                 up.set()
                 await asyncio.sleep(PATIENCE)
 

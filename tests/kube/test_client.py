@@ -46,6 +46,10 @@ from crier.ops.http import Handler, serve
 from crier.ops.http import Response as HttpResponse
 from lab.api import FaultRule, open_api
 from lab.kubeconfig import render_kubeconfig
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import PATIENCE
+
+pytestmark = on_steady_clock
 
 
 def status(reason: str, **more: Any) -> bytes:
@@ -123,7 +127,7 @@ def test_paths_of_resources(resource: Resource, arguments: tuple[Any, ...], expe
 
 async def test_create_replace_patch_and_delete() -> None:
     async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
+        api = Api.at(lab.url, timeout=PATIENCE)
         body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}}
         await api.create(NAMESPACES, body)
         with pytest.raises(AlreadyExists):
@@ -150,7 +154,7 @@ async def test_create_replace_patch_and_delete() -> None:
 
 async def test_server_side_apply() -> None:
     async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
+        api = Api.at(lab.url, timeout=PATIENCE)
 
         def make(value: str) -> Any:
             metadata = {"name": "x", "labels": {"a": value}}
@@ -167,16 +171,16 @@ async def test_server_side_apply() -> None:
 async def test_a_request_times_out() -> None:
     async with open_api(seed=1) as lab:
         api = Api.at(lab.url, timeout=0.1)
-        lab.faults.set(FaultRule(verb="get", latency=30))
-        with pytest.raises(Unavailable), trio.fail_after(60):
+        lab.faults.set(FaultRule(verb="get", latency=10 * PATIENCE))
+        with pytest.raises(Unavailable), trio.fail_after(PATIENCE):
             await api.get(NAMESPACES, "default")
         api.close()
 
 
 async def test_a_request_can_be_cancelled() -> None:
     async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
-        lab.faults.set(FaultRule(verb="get", latency=30))
+        api = Api.at(lab.url, timeout=PATIENCE)
+        lab.faults.set(FaultRule(verb="get", latency=10 * PATIENCE))
         with trio.move_on_after(0.05) as scope:
             await api.get(NAMESPACES, "default")
         assert scope.cancelled_caught
@@ -213,7 +217,7 @@ def fixed_responses(*answers: bytes) -> Iterator[tuple[str, list[bytes]]]:
         yield f"http://127.0.0.1:{listener.getsockname()[1]}", heads
     finally:
         listener.close()
-        thread.join(5)
+        thread.join(PATIENCE)
 
 
 @pytest.mark.parametrize(
@@ -228,7 +232,7 @@ def fixed_responses(*answers: bytes) -> Iterator[tuple[str, list[bytes]]]:
 )
 async def test_malformed_responses(answer: bytes) -> None:
     with fixed_responses(answer) as (url, _):
-        api = Api.at(url, timeout=60)
+        api = Api.at(url, timeout=PATIENCE)
         with pytest.raises(ApiError):
             await api.get(NAMESPACES, "default")
         api.close()
@@ -238,7 +242,7 @@ async def test_redirects_are_not_followed() -> None:
     """Otherwise credentials could reach another server."""
     answer = b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n"
     with fixed_responses(answer) as (url, _):
-        api = Api.at(url, timeout=60)
+        api = Api.at(url, timeout=PATIENCE)
         with pytest.raises(ApiError) as problem:
             await api.get(NAMESPACES, "default")
         assert problem.value.status == 302
@@ -248,7 +252,7 @@ async def test_redirects_are_not_followed() -> None:
 async def test_the_size_of_a_response_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "MAX_RESPONSE", 100)
     async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
+        api = Api.at(lab.url, timeout=PATIENCE)
         with pytest.raises(ApiError, match="more than 100 octets"):
             await api.get(NAMESPACES, "default")
         api.close()
@@ -277,14 +281,14 @@ def test_a_missing_configuration_is_one_clear_error(monkeypatch: pytest.MonkeyPa
 
 async def test_credentials_from_a_kubeconfig(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     async with open_api(seed=1, tokens={"letmein": "user"}) as lab:
-        api = Api.at(lab.url)
+        api = Api.at(lab.url, timeout=PATIENCE)
         with pytest.raises(Forbidden):
             await api.get(NAMESPACES, "default")
         api.close()
         path = tmp_path / "config"
         path.write_text(render_kubeconfig(lab.url, token="letmein"))
         monkeypatch.setenv("KUBECONFIG", str(path))
-        api = Api.connect()
+        api = Api.connect(timeout=PATIENCE)
         assert b"default" in await api.get(NAMESPACES, "default")
         api.close()
 
@@ -303,7 +307,7 @@ async def test_a_rotated_token_is_read_again(tmp_path: Path) -> None:
         )
         assert found.host == "https://[fd00::1]:443"
         found.host = url  # the fixed_responses server has no certificate
-        api = Api(Transport(found), timeout=60)
+        api = Api(Transport(found), timeout=PATIENCE)
         await api.get(NAMESPACES, "default")
         token.write_text("second")
         await api.get(NAMESPACES, "default")
@@ -330,14 +334,14 @@ async def test_a_slow_tls_handshake_ends_no_connection(
             given_up = select.poll()
             given_up.register(accepted, select.POLLRDHUP)
             assert not given_up.poll(1500)
-            accepted.settimeout(60)
+            accepted.settimeout(PATIENCE)
             with context.wrap_socket(accepted, server_side=True) as client:
                 client.recv(65536)
                 client.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{}")
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         environ = {access.SERVICE_HOST: "127.0.0.1", access.SERVICE_PORT: str(listener.getsockname()[1])}
-        api = Api(Transport(access.PodAccess(environ, tmp_path), patience=2.0), timeout=60)
+        api = Api(Transport(access.PodAccess(environ, tmp_path), patience=2.0), timeout=PATIENCE)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.to_thread.run_sync, answer, listener)
             assert await api.get(NAMESPACES, "default") == b"{}"
@@ -370,12 +374,12 @@ async def test_a_pod_verifies_the_certificate_of_the_api(
         monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
         monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(port))
         monkeypatch.setattr(access.PodAccess.__init__, "__defaults__", (os.environ, tmp_path, time.monotonic))
-        api = Api.connect(timeout=60)
+        api = Api.connect(timeout=PATIENCE)
         assert b"Namespace" in await api.get(NAMESPACES, "default")
         api.close()
         other_authority, _ = authority_and_key()
         (tmp_path / "ca.crt").write_bytes(other_authority)
-        api = Api.connect(timeout=60)
+        api = Api.connect(timeout=PATIENCE)
         with pytest.raises(Unavailable, match=r"(?i)certificate"):
             await api.get(NAMESPACES, "default")
         api.close()

@@ -10,7 +10,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crier.kube import events
-from crier.kube.client import Api
 from crier.kube.events import (
     BURST,
     MAX_MESSAGE,
@@ -21,8 +20,10 @@ from crier.kube.events import (
     Reference,
 )
 from crier.kube.resources import EVENTS
-from lab.api import EmbeddedApi as Lab
-from lab.api import FaultRule, open_api
+from lab.api import FaultRule
+from tests.virtual import on_virtual_clock
+from tests.virtual.api import Embedded, open_embedded
+from tests.waiting import until
 
 ABOUT = Reference("v1", "Service", "default", "web", "uid-1")
 
@@ -87,29 +88,26 @@ def test_names_are_never_used_twice(offers: list[tuple[int, int, float]]) -> Non
 
 
 @asynccontextmanager
-async def recording() -> AsyncIterator[tuple[Lab, Recorder]]:
-    async with open_api(seed=1) as lab:
-        recorder = Recorder(Api.at(lab.url), "crier-test", host="n1", clock=lambda: 1_700_000_000.0)
+async def recording() -> AsyncIterator[tuple[Embedded, Recorder]]:
+    async with open_embedded() as lab:
+        recorder = Recorder(lab.connect(), "crier-test", host="n1", clock=lambda: 1_700_000_000.0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(recorder.run)
             yield lab, recorder
             nursery.cancel_scope.cancel()
 
 
-async def sent(lab: Lab, count: int) -> list[dict[str, Any]]:
+async def sent(lab: Embedded, count: int) -> list[dict[str, Any]]:
     """Wait until the sum of the events' counts in the API is `count`, and return the events."""
-    api = Api.at(lab.url)
-    with trio.fail_after(60):
-        while True:
-            found = [
-                msgspec.json.decode(item)
-                async for page in api.list_pages(EVENTS, namespace="default")
-                for item in page.items
-            ]
-            if sum(event["count"] for event in found) >= count:
-                return found
+
+    async def listed() -> list[dict[str, Any]]:
+        pages = lab.connect().list_pages(EVENTS, namespace="default")
+        return [msgspec.json.decode(item) async for page in pages for item in page.items]
+
+    return await until(listed, lambda found: sum(event["count"] for event in found) == count)
 
 
+@on_virtual_clock
 async def test_all_fields_of_an_event() -> None:
     async with recording() as (lab, recorder):
         recorder.record(ABOUT, "Warning", "AllocationFailed", "no available IPs")
@@ -132,6 +130,7 @@ async def test_all_fields_of_an_event() -> None:
         assert found["firstTimestamp"] == found["lastTimestamp"] == "2023-11-14T22:13:20Z"
 
 
+@on_virtual_clock
 async def test_a_repeated_event_about_a_node_is_counted() -> None:
     """A Node has no namespace, but its events have one."""
     async with recording() as (lab, recorder):
@@ -141,18 +140,20 @@ async def test_a_repeated_event_about_a_node_is_counted() -> None:
         assert (found["count"], recorder.dropped) == (3, 0)
 
 
+@on_virtual_clock
 async def test_a_deleted_event_is_created_again() -> None:
     async with recording() as (lab, recorder):
         for _ in range(3):
             recorder.record(ABOUT, "Normal", "R", "again")
         (found,) = await sent(lab, 3)
         assert found["count"] == 3
-        await Api.at(lab.url).delete(EVENTS, found["metadata"]["name"], namespace="default")
+        await lab.connect().delete(EVENTS, found["metadata"]["name"], namespace="default")
         recorder.record(ABOUT, "Normal", "R", "again")
         (found,) = await sent(lab, 1)
         assert found["count"] == 1
 
 
+@on_virtual_clock
 async def test_an_outage_delays_events_and_a_refused_event_is_dropped() -> None:
     async with recording() as (lab, recorder):
         lab.faults.set(FaultRule(verb="create", resource="events", status=503, times=2))
@@ -166,9 +167,10 @@ async def test_an_outage_delays_events_and_a_refused_event_is_dropped() -> None:
         assert recorder.dropped == 1
 
 
+@on_virtual_clock
 async def test_the_queue_is_bounded_and_keeps_the_newest() -> None:
-    async with open_api(seed=1) as lab:
-        recorder = Recorder(Api.at(lab.url), "crier-test")
+    async with open_embedded() as lab:
+        recorder = Recorder(lab.connect(), "crier-test")
         for number in range(MAX_QUEUED + 10):
             about = Reference("v1", "Service", "default", f"s{number}", f"u{number}")
             recorder.record(about, "Normal", "R", str(number))

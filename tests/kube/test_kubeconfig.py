@@ -19,6 +19,7 @@ from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.kubeconfig_files import Files
 from crier.kube.transport import Transport, find_access
 from tests.kube.test_client import authority_and_key, service_account
+from tests.waiting import PATIENCE
 
 SECRET = "NOT-A-REAL-TOKEN"
 
@@ -95,7 +96,7 @@ def test_impersonation(home: Path) -> None:
     with serve() as (url, requests):
         found = find_access("config")
         found.host = url
-        Transport(found).request("GET", "/version", timeout=20)
+        Transport(found).request("GET", "/version", timeout=PATIENCE)
     sent = [(name, value) for name, value in requests[0] if name.startswith("Impersonate")]
     assert sent == [
         ("Impersonate-User", "jürgen".encode().decode("latin-1")),
@@ -204,7 +205,7 @@ def test_a_proxy_is_not_used_for_this_machine(home: Path, monkeypatch: pytest.Mo
         config = kubeconfig()
         config["clusters"][0]["cluster"]["server"] = url
         (home / "config").write_text(yaml.safe_dump(config))
-        Transport(find_access("config")).request("GET", "/version", timeout=20)
+        Transport(find_access("config")).request("GET", "/version", timeout=PATIENCE)
         assert len(requests) == 1
 
 
@@ -219,6 +220,6 @@ def test_running_pods_accept_a_new_certificate_authority(tmp_path: Path) -> None
         pod = PodAccess({access.SERVICE_HOST: "127.0.0.1", access.SERVICE_PORT: port}, tmp_path)
         transport = Transport(pod)
         with pytest.raises(Unavailable, match="certificate"):
-            transport.request("GET", "/version", timeout=20)
+            transport.request("GET", "/version", timeout=PATIENCE)
         (tmp_path / "ca.crt").write_bytes(certificate)
-        assert transport.request("GET", "/version", timeout=20) == b"{}"
+        assert transport.request("GET", "/version", timeout=PATIENCE) == b"{}"

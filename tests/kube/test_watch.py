@@ -3,7 +3,6 @@ from __future__ import annotations
 import functools
 import random
 import threading
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -26,10 +25,12 @@ from crier.kube.resources import NAMESPACES, SERVICES
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import MAX_DELETED, Mirror, watch
 from crier.kube.watch_events import Change, EventDecoder, version_number
-from crier.ops.backoff import FIRST, backoff
-from lab.api import FaultRule, Faults, open_api
-
-PATIENCE = 60.0
+from crier.ops.backoff import backoff
+from crier.ops.clock import monotonic
+from lab.api import FaultRule, Faults
+from tests.virtual import on_virtual_clock
+from tests.virtual.api import open_embedded
+from tests.waiting import PATIENCE, until
 
 
 @dataclass
@@ -40,20 +41,12 @@ class Seen:
     faults: Faults
     mirror: Mirror[Namespace] = field(default_factory=lambda: Mirror(Namespace.decode, keep_changes=True))
     states: list[frozenset[str]] = field(default_factory=list)
-    _news: trio.Event = field(default_factory=trio.Event)
 
     def changed(self) -> None:
         self.states.append(frozenset(self.mirror.objects))
-        self._news.set()
-        self._news = trio.Event()
 
-    async def news(self) -> None:
-        await self._news.wait()
-
-    async def until(self, *names: str, present: bool = True) -> None:
-        with trio.fail_after(PATIENCE):
-            while not all((name in self.mirror.objects) is present for name in names):
-                await self._news.wait()
+    async def has(self, *names: str) -> None:
+        await until(lambda: set(self.mirror.objects), lambda keys: keys >= set(names))
 
     async def make(self, name: str, **labels: str) -> None:
         body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
@@ -62,8 +55,8 @@ class Seen:
 
 @asynccontextmanager
 async def open_seen(mirror: Mirror[Namespace] | None = None, **options: Any) -> AsyncIterator[Seen]:
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults, mirror or Mirror(Namespace.decode, keep_changes=True))
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults, mirror or Mirror(Namespace.decode, keep_changes=True))
         async with trio.open_nursery() as nursery:
             start = functools.partial(watch, **options)
             await nursery.start(start, seen.api, NAMESPACES, seen.mirror, seen.changed)
@@ -73,28 +66,27 @@ async def open_seen(mirror: Mirror[Namespace] | None = None, **options: Any) -> 
 
 
 async def test_list_then_watch() -> None:
-    began = time.monotonic()
+    began = monotonic()
     async with open_seen() as seen:
         assert seen.mirror.synced
         assert {"default", "kube-system"} <= seen.mirror.objects.keys()
         assert len(seen.states) == 1, "one call for the whole first list"
         await seen.make("new")
-        await seen.until("new")
+        await seen.has("new")
         await seen.api.patch(NAMESPACES, "new", {"metadata": {"labels": {"a": "b"}}})
-        with trio.fail_after(PATIENCE):
-            while seen.mirror.objects["new"].labels.get("a") != "b":
-                await seen._news.wait()
+        await until(lambda: seen.mirror.objects["new"].labels.get("a") == "b")
         await seen.api.delete(NAMESPACES, "new")
-        await seen.until("new", present=False)
+        await until(lambda: "new" not in seen.mirror.objects)
         news = seen.mirror.take_change_times()
         assert {"new", "default"} <= news.keys()
-        assert all(began <= received_at <= time.monotonic() for received_at in news.values())
+        assert all(began <= received_at <= monotonic() for received_at in news.values())
         assert seen.mirror.take_changes() == set()
 
 
+@on_virtual_clock
 async def test_a_list_of_many_pages() -> None:
-    async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
+    async with open_embedded() as lab:
+        api = lab.connect()
         for number in range(23):
             await api.create(
                 NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": f"n{number:02}"}}
@@ -106,11 +98,12 @@ async def test_a_list_of_many_pages() -> None:
         api.close()
 
 
+@on_virtual_clock
 async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """500 objects of 1.5 MiB would not fit into memory, and every user can create them."""
     monkeypatch.setattr(pages, "MAX_PAGE", 20_000)
-    async with open_api(seed=1) as lab:
-        api = Api.at(lab.url)
+    async with open_embedded() as lab:
+        api = lab.connect()
         for number in range(40):
             metadata = {"name": f"n{number:02}", "labels": {"x": "y" * (9000 if number < 10 else 1)}}
             await api.create(NAMESPACES, {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
@@ -126,35 +119,33 @@ async def test_a_list_of_large_objects_has_small_pages(monkeypatch: pytest.Monke
         api.close()
 
 
+@on_virtual_clock
 async def test_labels_are_read_when_a_selector_needs_them() -> None:
     labels = SelectedLabels()
     async with open_seen(mirror=labels.mirror(Namespace.decode_selected, keep_changes=True)) as seen:
         await seen.make("a", team="blue", zone="x")
-        await seen.until("a")
+        await seen.has("a")
         assert labels.need([])
         assert dict(seen.mirror.objects["a"].labels) == {}
         seen.mirror.take_changes()
         assert not labels.need(["team"]), "the objects must be read first"
-        with trio.fail_after(PATIENCE):
-            while not labels.need(["team"]):
-                await seen.news()
+        await until(lambda: labels.need(["team"]))
         assert dict(seen.mirror.objects["a"].labels) == {"team": "blue"}
         assert seen.mirror.take_changes() == {"a"}
         await seen.make("b", team="red", zone="x")
-        await seen.until("b")
+        await seen.has("b")
         assert dict(seen.mirror.objects["b"].labels) == {"team": "red"}
         assert not labels.need(["color"])
-        with trio.fail_after(PATIENCE):
-            while not labels.need(["color"]):  # also a label that no object has
-                await seen.news()
+        await until(lambda: labels.need(["color"]))
 
 
+@on_virtual_clock
 async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
     """The local copy is compared with the new list.  So no object disappears for a moment."""
     async with open_seen() as seen:
         await seen.make("a")
         await seen.make("b")
-        await seen.until("a", "b")
+        await seen.has("a", "b")
         seen.states.clear()
         seen.faults.set(FaultRule(verb="watch", status=503))  # while there is no watch
         seen.faults.drop_watches()
@@ -162,8 +153,8 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
         await seen.make("c")
         seen.faults.forget_history()
         seen.faults.set()
-        await seen.until("c")
-        await seen.until("a", present=False)
+        await seen.has("c")
+        await until(lambda: "a" not in seen.mirror.objects)
         assert all("b" in state and "default" in state for state in seen.states)
         assert seen.mirror.synced
         assert seen.faults.counted["list namespaces"] >= 2
@@ -174,7 +165,7 @@ async def test_a_broken_watch_continues_from_its_version() -> None:
         for number in range(5):
             seen.faults.drop_watches()
             await seen.make(f"n{number}")
-        await seen.until(*(f"n{number}" for number in range(5)))
+        await seen.has(*(f"n{number}" for number in range(5)))
         assert seen.faults.counted["list namespaces"] == 1, "nothing was listed again"
 
 
@@ -182,17 +173,18 @@ async def test_a_restarted_watch_has_a_new_connection_and_misses_nothing() -> No
     async with open_seen() as seen:
         for number in range(5):
             await seen.make(f"n{number}")
-            await seen.until(f"n{number}")
+            await seen.has(f"n{number}")
             seen.api.restart_watches()
         await seen.make("last")
-        await seen.until("last")
+        await seen.has("last")
         assert seen.faults.counted["watch namespaces"] == 6
         assert seen.faults.counted["list namespaces"] == 1, "nothing was listed again"
 
 
+@on_virtual_clock
 async def test_the_api_is_unavailable_at_the_start() -> None:
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults)
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults)
         lab.faults.set(
             FaultRule(verb="list", status=503, times=2), FaultRule(verb="watch", status=500, times=2)
         )
@@ -200,80 +192,71 @@ async def test_the_api_is_unavailable_at_the_start() -> None:
             with trio.fail_after(PATIENCE):
                 await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
             await seen.make("late")
-            await seen.until("late")
+            await seen.has("late")
             nursery.cancel_scope.cancel()
 
 
-async def test_retry_after_is_respected(monkeypatch: pytest.MonkeyPatch) -> None:
-    slept = record_sleep(monkeypatch)
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults)
+@on_virtual_clock
+async def test_retry_after_is_respected() -> None:
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults)
         lab.faults.set(FaultRule(verb="list", status=429, retry_after=7, times=1))
         async with trio.open_nursery() as nursery:
-            await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
+            nursery.start_soon(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
+            await trio.sleep(7)
+            assert lab.faults.counted["list namespaces"] == 1
+            await trio.sleep(1)
+            assert seen.mirror.synced
             nursery.cancel_scope.cancel()
-    assert 7.0 in slept
 
 
-async def test_a_quiet_watch_is_opened_again_without_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+@on_virtual_clock
+async def test_a_quiet_watch_is_opened_again_without_delay() -> None:
     """An API server sends no bookmarks if its etcd sends no progress notifications."""
-    slept = record_sleep(monkeypatch)
-    async with open_seen(max_silence=0.3) as seen:
-        with trio.fail_after(PATIENCE):
-            while seen.faults.counted.get("watch namespaces", 0) < 6:
-                await trio.lowlevel.checkpoint()
+    async with open_seen(max_silence=10.0) as seen:
+        await trio.sleep(201)
+        assert seen.faults.counted["watch namespaces"] == 21
         await seen.make("still-here")
-        await seen.until("still-here")
+        await seen.has("still-here")
         assert seen.faults.counted["list namespaces"] == 1
-    assert max(slept, default=0.0) <= FIRST
 
 
-async def test_connections_that_a_proxy_ends_never_add_up_to_a_long_delay(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_real_connection_without_data_is_opened_again() -> None:
+    async with open_seen(max_silence=0.05) as seen:
+        await until(lambda: seen.faults.counted.get("watch namespaces", 0) >= 3)
+        await seen.make("still-here")
+        await seen.has("still-here")
+        assert seen.faults.counted["list namespaces"] == 1
+
+
+@on_virtual_clock
+async def test_connections_that_a_proxy_ends_never_add_up_to_a_long_delay() -> None:
     """A watch that was open for a while counts as a success, even if it has received no event."""
-    slept = record_sleep(monkeypatch)
-    monkeypatch.setattr("crier.kube.watch._SHORT_WATCH", 0.0)
     async with open_seen() as seen:
         for number in range(1, 12):
-            with trio.fail_after(PATIENCE):
-                while seen.faults.counted.get("watch namespaces", 0) < number or not seen.mirror.connected:
-                    await trio.lowlevel.checkpoint()
+            await trio.sleep(2)
+            assert (seen.mirror.connected, seen.faults.counted["watch namespaces"]) == (True, number)
             seen.faults.drop_watches()
-    assert max(slept) <= FIRST
-
-
-def record_sleep(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Replace `trio.sleep` by a function that returns at once, and return the list of its arguments."""
-    slept: list[float] = []
-
-    async def sleep(seconds: float) -> None:
-        slept.append(seconds)
-        await trio.lowlevel.checkpoint()
-
-    monkeypatch.setattr(trio, "sleep", sleep)
-    return slept
 
 
 async def test_a_watch_is_cancelled_at_once() -> None:
     """The watch's thread also ends, although it waits for data."""
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults)
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults)
         async with trio.open_nursery() as nursery:
             await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
             await seen.make("a")
-            await seen.until("a")
+            await seen.has("a")
             assert is_watching()
             nursery.cancel_scope.cancel()
-        with trio.fail_after(PATIENCE):
-            while is_watching():
-                await trio.lowlevel.checkpoint()
+        await until(lambda: not is_watching())
 
 
 def is_watching() -> bool:
     return any(thread.name == "watch namespaces" for thread in threading.enumerate())
 
 
+@on_virtual_clock
 async def test_a_malformed_object_keeps_its_last_good_state() -> None:
     def decode(data: bytes) -> Namespace:
         found = Namespace.decode(data)
@@ -281,28 +264,25 @@ async def test_a_malformed_object_keeps_its_last_good_state() -> None:
             raise DecodeError("it is bad")
         return found
 
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults, Mirror(decode, keep_changes=True))
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults, Mirror(decode, keep_changes=True))
         async with trio.open_nursery() as nursery:
             await nursery.start(watch, seen.api, NAMESPACES, seen.mirror, seen.changed)
             await seen.make("x", good="yes")
-            await seen.until("x")
+            await seen.has("x")
             await seen.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": "yes"}}})
-            with trio.fail_after(PATIENCE):
-                while "x" not in seen.mirror.errors:
-                    await seen._news.wait()
+            await until(lambda: "x" in seen.mirror.errors)
             assert seen.mirror.objects["x"].labels["good"] == "yes"
             assert dict(seen.mirror.errors) == {"x": "it is bad"}
             await seen.api.patch(NAMESPACES, "x", {"metadata": {"labels": {"bad": None}}})
-            with trio.fail_after(PATIENCE):
-                while seen.mirror.errors:
-                    await seen._news.wait()
+            await until(lambda: not seen.mirror.errors)
             nursery.cancel_scope.cancel()
 
 
+@on_virtual_clock
 async def test_selectors_reach_the_api() -> None:
-    async with open_api(seed=1) as lab:
-        seen = Seen(Api.at(lab.url), lab.faults)
+    async with open_embedded() as lab:
+        seen = Seen(lab.connect(), lab.faults)
         await seen.make("in", pick="me")
         await seen.make("out")
         async with trio.open_nursery() as nursery:
@@ -317,7 +297,7 @@ async def test_selectors_reach_the_api() -> None:
             await nursery.start(start)
             assert seen.mirror.objects.keys() == {"in"}
             await seen.make("too", pick="me")
-            await seen.until("too")
+            await seen.has("too")
             assert seen.mirror.objects.keys() == {"in", "too"}
             nursery.cancel_scope.cancel()
 
@@ -461,9 +441,10 @@ def test_backoff_doubles_up_to_its_limit() -> None:
         assert len(set(waits)) > 100
 
 
+@on_virtual_clock
 async def test_keys_contain_the_namespace() -> None:
-    async with open_api(seed=1) as lab:
-        api, mirror = Api.at(lab.url), Mirror(Service.decode)
+    async with open_embedded() as lab:
+        api, mirror = lab.connect(), Mirror(Service.decode)
         async with trio.open_nursery() as nursery:
             await nursery.start(watch, api, SERVICES, mirror, lambda: None)
             assert "default/kubernetes" in mirror.objects

@@ -1,23 +1,21 @@
 """Opens members on loopback addresses, for tests with real sockets."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
-import anyio
-
 from memberlist import Config, Event, Member, Reachable, Refuted, Silent, Suspected, Unreachable
 from tests.memberlist.drivers import open_member
+from tests.waiting import PATIENCE, until
 
-PATIENCE = 60.0
-"""Longest wait for an event in seconds.  Usually it comes within a second."""
 DELAYS = (Silent, Unreachable, Reachable, Suspected, Refuted)
 """Events that can come at any time: a busy machine delays a member's answer, or a member is closing."""
 
 
 def config(name: str, host: str = "127.0.0.1", port: int = 0, **settings: Any) -> Config:
-    # a slow machine may need more than the one second of this profile
-    return Config.local(name=name, bind=(host, port), **{"watch": True, "tcp_timeout": PATIENCE, **settings})
+    """Return settings with which no pause of the machine ends a connection, or makes a member dead."""
+    patient = {"watch": True, "tcp_timeout": PATIENCE, "suspicion_mult": int(PATIENCE)}
+    return Config.local(name=name, bind=(host, port), **{**patient, **settings})
 
 
 def at(member: Member) -> str:
@@ -36,15 +34,6 @@ async def next_event(events: AsyncIterator[Event]) -> Event:
     return event
 
 
-async def until(member: Member, condition: Callable[[], bool]) -> None:
-    """Wait until the condition is true.  Check it after each event."""
-    events = member.events()
-    with anyio.fail_after(PATIENCE):
-        while not condition():
-            await anext(events)
-    events.close()
-
-
 @asynccontextmanager
 async def cluster(*members: str, **settings: Any) -> AsyncIterator[list[Member]]:
     async with AsyncExitStack() as stack:
@@ -52,5 +41,5 @@ async def cluster(*members: str, **settings: Any) -> AsyncIterator[list[Member]]
         for member in opened[1:]:
             await member.join([at(opened[0])])
         for member in opened:
-            await until(member, lambda member=member: len(names(member)) == len(opened))  # type: ignore[misc]
+            await until(lambda member=member: len(names(member)) == len(opened))  # type: ignore[misc]
         yield opened

@@ -10,7 +10,8 @@ from memberlist.config import Address
 from memberlist.connections import Connections
 from memberlist.wire.messages import Ack, Ping, StreamMessage
 from memberlist.wire.packet import Wire
-from tests.memberlist.local_members import PATIENCE, config
+from tests.memberlist.local_members import config
+from tests.waiting import PATIENCE
 
 
 def answer(message: StreamMessage) -> StreamMessage:

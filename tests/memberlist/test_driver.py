@@ -34,7 +34,8 @@ from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.messages import StreamMessage, User
 from memberlist.wire.packet import MAX_PAYLOAD
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import DELAYS, PATIENCE, at, cluster, config, names, next_event, until
+from tests.memberlist.local_members import DELAYS, at, cluster, config, names, next_event
+from tests.waiting import PATIENCE, eventually, until
 
 # ------------------------------------------------------------------------------------------- joining
 
@@ -56,9 +57,11 @@ from tests.memberlist.local_members import DELAYS, PATIENCE, at, cluster, config
 @with_drivers()
 async def test_members_find_one_another(settings: dict[str, Any]) -> None:
     async with cluster("a", "b", "c", **settings) as members:
-        for member in members:
-            assert names(member) == ["a", "b", "c"]
-            assert all(node.reachable and node.state is State.ALIVE for node in member.members())
+        async for attempt in eventually():
+            with attempt:
+                for member in members:
+                    assert names(member) == ["a", "b", "c"]
+                    assert all(node.reachable and node.state is State.ALIVE for node in member.members())
         assert {member.statistics().packets_dropped for member in members} == {0}
 
 
@@ -196,7 +199,7 @@ async def test_cancelled_calls_leave_the_cluster_consistent(call: str) -> None:
                 await calls[call]()
         remaining = ["b", "c"] if call == "leave" else ["a", "b", "c"]
         for member in (b, c):
-            await until(member, lambda member=member: names(member) == remaining)  # type: ignore[misc]
+            await until(lambda member=member: names(member) == remaining)  # type: ignore[misc]
         assert await b.ping("c", PATIENCE) > 0
         assert await a.ping("b", PATIENCE) > 0, "a member that has left still answers"
 
@@ -223,9 +226,9 @@ async def test_a_silent_member_is_unreachable_to_the_others() -> None:
     async with cluster("a", "b") as (a, b):
         async with open_member(config("c")) as c:
             await c.join([at(a)])
-            await until(b, lambda: len(names(b)) == 3)
-        await until(a, lambda: not {n.name: n.reachable for n in a.members()}.get("c", False))
-        await until(b, lambda: not {n.name: n.reachable for n in b.members()}.get("c", False))
+            await until(lambda: len(names(b)) == 3)
+        await until(lambda: not {n.name: n.reachable for n in a.members()}.get("c", False))
+        await until(lambda: not {n.name: n.reachable for n in b.members()}.get("c", False))
 
 
 @with_drivers()
@@ -233,7 +236,7 @@ async def test_a_leave_is_reported_as_one() -> None:
     async with cluster("a", "b") as (a, b):
         with anyio.fail_after(PATIENCE):
             await b.leave(timeout=PATIENCE)
-        await until(a, lambda: names(a) == ["a"])
+        await until(lambda: names(a) == ["a"])
         assert {node.name: node.state for node in a.nodes()} == {"a": State.ALIVE, "b": State.LEFT}
         assert names(b) == ["a"]
         with pytest.raises(JoinError, match="open a new one to return"):
@@ -247,6 +250,8 @@ async def test_a_leave_that_is_not_gossiped_times_out() -> None:
             await b.leave(timeout=0.01)
 
 
+@pytest.mark.system  # the real time is its subject
+@pytest.mark.alone
 @with_drivers("trio", "asyncio")
 async def test_a_blocked_event_loop_causes_no_suspicion() -> None:
     async with cluster("a", "b", "c") as members:
@@ -441,12 +446,12 @@ async def test_observers_are_called_at_once_and_their_errors_are_logged(
         a.observe(broken)
         stop = a.observe(seen.append)
         await b.join([at(a)])
-        await until(a, lambda: len(names(a)) == 2)
+        await until(lambda: len(names(a)) == 2)
         assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
         stop()
         stop()
         await b.leave(timeout=PATIENCE)
-        await until(a, lambda: len(names(a)) == 1)
+        await until(lambda: len(names(a)) == 1)
         assert [type(event) for event in seen if not isinstance(event, DELAYS)] == [Joined]
     assert "observer_failed" in caplog.messages
     assert Left not in [type(event) for event in seen]
@@ -474,7 +479,7 @@ async def test_an_unanswered_ping_is_a_timeout() -> None:
     async with open_member(config("a", probe_interval=0)) as a:
         async with open_member(config("b")) as b:
             await b.join([at(a)])
-            await until(a, lambda: names(a) == ["a", "b"])
+            await until(lambda: names(a) == ["a", "b"])
             place = b.address
         with pytest.raises(
             Timeout, match=rf"^b \({place[0]} port {place[1]}\): no answer to a ping in 0.05 s"
@@ -489,22 +494,21 @@ async def test_an_unanswered_ping_is_a_timeout() -> None:
 @with_drivers()
 async def test_statistics_count_what_happens() -> None:
     async with cluster("a", "b", probe_interval=0.05, probe_timeout=0.05) as (a, _):
-        with anyio.fail_after(PATIENCE):
-            # There is no event for an answered probe or a new assignment.
-            while not ((now := a.statistics()).rtts and now.watched):  # noqa: ASYNC110
-                await anyio.sleep(0.01)
-        assert now.members == 2
-        assert set(now.rtts) == {"b"}
-        assert now.watched == {"b": False}
-        assert not now.isolated
-        assert 0 < now.rtts["b"] < PATIENCE
-        assert now.probes >= 1
-        assert now.probes_failed <= now.probes
-        assert now.packets_received >= 1
-        assert now.packets_sent >= 1
-        assert now.packets_dropped == 0
-        assert now.messages["Ack"] >= 1
-        assert sum(now.messages.values()) >= now.packets_received
+        async for attempt in eventually():
+            with attempt:
+                now = a.statistics()
+                assert now.members == 2
+                assert set(now.rtts) == {"b"}
+                assert now.watched == {"b": False}
+                assert not now.isolated
+                assert 0 < now.rtts["b"] < PATIENCE
+                assert now.probes >= 1
+                assert now.probes_failed <= now.probes
+                assert now.packets_received >= 1
+                assert now.packets_sent >= 1
+                assert now.packets_dropped == 0
+                assert now.messages["Ack"] >= 1
+                assert sum(now.messages.values()) >= now.packets_received
 
 
 @with_drivers()

@@ -12,8 +12,7 @@ import trio.testing
 from memberlist import host_pings
 from memberlist.host_monitor import HostReport, HostState
 from memberlist.host_pings import HostPings
-
-PATIENCE = 60.0
+from tests.waiting import PATIENCE
 
 
 class Reports:

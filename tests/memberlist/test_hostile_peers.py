@@ -20,7 +20,8 @@ from memberlist.wire import stream
 from memberlist.wire.messages import Ack, Ping, PushPull
 from memberlist.wire.packet import Wire
 from tests.memberlist.drivers import open_member, with_drivers
-from tests.memberlist.local_members import PATIENCE, at, cluster, config, names, next_event, until
+from tests.memberlist.local_members import at, cluster, config, names, next_event
+from tests.waiting import PATIENCE, until
 
 
 @with_drivers("trio", "asyncio")
@@ -36,7 +37,7 @@ async def test_invalid_packets_are_counted() -> None:
         with anyio.fail_after(PATIENCE):
             assert await next_event(inbox) == UserMessage(b"still there?")
         assert a.statistics().packets_dropped > 0
-        await until(b, lambda: [node.reachable for node in b.members()] == [True, True])
+        await until(lambda: [node.reachable for node in b.members()] == [True, True])
 
 
 @with_drivers("trio", "asyncio")

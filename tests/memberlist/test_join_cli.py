@@ -7,7 +7,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,9 +19,9 @@ from memberlist.cli.join import describe, printable, show
 from memberlist.cli.options import parse_address
 from memberlist.errors import ConfigError
 from tests.places import loopback_network
+from tests.waiting import PATIENCE, eventually
 
 PORT = 17460
-PATIENCE = 60
 NODE = Node("n", "10.0.0.1", 7946, State.ALIVE, True, 3, b"\x01", 0.0)
 
 
@@ -97,12 +96,11 @@ def test_members_meet_crash_and_leave(tmp_path: Path, capsys: pytest.CaptureFixt
             True,
         )
         third.until("join", "b")
-        listed: list[str] = []
-        deadline = time.monotonic() + PATIENCE
-        while listed != ["a", "b", "c"]:  # c may know b before a knows c
-            assert time.monotonic() < deadline, listed
-            assert main(["members", a, "--json", *common]) == 0
-            listed = [json.loads(line)["name"] for line in capsys.readouterr().out.splitlines()]
+        for attempt in eventually():  # c may know b before a knows c
+            with attempt:
+                assert main(["members", a, "--json", *common]) == 0
+                lines = capsys.readouterr().out.splitlines()
+                assert [json.loads(line)["name"] for line in lines] == ["a", "b", "c"]
         assert main(["members", a]) == 1, "without the secret"
         assert "memberlist members:" in capsys.readouterr().err
         second.popen.kill()

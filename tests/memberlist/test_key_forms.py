@@ -15,7 +15,8 @@ from memberlist.wire.keyring import NONCE_SIZE
 from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
 from memberlist.wire.peer_forms import ALL, DOUBT, FIRST, MAX_PEERS, PeerForms
-from tests.memberlist.local_members import PATIENCE, at, config, names, until
+from tests.memberlist.local_members import at, config, names
+from tests.waiting import PATIENCE, until
 
 SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
 NONCE = bytes(NONCE_SIZE)
@@ -132,7 +133,7 @@ async def test_a_cluster_is_updated_member_by_member_and_back(single: bytes, wat
                 await member.join([at(other) for other in members[-1:]])
                 members.append(member)
             for member in members:
-                await until(member, lambda member=member: names(member) == list("abcd"))  # type: ignore[misc]
+                await until(lambda member=member: names(member) == list("abcd"))  # type: ignore[misc]
             for member in members:
                 for other in members:
                     if other is not member:
@@ -169,4 +170,4 @@ async def test_members_of_both_kinds_reach_each_other_through_one_that_reads_bot
         ]
         await members[1].join([at(members[0]), at(members[2])])
         for member in members:
-            await until(member, lambda member=member: names(member) == list("abc"))  # type: ignore[misc]
+            await until(lambda member=member: names(member) == list("abc"))  # type: ignore[misc]

@@ -9,8 +9,8 @@ import trio
 import trio.testing
 
 from memberlist.poller import Poller, ScopePoller, TimerPoller, poller
+from tests.waiting import PATIENCE
 
-PATIENCE = 60.0
 LONG = 1000.0
 
 

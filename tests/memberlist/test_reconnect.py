@@ -10,8 +10,9 @@ from trio.testing import MockClock
 from memberlist import JoinError, open_member
 from memberlist.config import Address
 from memberlist.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_PAUSE, Reconnector, choose
-from tests.memberlist.local_members import PATIENCE, at, config, names, until
+from tests.memberlist.local_members import at, config, names
 from tests.places import free_port
+from tests.waiting import PATIENCE, until
 
 
 class Cluster:
@@ -106,7 +107,7 @@ async def test_a_seed_that_starts_late_is_joined() -> None:
         with pytest.raises(JoinError):
             await a.join([f"127.0.0.1:{port}"])
         async with open_member(config("late", port=port)):
-            await until(a, lambda: names(a) == ["a", "late"])
+            await until(lambda: names(a) == ["a", "late"])
 
 
 async def test_silent_seeds_do_not_delay_a_live_one() -> None:
@@ -118,7 +119,7 @@ async def test_silent_seeds_do_not_delay_a_live_one() -> None:
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(a.join, [*mute, at(b)])
-            await until(a, lambda: names(a) == ["a", "b"])
+            await until(lambda: names(a) == ["a", "b"])
             nursery.cancel_scope.cancel()
 
 

@@ -14,6 +14,10 @@ from hypothesis import strategies as st
 
 from crier.ops import http
 from crier.ops.http import Guard, Handler, Queried, Request, Response
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import PATIENCE, eventually
+
+pytestmark = on_steady_clock
 
 
 def fail() -> Response:
@@ -132,14 +136,9 @@ async def test_a_client_that_reads_nothing_is_disconnected(nursery: trio.Nursery
     async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
         silent.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
         await silent.send_all(get("/big"))
-        with trio.fail_after(60):
-            gone = False
-            while not gone:
-                try:
-                    await silent.send_all(get("/healthz"))
-                except trio.BrokenResourceError:
-                    gone = True
-                await trio.sleep(0.01)
+        async for attempt in eventually(pytest.fail.Exception):
+            with attempt, pytest.raises(trio.BrokenResourceError):
+                await silent.send_all(get("/healthz"))
     assert (await ask(port, get("/healthz"))).endswith(b"ok")
 
 
@@ -154,7 +153,7 @@ async def test_a_slow_request_is_disconnected(nursery: trio.Nursery) -> None:
     port = await serving(nursery, timeout=0.05)
     async with await trio.open_tcp_stream("127.0.0.1", port) as slow:
         await slow.send_all(b"GET /heal")
-        with trio.fail_after(60):
+        with trio.fail_after(PATIENCE):
             assert await slow.receive_some(100) == b""
 
 
@@ -164,7 +163,7 @@ async def test_idle_connections_cannot_shut_out_others(
     monkeypatch.setattr(http, "MAX_CONNECTIONS", 5)
     port = await serving(nursery)
     silent = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(20)]
-    with trio.fail_after(60):
+    with trio.fail_after(PATIENCE):
         for _ in range(10):
             assert (await ask(port, get("/healthz"))).endswith(b"ok")
     for each in silent:
@@ -182,7 +181,7 @@ async def test_one_client_cannot_shut_out_another(nursery: trio.Nursery, request
         stream = await trio.open_tcp_stream("127.0.0.1", port, local_address="127.0.0.2")
         await stream.send_all(request_)
         flood.append(stream)
-    with trio.fail_after(60):
+    with trio.fail_after(PATIENCE):
         assert (await ask(port, get("/healthz"))).endswith(b"ok")
     for stream in flood:
         await trio.aclose_forcefully(stream)
@@ -195,7 +194,7 @@ async def test_the_client_with_the_most_connections_loses_one(
     port = await serving(nursery)
     kubelet = await trio.open_tcp_stream("127.0.0.1", port)
     flood = [await trio.open_tcp_stream("127.0.0.1", port, local_address="127.0.0.2") for _ in range(20)]
-    with trio.fail_after(60):
+    with trio.fail_after(PATIENCE):
         assert await flood[0].receive_some(1) == b""
         await kubelet.send_all(get("/healthz"))
         assert (await kubelet.receive_some(1000)).endswith(b"ok")
@@ -211,7 +210,7 @@ async def test_new_connections_of_one_client_are_limited(
     port = await serving(nursery)
     assert [(await ask(port, get("/healthz")))[-2:] for _ in range(2)] == [b"ok", b"ok"]
     stream = await trio.open_tcp_stream("127.0.0.1", port)
-    with trio.fail_after(60):
+    with trio.fail_after(PATIENCE):
         assert await stream.receive_some() == b""
     await stream.aclose()
     other = await trio.open_tcp_stream("127.0.0.1", port, local_address="127.0.0.2")

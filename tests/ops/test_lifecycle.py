@@ -7,6 +7,7 @@ import pytest
 import trio
 
 from crier.ops.lifecycle import stop_on_signal
+from tests.waiting import PATIENCE
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT])
@@ -21,7 +22,7 @@ async def test_stop_signals(number: signal.Signals) -> None:
     async with trio.open_nursery() as nursery:
         await nursery.start(stop_on_signal, stop)
         os.kill(os.getpid(), number)
-        with trio.fail_after(60):
+        with trio.fail_after(PATIENCE):
             await stopped.wait()
         nursery.cancel_scope.cancel()
     assert received == [number]

@@ -24,6 +24,10 @@ from crier.ops.http import Request, Response
 from crier.ops.metrics_server import Reviewer
 from crier.ops.tls import _SUITES, BadTls, Tls
 from tests.places import free_port
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import eventually, until
+
+pytestmark = on_steady_clock
 
 ROUTES = {"/metrics": lambda: Response.text("a 1\n")}
 
@@ -180,10 +184,7 @@ async def test_a_changed_certificate_is_loaded(
     _, before = await fetch(port, "good", ssl.TLSVersion.TLSv1_2)
     (tmp_path / "tls.crt").write_text("half written")
     put(tmp_path, "two")
-    with trio.fail_after(60):
-        after = before
-        while after == before:
-            _, after = await fetch(port, "good")
+    await until(lambda: fetch(port, "good"), lambda answer: answer[1] != before)
 
 
 async def test_the_plain_port_serves_only_metrics(nursery: trio.Nursery) -> None:
@@ -194,19 +195,14 @@ async def test_the_plain_port_serves_only_metrics(nursery: trio.Nursery) -> None
     nursery.start_soon(metrics_server.serve_metrics, routes, settings, "node", FakeApi())
 
     async def get(path: str) -> bytes:
-        while True:
-            try:
-                stream = await trio.open_tcp_stream("127.0.0.1", port)
-            except OSError:  # it does not listen yet
-                await trio.sleep(0.01)
-                continue
-            async with stream:
-                await stream.send_all(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
-                return b"".join([chunk async for chunk in stream])
+        async with await trio.open_tcp_stream("127.0.0.1", port) as stream:
+            await stream.send_all(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+            return b"".join([chunk async for chunk in stream])
 
-    with trio.fail_after(60):
-        assert (await get("/metrics")).endswith(b"\r\n\r\na 1\n")
-        assert b" 404 " in await get("/status")
+    async for attempt in eventually(OSError):  # until it listens
+        with attempt:
+            assert (await get("/metrics")).endswith(b"\r\n\r\na 1\n")
+    assert b" 404 " in await get("/status")
 
 
 @pytest.mark.parametrize(

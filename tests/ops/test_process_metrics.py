@@ -1,9 +1,8 @@
 from __future__ import annotations
 
+import gc
 import os
 import time
-
-import pytest
 
 from crier.ops.metrics import Registry
 from crier.ops.process_metrics import families
@@ -16,12 +15,13 @@ def values(*given: object) -> dict[str, float]:
 
 
 def test_metrics_of_this_process() -> None:
-    found = values()
+    gc.collect()  # otherwise it may close the files of other tests in between
+    before, found, after = sum(os.times()[:2]), values(), sum(os.times()[:2])
     assert set(found) == {
         "process_cpu_seconds_total", "process_resident_memory_bytes", "process_virtual_memory_bytes",
         "process_start_time_seconds", "process_open_fds",
     }  # fmt: skip
-    assert found["process_cpu_seconds_total"] == pytest.approx(sum(os.times()[:2]), abs=0.2)
+    assert before - 0.02 <= found["process_cpu_seconds_total"] <= after + 0.02
     assert 5_000_000 < found["process_resident_memory_bytes"] < found["process_virtual_memory_bytes"]
     assert 0 < time.time() - found["process_start_time_seconds"] < 86_400
     with open("/dev/null", "rb"):

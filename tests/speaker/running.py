@@ -8,7 +8,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
@@ -17,22 +17,12 @@ import msgspec
 
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneMessage, VipChanges, VipStatuses
 from tests.speaker.lan import Station
+from tests.waiting import PATIENCE, wait_until
 
 FAKE_CONTROL_PLANE: Final = Path(__file__).with_name("fake_controlplane.py")
 
-PATIENCE: Final = 60.0
-"""Seconds until a test fails, because a busy machine may be slow."""
 
 KEY: Final = "K6Yl0q5mWb2s1l9RkQ3u7A"
-
-
-def until(what: Callable[[], Any], why: str) -> Any:
-    """Wait until `what` returns a true value, and return this value."""
-    end = time.monotonic() + PATIENCE
-    while not (found := what()):
-        assert time.monotonic() < end, f"never happened: {why}"
-        time.sleep(0.01)
-    return found
 
 
 class DataPlane:
@@ -116,7 +106,7 @@ class DataPlane:
         def all_answered() -> bool:
             return all(self.vip(address)["answering"] for address in addresses)
 
-        until(all_answered, f"{addresses} answered by {self.station.name}")
+        wait_until(all_answered)
 
     def happened(self, what: str) -> list[dict[str, Any]]:
         return [report for report in self.reports(DataPlaneEvent) if report["what"] == what]
@@ -134,7 +124,7 @@ class DataPlane:
                     return pid
             return 0
 
-        found: int = until(find, "a control plane")
+        found: int = wait_until(find)  # a control plane
         return found
 
     def resident(self) -> int:

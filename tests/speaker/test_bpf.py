@@ -17,7 +17,7 @@ from speaker.dataplane.l2 import bpf
 from speaker.dataplane.l2.ethernet import ETH_P_ARP, ETH_P_IPV6
 from speaker.dataplane.l2.layer2 import pack
 from tests.speaker.lan import lan
-from tests.speaker.running import PATIENCE
+from tests.waiting import PATIENCE
 
 OURS4 = ["10.77.0.100", "10.77.0.103", "192.0.2.1", "255.255.255.255"]
 OURS6 = ["2001:db8::1", "fe80::ffff:ffff"]

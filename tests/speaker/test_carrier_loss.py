@@ -14,7 +14,8 @@ from scapy.layers.l2 import ARP, Ether
 
 from speaker.ipc.messages import Members
 from tests.speaker.lan import Station, lan, run
-from tests.speaker.running import PATIENCE, dataplane, until
+from tests.speaker.running import dataplane
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -63,25 +64,25 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             for running in (first, second):
                 running.set_vips(vip, seeds=(a.ipv4, b.ipv4))
             first.until_answering(VIP)
-            until(lambda: second.vip(VIP)["owner"] == "a", "b knows the owner")
+            wait_until(lambda: second.vip(VIP)["owner"] == "a")  # b knows the owner
             already = len(second.happened("took_over"))
             times = []
             for _ in range(5):
                 times.append(outage(client, lambda: plug(a, carrier=False), MACS["b"]))
-                until(lambda: not first.vip(VIP)["answering"], "a is silent")
+                wait_until(lambda: not first.vip(VIP)["answering"])  # a is silent
                 outage(client, lambda: plug(a, carrier=True), MACS["a"])
-                until(lambda: not second.vip(VIP)["answering"], "b has handed over")
+                wait_until(lambda: not second.vip(VIP)["answering"])  # b has handed over
             # events are reported after the take-over
-            until(lambda: len(second.happened("took_over")) >= already + len(times), "b tells of each")
+            wait_until(lambda: len(second.happened("took_over")) >= already + len(times))  # b tells of each
             whys = {one["why"] for one in second.happened("took_over")[already:]}
             assert whys == {"other interfaces work at a"}
             print(f"carrier loss: median {statistics.median(times):.3f} s, worst {max(times):.3f} s")
             a.ip("link", "del", "eth1")
-            until(lambda: second.vip(VIP)["answering"], "b answers when the interface is gone altogether")
+            wait_until(lambda: second.vip(VIP)["answering"])
 
             def members() -> dict[str, dict[str, Any]]:
                 return {member["name"]: member for member in second.reports(Members)[-1]["members"]}
 
-            until(lambda: members()["a"]["unable"] == [7], "b tells of it")
-            until(lambda: members()["a"]["reachable"], "gossip goes on")
+            wait_until(lambda: members()["a"]["unable"] == [7])  # b tells of it
+            wait_until(lambda: members()["a"]["reachable"])  # gossip goes on
             assert not members()["b"]["unable"]

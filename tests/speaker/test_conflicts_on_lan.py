@@ -13,8 +13,9 @@ from scapy.layers.l2 import ARP, Ether
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.ipc.messages import NodeAddresses
 from tests.speaker.lan import Station, lan
-from tests.speaker.running import DataPlane, dataplane, until
+from tests.speaker.running import DataPlane, dataplane
 from tests.speaker.test_dataplane import ALL, V4, V6, arrived, vips, who_has, who_has_v6
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -56,14 +57,14 @@ def test_forged_announcements_of_a_dead_node_do_not_silence_the_owner(tmp_path: 
         for running in (first, second):
             running.set_vips(*vips("a", "b"), seeds=(a.ipv4, b.ipv4))
         first.until_answering(V4, V6)
-        until(lambda: second.vip(V4)["owner"] == "a", "b knows a")
+        wait_until(lambda: second.vip(V4)["owner"] == "a")  # b knows a
         first.process.kill()
         second.until_answering(V4, V6)
         for _ in range(5):
             announce_from(client, a.mac())
             assert who_has(client) == {b.mac()}
             assert who_has_v6(client) == b.mac()
-        until(lambda: len(second.happened("contradicted")) >= 2, "reported for both VIPs")
+        wait_until(lambda: len(second.happened("contradicted")) >= 2)  # reported for both VIPs
         assert not second.happened("handed_over") + second.happened("withdrew"), "it never stopped"
 
 
@@ -71,7 +72,7 @@ def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path:
     with owner(tmp_path, "defend") as (client, a, running):
         a.ip("address", "add", f"{V6}/128", "dev", "lo")
         a.ip("address", "add", f"{V4}/32", "dev", "eth0")
-        until(lambda: not running.vip(V4)["answering"], "the data plane stops")
+        wait_until(lambda: not running.vip(V4)["answering"])  # the data plane stops
         assert who_has(client) == {a.mac()}, "the kernel answers"
         reported = running.reports(NodeAddresses)[-1]["addresses"]
         assert {(each["address"], each["interface"]) for each in reported} == {
@@ -87,9 +88,9 @@ def test_another_host_is_reported_with_its_hardware_address(tmp_path: Path, poli
     """Without gossip, it could be another speaker."""
     with owner(tmp_path, policy, gossip=True) as (client, a, running):
         announce_from(client, client.mac())
-        conflict = until(lambda: running.happened("conflict"), "the event")[0]
+        conflict = wait_until(lambda: running.happened("conflict"))[0]
         assert (conflict["subject"], conflict["mac"]) == (V4, client.mac())
-        until(lambda: running.vip(V4).get("claimed_by") == client.mac(), "in the snapshot")
+        wait_until(lambda: running.vip(V4).get("claimed_by") == client.mac())  # in the snapshot
         assert who_has(client) == {a.mac()}
         assert running.vip(V4)["answering"]
 
@@ -99,7 +100,7 @@ def test_the_kernel_of_another_host_finds_the_vip_taken(tmp_path: Path) -> None:
     with owner(tmp_path, "defend") as (client, _, __):
         client.run("sysctl", "-qw", "net.ipv6.conf.eth0.accept_dad=1", "net.ipv6.conf.all.accept_dad=1")
         client.ip("address", "add", f"{V6}/64", "dev", "eth0")
-        until(lambda: "dadfailed" in client.ip("address", "show", "dev", "eth0"), "found a duplicate")
+        wait_until(lambda: "dadfailed" in client.ip("address", "show", "dev", "eth0"))  # found a duplicate
 
 
 def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> None:
@@ -108,7 +109,7 @@ def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> Non
         dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "2"}) as running,
     ):
         running.set_vips(*vips("a"))
-        until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS, "more than after a take-over")
+        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # more than after a take-over
 
 
 @pytest.mark.parametrize("policy", ["defend", "yield"])
@@ -124,7 +125,7 @@ def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: P
         with client.packet_socket() as sock:
             running.set_vips({"address": "10.77.0.99", "candidates": ("a",)}, free, *vips("a"))
             running.until_answering("10.77.0.98")
-            until(lambda: len(running.happened("conflict")) >= 2, "events for both families")
+            wait_until(lambda: len(running.happened("conflict")) >= 2)  # events for both families
             mac, about = a.mac(), list[tuple[str, int]]()
 
             def announced() -> bool:
@@ -135,13 +136,13 @@ def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: P
                 )
                 return len(about) >= 4
 
-            until(announced, "the announcement on the wire")
+            wait_until(announced)  # the announcement on the wire
         assert {event["subject"]: event["mac"] for event in running.happened("conflict")} == {
             V4: client.mac(),
             V6: client.mac(),
         }
         for address in (V4, V6):
-            until(lambda: "claimed_by" in running.vip(address), "reported")  # noqa: B023
+            wait_until(lambda: "claimed_by" in running.vip(address))  # noqa: B023
             assert running.vip(address)["answering"] is (policy == "defend")
         assert about[:4] == [("0.0.0.0", 1)] * 3 + [("10.77.0.98", 1)], "three probes, then the announcement"
 
@@ -156,12 +157,12 @@ def test_other_nodes_report_a_vip_that_is_answered_twice_and_its_end(tmp_path: P
         for running in (owner, other):
             running.set_vips(*vips("a", "b"), seeds=(a.ipv4, b.ipv4))
         for address in (V4, V6):
-            until(lambda: other.vip(address).get("answered_by") == ["a"], "the owner alone")  # noqa: B023
+            wait_until(lambda: other.vip(address).get("answered_by") == ["a"])  # noqa: B023
         client.ip("address", "add", f"{V4}/24", "dev", "eth0")
-        found = until(lambda: other.happened("answered_twice"), "the other node sees two")[0]
+        found = wait_until(lambda: other.happened("answered_twice"))[0]
         assert (found["subject"], found["mac"]) == (V4, client.mac())
-        until(lambda: other.vip(V4).get("anomaly") == "answered_twice", "in the snapshot")
-        until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"}, "by both")
-        until(lambda: owner.happened("conflict"), "the owner asks, too")
+        wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")  # in the snapshot
+        wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})  # by both
+        wait_until(lambda: owner.happened("conflict"))  # the owner asks, too
         client.ip("address", "del", f"{V4}/24", "dev", "eth0")
-        until(lambda: other.happened("answered_well"), "that it ended")
+        wait_until(lambda: other.happened("answered_well"))  # that it ended

@@ -30,7 +30,8 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from tests.speaker.lan import Station, lan
-from tests.speaker.running import PATIENCE, DataPlane, dataplane, until
+from tests.speaker.running import DataPlane, dataplane
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -63,12 +64,12 @@ def who_has(client: Station, address: str = V4, *, answers: int = 1) -> set[str]
         found.update(ask(client, address))
         return len(found) >= answers
 
-    until(enough, f"{answers} answer for {address}")
+    wait_until(enough)
     return found
 
 
 def who_has_v6(client: Station, address: str = V6) -> str:
-    return str(until(lambda: ask_v6(client, address), f"an answer for {address}"))
+    return str(wait_until(lambda: ask_v6(client, address)))
 
 
 def frames(sock: socket.socket, seconds: float = PATIENCE) -> Iterator[Packet]:
@@ -127,7 +128,7 @@ def test_tools_and_kernels_find_the_vips(pair: tuple[Station, Station, DataPlane
     assert "1 received" in client.run("ping", "-6", "-c", "1", "-w", PING_PATIENCE, V6)
     for address in (V4, V6):
         assert f"lladdr {a.mac()}" in client.ip("neigh", "show", address)
-    until(lambda: min(running.vip(each)["responses_sent"] for each in (V4, V6)) >= 2, "counters reported")
+    wait_until(lambda: min(running.vip(each)["responses_sent"] for each in (V4, V6)) >= 2)
     counted = running.vip(V4)
     assert counted["requests_received"] == counted["responses_sent"]
     assert running.vip(V4)["interfaces"] == ["eth0"]
@@ -148,9 +149,9 @@ def test_a_request_causes_a_report_about_its_vip_alone(pair: tuple[Station, Stat
             [vip["address"] for vip in vips] for vips in reports if any(v["responses_sent"] for v in vips)
         ]
 
-    until(announced, "all announcements and the first check are reported")
+    wait_until(announced)  # all announcements and the first check are reported
     who_has(client)
-    assert until(answered, "the request is reported")[0] == [V4]
+    assert wait_until(answered)[0] == [V4]
 
 
 def reachable(client: Station, address: str) -> bool:
@@ -162,7 +163,7 @@ def test_a_neighbour_stays_reachable_by_unicast(pair: tuple[Station, Station, Da
     client, a, _ = pair
     for address in (V4, V6):
         client.ip("neigh", "replace", address, "lladdr", a.mac(), "dev", "eth0", "nud", "probe")
-        until(partial(reachable, client, address), f"{address} confirmed")
+        wait_until(partial(reachable, client, address))
 
 
 def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -> None:
@@ -181,10 +182,7 @@ def test_a_new_vip_is_announced_in_all_rounds_and_then_no_more(tmp_path: Path) -
         more = [frame for frame in frames(sock, 2 * INTERVAL) if ARP in frame and frame[ARP].psrc == V4]
         assert more == []
         sent = {V4: 2 * ROUNDS, V6: ROUNDS}
-        until(
-            lambda: {address: running.vip(address)["gratuitous_sent"] for address in sent} == sent,
-            "counters reported",
-        )
+        wait_until(lambda: {address: running.vip(address)["gratuitous_sent"] for address in sent} == sent)
 
 
 def test_an_interface_added_later_answers_and_announces(pair: tuple[Station, Station, DataPlane]) -> None:
@@ -197,9 +195,9 @@ def test_an_interface_added_later_answers_and_announces(pair: tuple[Station, Sta
     assert who_has(client, answers=2) == {a.mac(), "02:00:00:00:0a:01"}
     assert "ff02::1:ff00:100" in a.ip("maddr", "show", "dev", "eth1")
     a.ip("link", "del", "eth1")
-    until(lambda: running.vip(V4)["interfaces"] == ["eth0"], "the interface is gone")
+    wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])  # the interface is gone
     assert who_has(client) == {a.mac()}
-    assert until(lambda: running.happened("interface_removed"), "the event")[-1]["subject"] == "eth1"
+    assert wait_until(lambda: running.happened("interface_removed"))[-1]["subject"] == "eth1"
     assert not running.happened("conflict"), "our own announcements, heard on our other interface, are none"
 
 
@@ -242,7 +240,7 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
             return any(frame.dst == mac and frame[ARP].psrc == V4 for frame in replies)
 
         if vlan == 0:
-            until(answered, "an answer")
+            wait_until(answered)  # an answer
         else:
             assert not answered()
 
@@ -250,16 +248,14 @@ def test_frames_of_a_vlan_are_ignored(pair: tuple[Station, Station, DataPlane], 
 def test_answers_go_on_without_a_control_plane(pair: tuple[Station, Station, DataPlane]) -> None:
     client, a, running = pair
     first = running.controlplane()
-    until(lambda: len(running.happened("took_over")) == 2, "it has the events of both VIPs")
+    wait_until(lambda: len(running.happened("took_over")) == 2)  # it has the events of both VIPs
     os.kill(first, signal.SIGSTOP)
     assert who_has(client) == {a.mac()}
     os.kill(first, signal.SIGKILL)
     assert who_has(client) == {a.mac()}
-    second = until(
-        lambda: running.controlplane() != first and running.controlplane(), "another control plane"
-    )
+    second = wait_until(lambda: running.controlplane() != first and running.controlplane())
     assert second != first
-    until(lambda: running.reports(Hello)[-1]["controlplane_starts"] == 2, "it knows that it is the second")
+    wait_until(lambda: running.reports(Hello)[-1]["controlplane_starts"] == 2)
     hello = running.reports(Hello)[-1]
     assert (hello["node"], hello["generation"], hello["protocol"]) == ("a", 1, PROTOCOL)
     assert who_has(client) == {a.mac()}
@@ -274,7 +270,7 @@ def test_answers_go_on_with_a_faulty_control_plane(
     first = running.controlplane()
     running.set_vips(*vips("a"), misbehave=how)
     if how == "garbage":
-        until(lambda: running.controlplane() != first, "it was replaced")
+        wait_until(lambda: running.controlplane() != first)  # it was replaced
         assert "sent an invalid message" in running.log.read_text()
     for _ in range(5):
         assert who_has(client) == {a.mac()}
@@ -288,11 +284,11 @@ def test_a_killed_data_plane_leaves_no_process_address_or_group(
     running.controlplane()
     running.process.kill()
     running.process.wait(PATIENCE)
-    until(lambda: not a.processes(), "the control plane went with it")
+    wait_until(lambda: not a.processes())  # the control plane went with it
     assert ask(client) == set()
     assert V4 not in a.ip("address")
     assert V6 not in a.ip("address")
-    until(lambda: "ff02::1:ff00:100" not in a.ip("maddr", "show", "dev", "eth0"), "the group is left")
+    wait_until(lambda: "ff02::1:ff00:100" not in a.ip("maddr", "show", "dev", "eth0"))  # the group is left
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT, signal.SIGQUIT])
@@ -303,7 +299,7 @@ def test_a_stop_signal_ends_the_speaker_with_status_0(
     running.controlplane()
     running.stop(how)
     assert running.process.returncode == 0
-    until(lambda: not a.processes(), "the control plane went with it")
+    wait_until(lambda: not a.processes())  # the control plane went with it
     assert '"event":"stopped"' in running.log.read_text()
 
 
@@ -316,10 +312,10 @@ def test_a_full_log_pipe_does_not_block_the_data_plane(tmp_path: Path) -> None:
     with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", stdout=subprocess.PIPE) as running:
         many = [{"address": f"10.77.{n >> 8}.{n & 255}", "candidates": ("a",)} for n in range(256, 3256)]
         running.set_vips(*many, *vips("a"))  # one log line for each, and the pipe is not read
-        until(lambda: answered(running) == 3002, "all are answered")
+        wait_until(lambda: answered(running) == 3002)  # all are answered
         assert who_has(client) == {a.mac()}
         running.set_vips(*vips("a"))
-        until(lambda: answered(running) == 2, "the others are gone")
+        wait_until(lambda: answered(running) == 2)  # the others are gone
         assert who_has(client) == {a.mac()}
 
 
@@ -352,9 +348,9 @@ def three_nodes(
             for each in running.values():
                 each.set_vips(*vips("a", "b", "c"), seeds=seeds, leaving=leaving)
             for each in running.values():
-                until(partial(sees, each, {"a", "b", "c"}), "all nodes know each other")
+                wait_until(partial(sees, each, {"a", "b", "c"}))  # all nodes know each other
             a.until_answering(V4, V6)
-            until(lambda: not b.vip(V4)["answering"] and not c.vip(V4)["answering"], "the others are silent")
+            wait_until(lambda: not b.vip(V4)["answering"] and not c.vip(V4)["answering"])
             yield client, running
 
 
@@ -419,12 +415,12 @@ def test_a_leaving_node_answers_until_the_next_one_does(
         nodes["a"].process.send_signal(signal.SIGTERM)
         prober.probe_until(lambda: prober.last(mac["b"]))
         assert nodes["a"].process.wait(PATIENCE) == 0
-        until(prober.read, "the last question answered")
+        wait_until(prober.read)  # the last question answered
     unanswered = set(prober.asked) - {asker for asker, _ in prober.answers}
     assert not unanswered, "a answered until b did"
     assert {who for _, who in prober.answers} == {mac["a"], mac["b"]}
     assert "b answers" in nodes["a"].log.read_text()
-    until(lambda: "took_over" in event_names(), "b reports it")
+    wait_until(lambda: "took_over" in event_names())  # b reports it
     assert event_names().index("member_left") < event_names().index("took_over"), (
         "the duration of a take-over is measured between them"
     )
@@ -445,12 +441,12 @@ def test_the_next_node_takes_over_after_a_crash_and_hands_back_after_the_return(
         print(f"announced by the next {(time.monotonic() - killed_at) * 1000:.0f} ms after the kill")
     assert who_has(client) == {mac["b"]}
     assert nodes["c"].happened("took_over") == before
-    until(lambda: ("a", True) in watched_by(nodes["b"]), "b reports that it suspects a")
+    wait_until(lambda: ("a", True) in watched_by(nodes["b"]))  # b reports that it suspects a
     with client.packet_socket() as sock:
         nodes["a"].start()
         assert heard(sock, mac["a"]) == EVERYTHING
-    until(lambda: not nodes["b"].vip(V4)["answering"], "b stopped")
-    until(lambda: not nodes["b"].vip(V6)["answering"], "b stopped")
+    wait_until(lambda: not nodes["b"].vip(V4)["answering"])  # b stopped
+    wait_until(lambda: not nodes["b"].vip(V6)["answering"])  # b stopped
     assert who_has(client) == {mac["a"]}
     assert who_has_v6(client) == mac["a"]
 
@@ -480,7 +476,7 @@ def test_the_vip_is_answered_while_a_returning_node_cannot_join_yet(
         prober.probe_until(lambda: mac["a"] in {who for _, who in prober.answers[begun:]})
         returning.station.run("nft", "delete table ip deaf")
         prober.probe_until(lambda: prober.last(mac["a"]))
-        until(prober.read, "the last question answered")
+        wait_until(prober.read)  # the last question answered
         assert set(prober.asked[begun:]) <= {asker for asker, _ in prober.answers}
 
 
@@ -495,7 +491,7 @@ def test_a_healed_partition_ends_with_one_owner(trio_of_nodes: tuple[Station, di
     with client.packet_socket() as sock:
         subprocess.run(["ip", "-n", bridge, "link", "set", "a-eth0", "master", "br0"], check=True)
         assert heard(sock, mac["a"]) == EVERYTHING
-    until(lambda: ask(client) == {mac["a"]}, "only the better one answers")
+    wait_until(lambda: ask(client) == {mac["a"]})  # only the better one answers
 
 
 def test_a_flood_of_requests_makes_no_member_look_dead(
@@ -516,7 +512,7 @@ def test_a_flood_of_requests_makes_no_member_look_dead(
         assert alive(node) == {"a", "b", "c"}
         assert not node.happened("member_died")
     # on a machine that starves it the owner may be passed over for a moment, but not for good
-    until(lambda: ask(client) == {nodes["a"].station.mac()}, "the owner alone answers")
+    wait_until(lambda: ask(client) == {nodes["a"].station.mac()})  # the owner alone answers
 
 
 @pytest.mark.parametrize(
@@ -561,7 +557,7 @@ def test_the_speaker_waits_for_a_taken_gossip_port_before_it_answers(tmp_path: P
                 assert holder.stdout.readline()
                 with dataplane(a, tmp_path / "a", gossip=True) as running:
                     running.set_vips(*vips("a"))
-                    until(lambda: "gossip_not_open" in running.log.read_text(), "it says so")
+                    wait_until(lambda: "gossip_not_open" in running.log.read_text())  # it says so
                     assert ask(client) == set()
                     holder.kill()
                     running.until_answering(V4)

@@ -31,8 +31,8 @@ from speaker.dataplane.vip_record import Record, group
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import VIP, apply, desired
 from tests.speaker.lan import lan
-from tests.speaker.running import until
 from tests.speaker.test_dataplane import arrived
+from tests.waiting import wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
@@ -258,8 +258,8 @@ def test_one_request_makes_both_kernels_learn_each_other() -> None:
         client.ip("neigh", "replace", a.ipv4, "dev", "eth0", "nud", "incomplete")
         with client.packet_socket() as sock:
             a.run(sys.executable, "-c", GREET, a.mac(), client.mac(), client.ipv4)
-            until(lambda: a.mac() in client.ip("neigh", "show", a.ipv4), "it knows us")
-            until(lambda: client.mac() in a.ip("neigh", "show", client.ipv4), "we know it")
+            wait_until(lambda: a.mac() in client.ip("neigh", "show", a.ipv4))  # it knows us
+            wait_until(lambda: client.mac() in a.ip("neigh", "show", client.ipv4))  # we know it
             requests = [frame for frame in arrived(sock) if ARP in frame and frame[ARP].op == 1]
         assert [f[ARP].psrc for f in requests if f.dst == client.mac()] == [a.ipv4], "no other request"
         assert "198.51.100.1" not in {frame[ARP].pdst for frame in requests}, "it is not on this network"

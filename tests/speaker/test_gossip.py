@@ -5,8 +5,7 @@ import trio
 from memberlist import Config, Event, open_member
 from speaker.dataplane.gossip import Gossip
 from tests.places import free_port
-
-PATIENCE = 60
+from tests.waiting import PATIENCE, until
 
 
 class Hooks:
@@ -31,13 +30,12 @@ async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
     opened, joined = trio.Event(), trio.Event()
     events: list[Event] = []
     hooks = Hooks()
-    config = Config.local(name="node-1", bind=("127.0.0.1", 0))
+    config = Config.local(name="node-1", bind=("127.0.0.1", 0), tcp_timeout=PATIENCE)
     gossip = Gossip(config, opened=opened.set, joined=joined.set, on_event=events.append, hooks=hooks)
     late = ("127.0.0.1", free_port())
 
     async def until_known(name: str) -> None:
-        while name not in {node.name for node in gossip.nodes()}:  # noqa: ASYNC110 - no event to wait for
-            await trio.sleep(0.01)
+        await until(lambda: {node.name for node in gossip.nodes()}, lambda names: name in names)
 
     with trio.fail_after(PATIENCE):
         async with (

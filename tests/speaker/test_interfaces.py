@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.speaker.lan import lan
-from tests.speaker.running import dataplane, until
+from tests.speaker.running import dataplane
 from tests.speaker.test_dataplane import EVERYTHING, V4, V6, ask, ask_v6, heard, vips, who_has, who_has_v6
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -23,8 +24,8 @@ def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:
             for wanted in (["eth0"], ["eth1"], ["eth0", "eth1"], ["bogus0"], ["bogus0", "eth1"], None):
                 names = [name for name in macs if wanted is None or name in wanted]
                 running.set_vips(*vips("a", interfaces=wanted))
-                until(lambda: running.vip(V4).get("interfaces") == names, f"{wanted}: answered on")  # noqa: B023
-                until(lambda: running.vip(V6).get("interfaces") == names, f"{wanted}: NDP, too")  # noqa: B023
+                wait_until(lambda: running.vip(V4).get("interfaces") == names)  # noqa: B023
+                wait_until(lambda: running.vip(V6).get("interfaces") == names)  # noqa: B023
                 assert who_has(client, answers=len(names)) == {macs[name] for name in names}
                 assert set(filter(None, [ask_v6(client)])) <= {macs[name] for name in names}
                 assert running.vip(V4)["missing_interfaces"] is (not names)
@@ -36,9 +37,9 @@ def test_a_removed_interface_answers_again_after_its_return(tmp_path: Path) -> N
         a.attach("eth1", mac="02:00:00:00:0a:01")
         with dataplane(a, tmp_path / "a") as running:
             running.set_vips(*vips("a", interfaces=["eth1"]))
-            until(lambda: running.vip(V6).get("interfaces") == ["eth1"], "answered")
+            wait_until(lambda: running.vip(V6).get("interfaces") == ["eth1"])  # answered
             a.ip("link", "delete", "eth1")
-            until(lambda: running.happened("interface_removed"), "noticed")
+            wait_until(lambda: running.happened("interface_removed"))  # noticed
             assert ask(client) == set()
             with client.packet_socket() as sock:
                 a.attach("eth1", mac="02:00:00:00:0a:02")
@@ -47,8 +48,8 @@ def test_a_removed_interface_answers_again_after_its_return(tmp_path: Path) -> N
             assert who_has_v6(client) == "02:00:00:00:0a:02"
 
             a.ip("-6", "address", "flush", "dev", "eth1")  # IPv6 goes
-            until(lambda: not running.vip(V6)["interfaces"], "no NDP without a link-local address")
+            wait_until(lambda: not running.vip(V6)["interfaces"])  # no NDP without a link-local address
             assert who_has(client) == {"02:00:00:00:0a:02"}
             a.ip("address", "add", "fe80::a/64", "dev", "eth1", "nodad")  # and is back
-            until(lambda: running.vip(V6)["interfaces"] == ["eth1"], "NDP again")
+            wait_until(lambda: running.vip(V6)["interfaces"] == ["eth1"])  # NDP again
             assert who_has_v6(client) == "02:00:00:00:0a:02"

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from crier.ops import common_settings
 from crier.ops.flags import SettingsError
 from speaker.settings import BgpType, parse
+from tests.waiting import PATIENCE
 
 MANIFEST: Mapping[str, str] = {
     "METALLB_NODE_NAME": "iris1",
@@ -194,7 +195,7 @@ def test_the_program_says_so_and_ends_with_status_2() -> None:
         env={**environ, **MANIFEST},
         capture_output=True,
         text=True,
-        timeout=30,
+        timeout=PATIENCE,
         check=False,
     )
     assert ended.returncode == 2

@@ -12,8 +12,9 @@ import pytest
 
 from tests.speaker import lan
 from tests.speaker.lan import Station
-from tests.speaker.running import PATIENCE, DataPlane, until
+from tests.speaker.running import DataPlane
 from tests.speaker.test_dataplane import V4, Prober, ask, ask_v6, three_nodes, who_has, who_has_v6
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -90,15 +91,13 @@ def test_a_host_behind_a_router_with_proxy_arp_notices_no_crash(tmp_path: Path) 
             receive_packets(node)
         verify_neighbours_often(router)
         host = put_behind_router(router)
-        until(
-            lambda: " 0% packet loss" in host.run("ping", "-c1", "-W1", V4, check=False), "a way to the VIP"
-        )
+        wait_until(lambda: " 0% packet loss" in host.run("ping", "-c1", "-W1", V4, check=False))
         assert ask(host) == {router.mac("eth1")}
         nodes["a"].process.kill()
         assert " 0% packet loss" in host.run("ping", "-i", "0.1", "-c", "40", "-W", "1", V4)
         assert mac["a"] in router.ip("neighbour", "show", V4)
         cut(nodes["a"])
-        until(lambda: mac["b"] in router.ip("neighbour", "show", V4), "the router knows the new owner")
+        wait_until(lambda: mac["b"] in router.ip("neighbour", "show", V4))  # the router knows the new owner
         assert " 0% packet loss" in host.run("ping", "-i", "0.1", "-c", "10", "-W", "1", V4)
 
 
@@ -115,7 +114,7 @@ def test_a_speaker_that_is_updated_leaves_its_vips_where_they_are(tmp_path: Path
             nodes["a"].start()
             prober.probe_until(lambda: len(nodes["a"].happened("took_over")) > owned)
             prober.probe_until(lambda: not nodes["b"].vip(V4)["answering"])
-            until(prober.read, "the last question answered")
+            wait_until(prober.read)  # the last question answered
         assert {who for _, who in prober.answers} == {mac["a"]}
         assert set(prober.asked) <= {asker for asker, _ in prober.answers}, "each question had an answer"
         assert nodes["b"].happened("took_over") == before
@@ -130,10 +129,10 @@ def test_a_speaker_that_starts_takes_nothing_from_a_node_that_lives_without_its_
         for name, successor in (("a", "b"), ("b", "c")):
             nodes[name].process.kill()
             nodes[name].process.wait(PATIENCE)
-            until(partial(nodes[successor].happened, "stands_in"), f"{successor} stands in")
+            wait_until(partial(nodes[successor].happened, "stands_in"))
         nodes["b"].start()
-        until(lambda: nodes["b"].vip(V4)["owner"] == "a", "b knows that a has the VIPs")
-        until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a", "c still stands in")
+        wait_until(lambda: nodes["b"].vip(V4)["owner"] == "a")  # b knows that a has the VIPs
+        wait_until(lambda: nodes["c"].vip(V4)["stand_in_for"] == "a")  # c still stands in
         assert ask_v6(client) == mac["a"]
         assert {name: len(node.happened("took_over")) for name, node in nodes.items()} == before
 
@@ -158,6 +157,6 @@ def test_a_vip_moves_where_a_switch_drops_the_answers_of_the_stand_in(tmp_path: 
             ["ip", "netns", "exec", client.lan.bridge, "nft", "; ".join(rules)], check=True, timeout=PATIENCE
         )
         nodes["a"].process.kill()
-        until(lambda: nodes["b"].happened("stands_in"), "b stands in")
+        wait_until(lambda: nodes["b"].happened("stands_in"))  # b stands in
         assert who_has(client) == {mac["b"]}
-        until(lambda: nodes["b"].happened("took_over") != before, "b has taken over")
+        wait_until(lambda: nodes["b"].happened("took_over") != before)  # b has taken over

@@ -17,9 +17,10 @@ from speaker.dataplane.l2.subnets import Subnets
 from speaker.ipc.messages import NodeAddresses
 from tests.speaker.announcers import VIP, acts, member
 from tests.speaker.lan import Station, lan, run
-from tests.speaker.running import dataplane, until
+from tests.speaker.running import dataplane
 from tests.speaker.test_dataplane import V4, V6, ask, ask_v6, vips
 from tests.speaker.test_links import BROADCAST, LOOPBACK, PERMANENT, SHIPPED, seen
+from tests.waiting import wait_until
 
 NAMES = ("eth0", "eth1", "bond0")
 
@@ -180,7 +181,7 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tm
 
             def until_only(name: str) -> None:
                 for address in (V4, V6):
-                    until(lambda: running.vip(address).get("interfaces") == [name], f"{address} on {name}")  # noqa: B023
+                    wait_until(lambda: running.vip(address).get("interfaces") == [name])  # noqa: B023
                 assert (ask(client), ask_v6(client)) == ({a.mac(name)}, a.mac(name))
                 client.ip("neigh", "flush", "all")
                 assert "5 received" in client.run("ping", "-i", "0.1", "-c", "5", "-w", "15", V4)
@@ -190,7 +191,7 @@ def test_of_two_interfaces_in_one_subnet_the_one_of_the_kernels_route_answers(tm
                 a.ip("route", "delete", network, "dev", "eth0")
             until_only("eth1")
             plug(a, "eth1", "down")
-            until(lambda: running.vip(V4)["interfaces"] == ["eth0"], "eth0 answers without eth1's carrier")
+            wait_until(lambda: running.vip(V4)["interfaces"] == ["eth0"])
             assert ask(client) == {a.mac("eth0")}
             plug(a, "eth1", "up")
             until_only("eth1")

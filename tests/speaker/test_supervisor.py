@@ -18,6 +18,10 @@ from speaker.dataplane import supervisor
 from speaker.dataplane.outbox import Outbox
 from speaker.dataplane.supervisor import BACKOFF_MAX, BACKOFF_RESET_AFTER, HANG_TIMEOUT, Supervisor
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, Hello, LazyControlPlaneMessage, Seeds
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import until
+
+pytestmark = on_steady_clock
 
 PULSE = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
 
@@ -46,7 +50,6 @@ class Supervised:
     def __init__(self, script: str) -> None:
         root = str(Path(__file__).parent.parent.parent)
         self.taken: list[LazyControlPlaneMessage] = []
-        self.news = trio.Event()
         self.outbox = Outbox({"pulse": self._pulse})
         self.controlplane = Supervisor(
             (sys.executable, "-c", TALK.format(root=root) + script),
@@ -61,19 +64,15 @@ class Supervised:
 
     async def _handle(self, message: LazyControlPlaneMessage) -> None:
         self.taken.append(message)
-        self.news.set()
 
     async def until_taken(self, count: int) -> None:
-        with trio.fail_after(60):
-            while len(self.taken) < count:
-                self.news = trio.Event()
-                await self.news.wait()
+        await until(lambda: self.taken, lambda taken: len(taken) >= count)
 
 
-async def running(supervised: Supervised, until: Awaitable[None]) -> None:
+async def running(supervised: Supervised, end: Awaitable[None]) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(supervised.controlplane.run)
-        await until
+        await end
         await supervised.controlplane.stop()
 
 

@@ -16,7 +16,7 @@ import urllib3
 from urllib3.exceptions import ProtocolError, ReadTimeoutError
 
 from crier.kube.access import Access, AnonymousAccess
-from crier.kube.client import Api
+from crier.kube.client import REQUEST_TIMEOUT, Api
 from crier.kube.transport import Transport
 from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
@@ -47,7 +47,7 @@ class Embedded:
     store: Store
 
     def connect(self) -> Api:
-        return Api(Transport(self.access))
+        return Api(Transport(self.access), timeout=REQUEST_TIMEOUT if chance.get() else PATIENCE)
 
     async def rest(self, quiet: float = QUIET) -> None:
         """Wait until no object has changed for `quiet` seconds.  Then all watches have delivered everything.

@@ -23,7 +23,10 @@ from crier.kube.model.selector import Selector
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend, peer_config
 from speaker.controlplane.bgp.router_id import from_name, router_id
+from tests.virtual.steady import on_steady_clock
 from tests.waiting import until
+
+pytestmark = on_steady_clock
 
 WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
 NODE = Node(name="a")

@@ -13,7 +13,10 @@ from speaker.controlplane.lost_nodes import Answer
 from speaker.ipc.messages import Members, MemberStatus
 from tests.places import free_port
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
+from tests.virtual.steady import on_steady_clock
 from tests.waiting import until
+
+pytestmark = on_steady_clock
 
 HERE = "127.0.0.1"
 

@@ -31,6 +31,9 @@ from speaker.controlplane.service_check import (
 )
 from speaker.ipc.messages import PROTOCOL, AskLan, Hello, VipChanges, VipStatus, VipStatuses
 from tests.speaker.controlplane.builders import service
+from tests.virtual.steady import on_steady_clock
+
+pytestmark = on_steady_clock
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\niptables"
 

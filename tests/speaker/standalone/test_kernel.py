@@ -11,10 +11,10 @@ import pytest
 from speaker.dataplane.l2 import arp
 from speaker.dataplane.l2.ethernet import ETH_P_ARP
 from tests.speaker.lan import Station, lan
+from tests.waiting import PATIENCE
 
 pytestmark = pytest.mark.netns
 
-PATIENCE = 60
 ARP_REPLY = b"\0\x02"
 
 SERVER = """
