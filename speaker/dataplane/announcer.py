@@ -220,6 +220,11 @@ class Announcer:
                 self._decisions.replied(vip, speaker, now, effects, answers=answers)
         return effects
 
+    def count_frames(self, frames: int, now: float) -> None:
+        """Handle a reading of the number of frames that this node has received from the LAN."""
+        election = self._decisions.election
+        election.provisional.count(frames, now, has_majority=election.had_majority(now))
+
     def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
         """Hand all VIPs over to other nodes, and stop answering for those that no other node can take.
 
@@ -252,6 +257,11 @@ class Announcer:
         return first if self.may_answer else min(first, self._may_answer_at)
 
     # ----------------------------------------------------------------------------------------- queries
+
+    @property
+    def count_at(self) -> float:
+        """The time at which to call `count_frames`: infinity unless this node has just taken a VIP over."""
+        return self._decisions.election.provisional.due_at
 
     @property
     def may_answer(self) -> bool:

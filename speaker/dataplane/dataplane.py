@@ -553,8 +553,10 @@ class DataPlane:
         while True:
             links_at = self.l2.carrier.next_deadline(trio.current_time())
             deadline = min(self.announcer.next_deadline(), self._away.next_deadline(), links_at)
-            await self._wakeup.wait(deadline)
+            await self._wakeup.wait(min(deadline, self.announcer.count_at))
             now = trio.current_time()
+            if now >= self.announcer.count_at:
+                self.announcer.count_frames(self.l2.count_frames(), now)
             if self._members_changed:
                 self._update_members()
             if now >= self._away.next_deadline():

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from speaker.dataplane.member_metadata import Ability
+from speaker.dataplane.provisional import ProvisionalTakeOvers
 from speaker.dataplane.vip import VipState
 from speaker.ipc.messages import Vip
 from speaker.vip_owner import Availability, split
@@ -60,6 +61,7 @@ class OwnerElection:
         """True if this node keeps its VIPs while `leaving` is True."""
         self.away: Mapping[str, AbstractSet[str]] = {}
         """For each node whose speaker is away, the interfaces of this node that reach it."""
+        self.provisional = ProvisionalTakeOvers()
         self._members = Availability(frozenset({me}) if membership else None)
         self._speakers: Mapping[str, Ability] = {}
         self._since: dict[str, float] = {me: -float("inf")}
@@ -142,15 +144,15 @@ class OwnerElection:
     def find_place(self, state: VipState) -> str:
         """Return the node that should have a VIP; "" if none can.
 
-        It is the one in the record, unless this node has failed, is no candidate any more, or the API now
-        names another one.  Then it is the first candidate that works.
+        It is the one in the record, unless this node has failed, is no candidate any more, has it only
+        provisionally, or the API now names another one.  Then it is the first candidate that works.
         """
         vip, node = state.entry, state.record.node if state.record is not None else ""
         first = vip.candidates[0]
         for tier in split(vip.candidates, vip.tiers) if vip.tiers else ((name,) for name in vip.candidates):
             if node in tier and self.works(node, vip):
-                is_asked_to_move = first != state.wish and first in tier and self.can_answer(first, vip)
-                return first if is_asked_to_move else node
+                moves = first != state.wish or (node == self.me and state.address in self.provisional)
+                return first if moves and first in tier and self.can_answer(first, vip) else node
             # Without a record, a node may have the VIP although its speaker does not run.
             works = self.works if state.record is None else self.can_answer
             if found := next((name for name in tier if works(name, vip)), ""):

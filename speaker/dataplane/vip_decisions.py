@@ -304,6 +304,9 @@ class VipDecisions:
         stand_in_for = self._find_away_node(vip)
         # Layer 2 announces only new answers, and another node may have taken over.
         announces = vip.phase is Phase.HANDING_OVER and not stand_in_for and not vip.stand_in_for
+        before = (vip.record or NOBODY).node
+        if before not in ("", self.me) and not self.election.works(before, vip.entry):
+            self.election.provisional.add(vip.address, now)
         self.answering += not vip.phase.answering
         self._repeats.stop(vip.address)
         self.handovers.stop(vip)

@@ -98,6 +98,8 @@ class Speaker:
     frames: list[tuple[str, str]] = field(default_factory=list)
     """VIP and sender of each announcement that waits while the process is frozen."""
     wake_at: float = float("inf")
+    received: int = 0
+    """The frame counter of the node."""
 
 
 class SpeakerSimulation(Simulation):
@@ -124,6 +126,8 @@ class SpeakerSimulation(Simulation):
         """Nodes that the API describes as leaving."""
         self.sides: tuple[frozenset[str], ...] = (frozenset(f"n{number}" for number in range(size)),)
         """The nodes on each side of a partition.  Each side has hosts that ask for the VIPs."""
+        self.unplugged: frozenset[str] = frozenset()
+        """Nodes that get no frame at all, not even from a client."""
         self.speakers: dict[str, Speaker] = {}
         self.outages: list[tuple[str, float, float]] = []
         """VIP, begin and end of each time without an answer."""
@@ -235,8 +239,15 @@ class SpeakerSimulation(Simulation):
         super().partition(*sides)
         self._see_from(*sides)
 
+    def unplug(self, *names: str) -> None:
+        """Let the switch drop all frames of these nodes until `heal`."""
+        rest = set(self._names) - set(names)
+        self.partition(*([name] for name in names), *([rest] if rest else []))
+        self.unplugged = frozenset(names)
+
     def heal(self) -> None:
         super().heal()
+        self.unplugged = frozenset()
         self._see_from(self._names)
 
     def _see_from(self, *sides: Collection[str]) -> None:
@@ -476,6 +487,7 @@ class SpeakerSimulation(Simulation):
             speaker.announcer.next_deadline(),
             speaker.announcements.next_deadline(),
             speaker.away.next_deadline(),
+            speaker.announcer.count_at,
         )
         if speaker.frames:
             due_at = self.now
@@ -492,6 +504,9 @@ class SpeakerSimulation(Simulation):
             frames, speaker.frames = speaker.frames, []
             for vip, sender in frames:
                 self._act(speaker, speaker.announcer.heard(vip, Sender(sender, sender), self.now))
+            if self.now >= speaker.announcer.count_at:
+                speaker.received += speaker.host.name not in self.unplugged
+                speaker.announcer.count_frames(speaker.received, self.now)
             if self.now >= speaker.away.next_deadline():
                 self._query_nodes(speaker)
             if self.now >= min(speaker.announcer.next_deadline(), speaker.announcements.next_deadline()):

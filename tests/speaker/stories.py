@@ -187,6 +187,8 @@ class Story(SpeakerSimulation):
         self.api_side = frozenset(self.rng.choice((names[:middle], names[middle:])))
         self.disconnected.update(set(names) - self.api_side)
         self.partition(names[:middle], names[middle:])
+        if middle == 1 and names[0] not in self.api_side:
+            self.unplugged = frozenset(names[:1])
 
     def heal(self) -> None:
         self._healed_at = self.now

@@ -93,6 +93,59 @@ def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, 
 
 
 @seeds
+@pytest.mark.parametrize("size", [2, 3, 5])
+@pytest.mark.parametrize("seconds", [0.4, 1.0, 15.0])
+def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size: int, seconds: float) -> None:
+    lan = cluster(seed, size)
+    before = owners(lan)
+    lan.unplug(*lan.speakers)
+    lan.run(seconds)
+    lan.heal()
+    lan.run(4.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize(("cut_off", "other"), [("n0", "n1"), ("n1", "n0")])
+@pytest.mark.parametrize("seconds", [1.0, 12.0])
+def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
+    seed: int, cut_off: str, other: str, seconds: float
+) -> None:
+    lan = cluster(seed, 2)
+    lan.unplug(cut_off)
+    lan.run(seconds)
+    lan.heal()
+    lan.run(4.0)
+    assert all(found == {other} for found in owners(lan).values()), f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize("older", ["n0", "n1", "n2"])
+def test_one_owner_remains_beside_a_speaker_whose_take_overs_are_all_final(seed: int, older: str) -> None:
+    lan = cluster(seed, 3)
+    lan.speakers[older].announcer._decisions.election.provisional.add = lambda *_: None
+    lan.unplug(*lan.speakers)
+    lan.run(2.0)
+    lan.heal()
+    lan.run(4.0)
+    assert all(len(lan.answering(vip)) == len(found) == 1 for vip, found in owners(lan).items())
+    assert max(until - since for _, since, until in lan.shared) < 1.0, f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_has_served_since_the_silence_gives_nothing_back(seed: int) -> None:
+    lan = cluster(seed, 2)
+    lan.unplug("n0", "n1")
+    lan.power_off("n0")
+    lan.run(10.0)
+    lan.heal()
+    lan.run(5.0)
+    lan.start("n0")
+    lan.run(4.0)
+    assert all(found == {"n1"} for found in owners(lan).values()), f"seed {seed}"
+
+
+@seeds
 def test_a_node_that_was_cut_off_follows_the_new_order_before_it_has_read_it(seed: int) -> None:
     """The controller records the new owners during the partition, when this node cannot reach the API."""
     lan = cluster(seed, 3)

@@ -94,6 +94,7 @@ class Scenario(SpeakerSimulation):
             r"speaker (\w+) starts": self.start,
             r"speaker (\w+) hangs for 3 s": lambda name: self.freeze(name, 3.0),
             r"node (\w+) is cut off": lambda name: self.partition([name], {*self._names} - {name}),
+            "the switch forwards nothing": lambda: self.unplug(*self._names),
             "the partition ends": self.heal,
             r"the annotation names (\w+)": self._place,
             r"the annotation names (\w+), but only (\w+) reads it": self._place,

@@ -18,6 +18,7 @@ from bgp_lite.addresses import source_address
 from crier.ops import fairness, logs
 from crier.ops.wakeup import Wakeup
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
+from speaker.dataplane.l2.counters import count_received
 from speaker.dataplane.l2.ethernet import BROADCAST, MAX_FRAME
 from speaker.dataplane.l2.layer2 import (
     CloseLink,
@@ -152,6 +153,11 @@ class Layer2Driver:
                 if sock is not None and sock.fileno() >= 0:
                     with contextlib.suppress(OSError):  # netlink reports the cause
                         self._answer_frames(sockets, sock, self.layer2.tables(sockets.link.index), respond)
+
+    def count_frames(self) -> int:
+        """Return the number of frames that this node has received from the LANs with VIPs."""
+        names = {name for lan in self.lans for name in self.subnets.interfaces.get(lan, ())}
+        return count_received(names or {link.name for link in self.layer2.links if link.on_lan})
 
     def stop_announcing(self, address: bytes) -> None:
         self.layer2.stop_announcing(address)
