@@ -96,6 +96,29 @@ def test_prefer_and_require_by_turns() -> None:
     assert cluster.ips("s") == ("192.0.2.0",)
 
 
+def test_a_second_address_waits_until_it_has_left_another_status() -> None:
+    prefers = service("s", "dual", ip_family_policy="PreferDualStack")
+    cluster = simulate([pool("one", "192.0.2.0/32", "2001:db8::/128")], service("old", "v6")).settle()
+    assert cluster.put(prefers).settle().ips("s") == ("192.0.2.0",)
+    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.now += RESERVED_FOR + 1
+    cluster.change("s").reconcile()
+    assert cluster.under_way.keys() == {"default/old"}
+    assert cluster.ips("old") == ("2001:db8::",)
+    cluster.settle()
+    assert (cluster.ips("old"), cluster.ips("s")) == ((), ("192.0.2.0", "2001:db8::"))
+
+
+def test_a_waiting_service_is_not_decided_again_while_its_write_is_under_way() -> None:
+    """The decision would rest on a version that the write replaces."""
+    cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
+    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()
+    assert cluster.under_way["default/s"].addresses == ()
+    assert cluster.delete("old").reconcile().writes == ()
+    cluster.finish_write("s")
+    assert cluster.settle().ips("s") == ("192.0.2.0",)
+
+
 def test_prefer_is_at_rest_on_a_single_stack_service() -> None:
     """In this case MetalLB adds and removes a second address again and again."""
     cluster = simulate([BOTH], replace(service("default/s", "v4"), ip_family_policy="PreferDualStack"))

@@ -110,6 +110,43 @@ def test_the_hold_timer_ends_the_session_with_a_silent_peer() -> None:
     assert 4 <= keepalives <= 6, "one to confirm, then one each 2.25 to 3 s"
 
 
+@pytest.mark.parametrize(("ours", "theirs"), [(90, 3), (3, 90)])
+def test_the_shorter_hold_time_counts(ours: int, theirs: int) -> None:
+    router = Router(replace(US, hold_time=ours))
+    router.establish(replace(ROUTER_OPEN, hold_time=theirs))
+    router.received_messages.clear()
+    router.wait(1.0)
+    assert router.received_messages == [Keepalive()]
+    router.wait(1.9)
+    assert router.session.state is State.ESTABLISHED
+    router.wait(0.2)
+    assert router.notifications() == [(4, 0)]
+
+
+def test_only_the_opens_before_the_first_session_say_that_this_end_has_restarted() -> None:
+    """Otherwise the router would not wait for our end-of-RIB (RFC 4724 §4.1)."""
+    router = Router(replace(US, restart_time=60, restarted=True))
+    for attempt in (router.connect, router.establish, router.establish):
+        attempt()
+        router.do(router.session.lost(router.now))
+        router.wait(5)
+    opens = [each for each in router.received_messages if isinstance(each, Open)]
+    restarts = [each.capabilities.graceful_restart for each in opens]
+    assert [each and each.restarting for each in restarts] == [True, True, False]
+
+
+def test_unsent_octets_do_not_reach_the_next_connection() -> None:
+    router = Router()
+    router.establish()
+    router.now = router.session.next_deadline()
+    router.session.tick(router.now)  # the KEEPALIVE waits for the socket
+    router.session.lost(router.now)
+    router.received_messages.clear()
+    router.wait(5)
+    router.connect()
+    assert [type(each) for each in router.received_messages] == [Open]
+
+
 def test_updates_keep_the_hold_timer_from_firing() -> None:
     router = Router()
     router.establish()
