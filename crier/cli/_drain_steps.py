@@ -29,6 +29,8 @@ OUR_LABEL_VALUE: Final = "crier-drain"
 """Value that `crier drain` gives the label `EXCLUDE_LABEL`.  Labels with another value were set by others."""
 POLL_INTERVAL: Final = 0.2
 """Seconds between two requests to the speakers."""
+COUNT_INTERVAL: Final = 2.0
+"""Seconds between two counts of a node's connections.  Each one reads a table of its kernel."""
 MAX_CONFLICTS: Final = 8
 """Number of attempts to change a Node while other programs change it."""
 MAX_MISSED_ANSWERS: Final = 2
@@ -225,6 +227,28 @@ async def read_owners(command: Command, speakers: Iterable[Speaker], addresses: 
         {address: frozenset(nodes) for address, nodes in owners.items()},
         errors,
     )
+
+
+async def count_connections(command: Command, speaker: Speaker, patience: float) -> int | None:
+    """Return the number of open connections that a node serves; None if it does not keep connections.
+
+    Wait up to `patience` seconds until there are none.  Raises Unreachable if the last request fails.
+    """
+    deadline, said = trio.current_time() + patience, None
+    while True:
+        documents, errors = await ask_all(command, [speaker], "/status?connections=now", SpeakerDocument)
+        is_late = trio.current_time() >= deadline
+        if errors and is_late:
+            raise no_answer(speaker.node, errors[speaker.node])
+        if not errors:
+            by_vip = documents[speaker.node].keeping.connections
+            count = sum(by_vip.values()) if by_vip is not None else None
+            if not count or is_late:
+                return count
+            if count != said:
+                command.say(f"waiting for open connections on {speaker.node}: {count}")
+                said = count
+        await trio.sleep(min(COUNT_INTERVAL, max(0.0, deadline - trio.current_time())))
 
 
 async def _query_lan(command: Command, group: AddressGroup) -> str:

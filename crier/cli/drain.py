@@ -12,11 +12,12 @@ from crier.cli import _drain_routes as routes
 from crier.cli import _drain_steps as steps
 from crier.cli._address_query import check_interface
 from crier.cli._cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
-from crier.cli._command import Command, Exit, run_verb, verb_parser
+from crier.cli._command import Command, Exit, parse_seconds, run_verb, verb_parser
 from crier.cli._drain_steps import DrainMark, Moved, Result, Stuck
 from crier.cli.simulate import Shift, simulate
 from crier.inspect.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState
+from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
 
@@ -26,6 +27,7 @@ When all addresses have moved, the node gets the label
 {EXCLUDE_LABEL},
 which MetalLB's speakers know, too.  After an interruption, run the command again: it continues.
 `crier undrain NODE` lets the node have addresses again.  Pods stay on the node; `kubectl drain` moves those.
+The node goes on serving its open connections, and the command says how many there are.
 """
 
 
@@ -38,6 +40,9 @@ class Drained:
     moved: tuple[Moved, ...]
     stuck: tuple[Stuck, ...]
     """Addresses that are still on the node, and why."""
+    connections: int | None = None
+    """Number of open connections that still need the node.  None if the drain is not complete, the node keeps
+    no connections, or its speaker does not answer."""
 
 
 def main(argv: list[str]) -> int:
@@ -47,6 +52,13 @@ def main(argv: list[str]) -> int:
     flags.add_argument(
         "--force", action="store_true",
         help="also take away addresses that no other node can announce; clients lose them",
+    )  # fmt: skip
+    flags.add_argument(
+        "--wait-for-connections", action="store_true", help="wait until no open connection needs the node"
+    )
+    flags.add_argument(
+        "--connections-timeout", type=parse_seconds, default=300.0, metavar="SECONDS",
+        help="for --wait-for-connections; default: 300",
     )  # fmt: skip
     return run_verb(flags.parse_args(argv), flags.prog, run)
 
@@ -59,6 +71,10 @@ async def run(command: Command) -> Exit:
     if not command.options.force:
         check_speakers(cluster)
     result = await _Drain(command, cluster, node).run()
+    status = Exit.WRONG
+    if result.complete:
+        connections, status = await report_connections(command, cluster, node)
+        result = replace(result, connections=connections)
     if command.options.json:
         command.document("Drain", result)
     elif result.complete:
@@ -68,7 +84,30 @@ async def run(command: Command) -> Exit:
             f"{node} is not drained: {len(result.stuck)} could not move, see above.  --force takes them "
             "away, and clients lose them."
         )
-    return Exit.OK if result.complete else Exit.WRONG
+    return status
+
+
+async def report_connections(command: Command, cluster: ClusterState, node: str) -> tuple[int | None, Exit]:
+    """Say how many connections still need a drained node, and wait for them if the user wants that.
+
+    Return `Drained.connections` and the exit status.
+    """
+    waits: bool = command.options.wait_for_connections
+    speaker = next((each for each in cluster.speakers if each.node == node), None)
+    patience = command.options.connections_timeout if waits else 0.0
+    try:
+        count = await steps.count_connections(command, speaker, patience) if speaker else None
+    except Unreachable as problem:
+        command.say(f"connections were not counted: {problem}")
+        return None, Exit.PARTIAL if waits else Exit.OK
+    if count:
+        more = f" after {patience:g} s" if waits else "; --wait-for-connections waits for them"
+        command.say(f"open connections that still need {node}: {count}{more}")
+    elif count == 0:
+        command.say(f"no open connection needs {node}")
+    elif waits:
+        command.say(f"{node} keeps no connections, so there are none to wait for")
+    return count, Exit.WRONG if waits and count else Exit.OK
 
 
 class _Drain:

@@ -23,7 +23,8 @@ from crier.inspect.vips import vip_lines
 
 SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
 EPILOG: Final = """\
-Connections through an address end when it moves.  VIPs stay on the nodes that preferredNodeSelectors prefer.
+Open connections survive a move, except on nodes for which `crier status` says that they are not kept, or
+with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
 After an interruption, run the command again: it continues.
 """
 

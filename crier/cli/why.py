@@ -27,7 +27,7 @@ from crier.inspect.history import moves
 from crier.inspect.obstacles import add_command, explain_endpoints, find_cause
 from crier.inspect.overwritten import REMEDY as OVERWRITTEN_REMEDY
 from crier.inspect.overwritten import find_overwritten
-from crier.inspect.problems import BALANCING_REMEDY, find_unbalanced
+from crier.inspect.problems import BALANCING_REMEDY, KEEPING_REMEDY, find_unbalanced, find_unkept
 from crier.inspect.vips import VipLine, pool_index, read_kube_proxies, vip_lines
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.service import Service
@@ -189,6 +189,8 @@ def explain(
         steps += _explain_gossip(cluster, nodes, election.speakers.away)
         steps += _explain_answers(vips)
         steps += _explain_kube_proxy(cluster, vips)
+        unkept = find_unkept(cluster, {node.node for node in nodes if node.rank or node.bgp_peers})
+        steps += [Step("keeping", "warn", f"{names}: {text}", KEEPING_REMEDY) for names, text in unkept]
         steps += _explain_shares(cluster, nodes)
         steps += _explain_lan(answers)
         serving = {node for vip in vips for node in (vip.owner, *vip.answering, *vip.bgp_nodes)}

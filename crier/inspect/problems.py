@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
@@ -50,6 +50,7 @@ MAX_GOSSIP_CAUSES: Final = 10
 JOIN_TIME: Final = 30.0
 """Seconds after its start until a speaker must reach the others."""
 BALANCING_REMEDY: Final = "docs/operating.md, section Balancing does not work, says what a node needs"
+KEEPING_REMEDY: Final = "docs/operating.md, section Connections are not kept, says what a node needs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +82,7 @@ def find_problems(
         *pending,
         *_node_problems(cluster, nodes),
         *_balancing_problems(cluster),
+        *(Problem("info", nodes, text, KEEPING_REMEDY) for nodes, text in find_unkept(cluster)),
         *_controller_problems(cluster, pending),
         *_uneven(cluster, vips, nodes),
     ]
@@ -252,6 +254,23 @@ def _node_problems(cluster: ClusterState, nodes: Sequence[NodeLine]) -> Iterator
     for name, text in cluster.down_nodes.items():
         remedy = "let the other nodes reach it again" if name in responding else "check its power and network"
         yield Problem("warning", name, text, remedy)
+
+
+def find_unkept(cluster: ClusterState, among: Container[str] | None = None) -> list[tuple[str, str]]:
+    """Return the nodes that keep no connections, joined by reason, each with a text.
+
+    There are none if keeping is off on all nodes.  `among`: the nodes that matter; None stands for all.
+    """
+    states = {node: document.keeping for node, document in cluster.documents.items()}
+    if not any(state.enabled for state in states.values()):
+        return []
+    nodes: dict[str, list[str]] = {}
+    for node, state in states.items():
+        why = state.problem if state.enabled else "the speaker is older, or has --keep-connections=false"
+        if why and (among is None or node in among):
+            nodes.setdefault(why, []).append(node)
+    text = "connections are not kept when an address moves"
+    return [(some(names), f"{text}: {why}") for why, names in nodes.items()]
 
 
 def find_unbalanced(cluster: ClusterState) -> dict[str, str]:

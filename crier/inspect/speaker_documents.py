@@ -126,6 +126,16 @@ class BalancingStatus(msgspec.Struct, frozen=True):
     """The reason why the node takes no part; "" if it does."""
 
 
+class KeepingStatus(msgspec.Struct, frozen=True):
+    """Says whether a node keeps open connections when an address moves (`--keep-connections`)."""
+
+    enabled: bool = False
+    problem: str = ""
+    """The reason why it does not; "" if it does."""
+    connections: dict[str, int] | None = None
+    """With `?connections=now`, if keeping works: for each VIP, the open connections that the node serves."""
+
+
 class KubeProxyStatus(msgspec.Struct, frozen=True):
     """The answer of a node's kube-proxy to its speaker's question whether it works."""
 
@@ -166,6 +176,7 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     speaker is older."""
     unannounced: tuple[HinderedServices, ...] = ()
     """The Services that no node may announce in layer 2."""
+    keeping: KeepingStatus = KeepingStatus()
 
 
 class BgpPlacement(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from crier.inspect.bgp_routes import session_problem
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.corrections import find_controller_fault
 from crier.inspect.health import split_remedy
-from crier.inspect.problems import BALANCING_REMEDY, find_unbalanced
+from crier.inspect.problems import BALANCING_REMEDY, KEEPING_REMEDY, find_unbalanced, find_unkept
 from crier.kube.model.timestamps import format_time
 
 START_TIME: Final = 120.0
@@ -37,6 +37,7 @@ def check_programs(cluster: ClusterState) -> Iterator[Check]:
         yield Check("speakers", "fail", text, "install Crier, or select its namespace with -n")
         return
     yield from _check_speakers(cluster)
+    yield from _check_keeping(cluster)
     yield from check_balancing(cluster)
     yield from _check_bgp(cluster)
 
@@ -94,6 +95,14 @@ def _is_starting(speaker: Speaker, cluster: ClusterState) -> bool:
     pod = speaker.pod
     is_young = pod.changed >= format_time(cluster.at - START_TIME)
     return pod.terminating or (not pod.ready and is_young and pod.restarts <= MAX_RESTARTS)
+
+
+def _check_keeping(cluster: ClusterState) -> Iterator[Check]:
+    unkept, documents = find_unkept(cluster), cluster.documents
+    for nodes, text in unkept:
+        yield Check("keeping", "warn", f"{nodes}: {text}", KEEPING_REMEDY)
+    if not unkept and any(document.keeping.enabled for document in documents.values()):
+        yield Check("keeping", "ok", f"all {len(documents)} nodes keep connections when an address moves")
 
 
 def check_balancing(cluster: ClusterState) -> Iterator[Check]:

@@ -1,0 +1,99 @@
+"""Tests what the verbs say about connections that the nodes keep when an address moves."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from crier.cli._checks import check_cluster
+from crier.cli._command import Exit
+from crier.cli.drain import report_connections
+from crier.cli.why import explain
+from crier.inspect.cluster import ClusterState
+from crier.inspect.overview import overview
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.problems import KEEPING_REMEDY
+from crier.inspect.records import ProgramPod
+from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
+from tests.cli.builders import cluster
+
+WORKS = KeepingStatus(enabled=True)
+BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
+OFF = KeepingStatus()
+
+
+def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
+    state = cluster(**fields)
+    speakers = (
+        replace(speaker, document=msgspec.structs.replace(speaker.document, keeping=status))
+        for speaker, status in zip(state.speakers, statuses, strict=True)
+        if speaker.document
+    )
+    return replace(state, speakers=tuple(speakers))
+
+
+def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
+    checks = check_cluster(state, "mode: iptables")
+    steps = explain(state, state.services["default/web"]).steps
+    return {
+        "doctor": [(check.text, check.advice) for check in checks if check.state != "ok"],
+        "status": [(str(problem), problem.remedy) for problem in overview(state).problems],
+        "why": [(step.text, step.remedy) for step in steps if step.state != "ok"],
+    }
+
+
+def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
+    state = keeping(BROKEN, OFF, BROKEN)
+    for verb, ((broken, remedy), (off, _)) in find_hints(state).items():
+        assert (broken[:13], off[:6], remedy) == ("iris1, iris3:", "iris2:", KEEPING_REMEDY), verb
+        assert broken.endswith(BROKEN.problem), verb
+        assert off.endswith("--keep-connections=false"), verb
+    assert overview(state).healthy
+    assert "fail" not in {check.state for check in check_cluster(state, "mode: iptables")}
+    assert explain(state, state.services["default/web"]).conclusion.startswith("It works up to")
+
+
+@pytest.mark.parametrize("status", [WORKS, OFF])
+def test_nothing_is_said_if_all_nodes_keep_connections_or_it_is_off(status: KeepingStatus) -> None:
+    assert not any(find_hints(keeping(status, status, status)).values())
+
+
+def test_why_leaves_out_nodes_that_cannot_get_the_address() -> None:
+    assert find_hints(keeping(WORKS, BROKEN, WORKS, local={"web": "iris1"}))["why"] == []
+
+
+@pytest.mark.parametrize(
+    ("counts", "waits", "result", "text"),
+    [
+        ([3, 0], False, (6, Exit.OK), "still need iris1: 6; --wait-for-connections"),
+        ([3, "gone", 1, 0], True, (0, Exit.OK), "no open connection needs iris1"),
+        ([3, 2], True, (4, Exit.WRONG), "still need iris1: 4 after 9 s"),
+        ([None], True, (None, Exit.OK), "none to wait for"),
+        (["gone"], False, (None, Exit.OK), "not counted: the speaker on iris1 does not answer"),
+        ([3, "gone"], True, (None, Exit.PARTIAL), "not counted"),
+    ],
+)
+async def test_a_drain_counts_the_connections_and_can_wait_for_them(
+    autojump_clock: object, counts: list[Any], waits: bool, result: tuple[int | None, Exit], text: str
+) -> None:
+    """`counts`: the connections of each of two VIPs, in one answer after the other."""
+    answers, said = iter(counts), list[str]()
+
+    async def ask(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
+        await trio.lowlevel.checkpoint()
+        assert (pod.node, path) == ("iris1", "/status?connections=now")
+        if isinstance(count := next(answers, counts[-1]), str):
+            raise Unreachable(count)
+        by_vip = None if count is None else {"10.20.30.1": count, "2001:db8::1": count}
+        status = {"node": "iris1", "keeping": {"enabled": True, "problem": "", "connections": by_vip}}
+        return decode(msgspec.json.encode(status), SpeakerDocument)
+
+    options = SimpleNamespace(wait_for_connections=waits, connections_timeout=9.0)
+    command: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask), options=options, say=said.append)
+    assert await report_connections(command, cluster(), "iris1") == result
+    assert text in said[-1]
