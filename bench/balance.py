@@ -7,8 +7,7 @@ measures
 
 - how the new connections are divided, if the nodes have 1, 2 and 3 pods,
 - how much it can download, on many connections at once,
-- how many requests are answered in a second, each on a new connection,
-- how long the kernels need for a packet, with 1 and with 10,000 VIPs.
+- how many requests are answered in a second, each on a new connection.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,16 +33,12 @@ from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.lan import Host
 from lab.services import parse_services
-from speaker.balance import ruleset
-from speaker.balance.nftables import Kernel, Transaction
 
 VIP: Final = "172.30.0.240"
 PORT: Final = 7070
 DOWNLOADS: Final = 24
 """Number of connections that download at the same time."""
 CONNECTIONS: Final = 600
-ROUNDS, PACKETS = 100, 1000
-MANY: Final = 10_000
 PATIENCE: Final = 60.0
 _BLOCK: Final = bytes(1 << 16)
 
@@ -111,24 +105,6 @@ def connect(address: str, count: int = 0, seconds: float = 0.0) -> Counter[str]:
     return nodes
 
 
-def send(address: str) -> float:
-    """Return the microseconds that a UDP datagram takes until the kernel of the node has it.
-
-    Virtual interfaces handle a frame before `send` returns.  Other programs delay most rounds, so the fastest
-    one counts.
-    """
-    rounds = []
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.connect((address, PORT))
-        for _ in range(ROUNDS):
-            begin = time.perf_counter()
-            for _ in range(PACKETS):
-                with suppress(ConnectionRefusedError):
-                    sock.send(b"x")
-            rounds.append((time.perf_counter() - begin) / PACKETS * 1e6)
-    return min(rounds)
-
-
 # ---------------------------------------------------------------------------------- the measurement
 
 
@@ -164,29 +140,6 @@ def make_objects(pods: dict[str, int], hosts: dict[str, Host]) -> Iterator[tuple
     }  # fmt: skip
 
 
-@contextmanager
-def many_vips(namespace: str) -> Iterator[None]:
-    """Add VIPs to the rules of a node."""
-    vips = {bytes((10, 9, number >> 8, number & 255)): b"" for number in range(MANY)}
-    ports = {ruleset.service_key(vip, 80, 6): bytes(4) for vip in vips}
-
-    def change(*, add: bool) -> None:
-        kernel, transaction = Kernel(), Transaction(ruleset.TABLE)
-        for name, elements in (("vips4", vips), ("services4", ports)):
-            if add:
-                transaction.add(name, elements)
-            else:
-                transaction.delete(name, elements)
-        kernel.commit(transaction)
-        kernel.close()
-
-    netns.inside(namespace, lambda: change(add=True))
-    try:
-        yield
-    finally:
-        netns.inside(namespace, lambda: change(add=False))
-
-
 async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, Any]:
     await cluster.start(lambda text: print(text, file=sys.stderr))
     await cluster.addresses()
@@ -215,11 +168,7 @@ async def measure(cluster: Cluster, options: argparse.Namespace) -> dict[str, An
         result["connections"] = there("connect", VIP, CONNECTIONS)
         result["Mbit/s"] = there("download", VIP, options.seconds)
         result["requests/s"] = sum(there("connect", VIP, 0, options.seconds).values()) / options.seconds
-        result["us per packet"] = there("send", VIP)
-        if cluster.settings.balance:
-            with many_vips(hosts[owner].netns):
-                result[f"us per packet, {MANY} VIPs"] = there("send", VIP)
-        else:
+        if not cluster.settings.balance:
             direct = str(hosts[owner].ipv4)
             result["direct Mbit/s"] = there("download", direct, options.seconds)
             requests = sum(there("connect", direct, 0, options.seconds).values())
@@ -253,7 +202,7 @@ def main() -> int:
         serve(options.serve)
     if options.call:
         name, arguments = options.call
-        call = {"connect": connect, "download": download, "send": send}[name]
+        call = {"connect": connect, "download": download}[name]
         print(json.dumps(call(*json.loads(arguments))))  # type: ignore[operator]
         return 0
     check_machine()

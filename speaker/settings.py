@@ -172,10 +172,24 @@ class Settings(CommonSettings):
         help="choose the node of each VIP by hash, as MetalLB does; if one speaker has this flag, all do so",
     )
 
+    keep_connections: bool = flags.switch(
+        "--keep-connections",
+        env="CRIER_KEEP_CONNECTIONS",
+        default=True,
+        help="open connections stay with their node when a VIP or a route moves; needs CAP_NET_ADMIN",
+    )
+    connection_wait: int = flags.integer(
+        "--connection-wait",
+        env="CRIER_CONNECTION_WAIT",
+        default=5,
+        minimum=0,
+        maximum=3600,
+        help="seconds for which open connections wait for a silent node, before they are reset",
+    )
     balance: bool = flags.switch(
         "--balance",
         env="CRIER_BALANCE",
-        help="layer 2: pass each connection on to a node that serves it; needs CAP_NET_ADMIN",
+        help="layer 2: spread new connections over all nodes that can serve them; needs --keep-connections",
     )
 
     bgp_type: BgpType = flags.enumeration(
@@ -246,6 +260,10 @@ class Settings(CommonSettings):
     )
 
     def __post_init__(self) -> None:
+        if self.balance and not self.keep_connections:
+            raise SettingsError(
+                "--balance (CRIER_BALANCE): needs --keep-connections; remove one of the two flags"
+            )
         if self.ml_bind_addr is not None and self.ml_bind_addr.is_unspecified:
             try:
                 ip_address(self.host)

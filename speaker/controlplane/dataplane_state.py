@@ -10,6 +10,8 @@ from speaker.ipc.messages import (
     BfdStatuses,
     DataPlaneHealth,
     Hello,
+    InterfaceAddress,
+    LanLink,
     Members,
     MemberStatus,
     NodeAddresses,
@@ -101,6 +103,14 @@ class DataPlaneState:
     @property
     def member_statuses(self) -> tuple[MemberStatus, ...]:
         return self.members.members if self.members is not None else ()
+
+    @property
+    def links(self) -> tuple[LanLink, ...]:
+        return self.addresses.links if self.addresses is not None else ()
+
+    @property
+    def own_addresses(self) -> tuple[InterfaceAddress, ...]:
+        return self.addresses.addresses if self.addresses is not None else ()
 
     @property
     def vip_statuses(self) -> tuple[VipStatus, ...]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import trio
 
@@ -15,6 +15,8 @@ from crier.ops.clock import unix_time
 from crier.ops.http import Handler, Queried, Response
 from speaker.controlplane import host, http_documents
 from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.connections.keeper import Keeper
+from speaker.controlplane.connections.report import Report
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2_plan import L2Plan
@@ -22,9 +24,6 @@ from speaker.controlplane.service_check import ask_lan, find_unasked, try_connec
 from speaker.controlplane.watches import Watches
 from speaker.ipc.messages import AskLan
 from speaker.settings import Settings
-
-if TYPE_CHECKING:
-    from speaker.controlplane.balance.controller import Balancing
 
 
 class Planned(NamedTuple):
@@ -48,11 +47,18 @@ class Documents:
         planned: Callable[[], Planned],
         send: Callable[[AskLan], None],
         kube_proxy: KubeProxyWatch,
-        balancing: Balancing | None,
+        keeper: Keeper,
+        report: Report,
     ) -> None:
         """`planned` returns the present plan.  `send` passes a message to the data plane."""
         self._settings, self._api, self._dataplane = settings, api, dataplane
-        self._watches, self._bgp, self._balancing, self._kube_proxy = watches, bgp, balancing, kube_proxy
+        self._watches, self._bgp, self._balancing, self._kube_proxy = (
+            watches,
+            bgp,
+            keeper.spreading,
+            kube_proxy,
+        )
+        self._keeper, self._report = keeper, report
         self._planned, self._send = planned, send
         self._started_at = trio.current_time()
 
@@ -66,7 +72,7 @@ class Documents:
             "/host": self._host,
         }
 
-    def _status(self) -> dict[str, Any]:
+    def _status(self, connections: dict[str, int] | None = None) -> dict[str, Any]:
         plan, generation, _ = self._planned()
         return http_documents.status(
             self._dataplane,
@@ -79,13 +85,15 @@ class Documents:
             sessions=self._bgp.sessions,
             balancing=self._balancing,
             kube_proxy=self._kube_proxy.status,
-        )
+        ) | self._report.describe(connections)
 
-    async def _ask_for_status(self, _query: Mapping[str, str]) -> Response:
-        """Return the `/status` document after new queries on the LAN.
+    async def _ask_for_status(self, query: Mapping[str, str]) -> Response:
+        """Return the `/status` document after new queries on the LAN, or with the numbers of connections.
 
         If there are many VIPs, this node asks only for those whose last answers are the oldest.
         """
+        if "connections" in query:
+            return Response.json(self._status(await self._keeper.count_connections()))
         if self._settings.self_check_interval:
             vips = find_unasked(self._dataplane.vip_statuses, unix_time())
             await ask_lan(self._dataplane, self._send, vips)

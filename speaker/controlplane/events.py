@@ -64,7 +64,7 @@ def kube_proxy(node: str, problem: str) -> Event:
 
 
 def rules_restored(node: str) -> Event:
-    """Return the event which says that another program had deleted the rules for balancing."""
+    """Return the event which says that another program had deleted the rules that keep connections."""
     about = Reference("v1", "Node", "", node, node)
     message = (
         "another program deleted all nftables rules, and the speaker restored its own. Connections through "

@@ -20,7 +20,7 @@ from speaker.controlplane.l2_plan import L2Plan
 from speaker.ipc.messages import DataPlaneHealth, Vip, VipStatus
 
 if TYPE_CHECKING:
-    from speaker.controlplane.balance.controller import Balancing
+    from speaker.controlplane.connections.spreading import Spreading
 
 
 def status(
@@ -33,7 +33,7 @@ def status(
     pids: tuple[int, int],
     uptime: float,
     sessions: Iterable[SessionView] = (),
-    balancing: Balancing | None = None,
+    balancing: Spreading | None = None,
     kube_proxy: KubeProxyStatus | None = None,
 ) -> dict[str, Any]:
     """Return the `/status` document.
@@ -71,10 +71,6 @@ def status(
         },
         "controlplane": {"pid": pids[1], "uptime": round(uptime, 3), "synced": synced},
         "bgp": [msgspec.structs.asdict(view) for view in sessions],
-        "balancing": {
-            "enabled": balancing is not None,
-            "problem": balancing.problem if balancing is not None else "",
-        },
     }
 
 
@@ -143,7 +139,7 @@ def why(
     plan: L2Plan,
     configuration: str,
     routes: Routes,
-    balancing: Balancing | None = None,
+    balancing: Spreading | None = None,
 ) -> dict[str, Any]:
     """Return the `/why` document: the candidates for each Service, and why other nodes are not candidates.
 
@@ -176,7 +172,7 @@ def service(
     key: str,
     document: dict[str, Any],
     tried: Iterable[Connection],
-    balancing: Balancing | None = None,
+    balancing: Spreading | None = None,
 ) -> dict[str, Any]:
     """Return the `/why` document for one Service, with what was just observed of its addresses.
 

@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import trio
 
@@ -34,6 +34,8 @@ from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.announced_services import AnnouncedServices
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.connections.keeper import Keeper
+from speaker.controlplane.connections.report import Report
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.documents import Documents, Planned
 from speaker.controlplane.kube_proxy import KubeProxyWatch
@@ -64,9 +66,6 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.settings import PROBES_HOST, BgpType, Settings
-
-if TYPE_CHECKING:
-    from speaker.controlplane.balance.controller import Balancing
 
 log = logs.get(__name__)
 
@@ -115,11 +114,15 @@ class ControlPlane:
             turns_changed=self._wake_fact_writers,
         )
         self._kube_proxy = KubeProxyWatch(hello.node, self._record)
-        self.balancing: Balancing | None = None
-        if settings.balance and hello.membership:
-            from speaker.controlplane.balance.controller import Balancing
-
-            self.balancing = Balancing(self.dataplane, link.send, self._plan_due.set, self._kube_proxy)
+        self._keeper = Keeper(
+            settings,
+            self.dataplane,
+            self._kube_proxy,
+            send=link.send,
+            record=self._record,
+            on_ready=self._plan_due.set,
+        )
+        self._keeping = Report(settings, self.dataplane, self._kube_proxy, self._keeper)
         self._documents = Documents(
             settings,
             api,
@@ -129,7 +132,8 @@ class ControlPlane:
             planned=lambda: Planned(self.plan, self._generation, self._problem),
             send=link.send,
             kube_proxy=self._kube_proxy,
-            balancing=self.balancing,
+            keeper=self._keeper,
+            report=self._keeping,
         )
         self._probes = Probes(settings.gossip_key_file, self.dataplane, self.watches, self._config, self.bgp)
         self.metrics = self._make_metrics()
@@ -182,7 +186,7 @@ class ControlPlane:
             },
             more=(
                 *metrics.families(lambda: self.bgp.sessions, native=is_native),
-                *(self.balancing.metrics() if self.balancing is not None else ()),
+                *self._keeping.metrics(),
                 *process_metrics.families(),
                 *process_metrics.families("crier_speaker_dataplane", os.getppid()),
             ),
@@ -213,7 +217,8 @@ class ControlPlane:
             nursery.start_soon(self._write_statuses)
             nursery.start_soon(self._update_announced)
             nursery.start_soon(self.bgp.run)
-            nursery.start_soon(self.balancing.run if self.balancing is not None else self._kube_proxy.run)
+            nursery.start_soon(self._keeper.run)
+            nursery.start_soon(self._kube_proxy.run, self._settings.balance)
             await nursery.start(self.watches.run, self._api, listeners)
             nursery.start_soon(self._make_plans)
             if self._settings.pod_failover:
@@ -255,7 +260,8 @@ class ControlPlane:
                     self.watches.nodes.objects, self.watches.pods.objects.values(), trio.current_time()
                 ),
             )
-            self.bgp.replan(view)
+            if self._keeper.is_ready:  # a new route moves connections of other nodes to this one
+                self.bgp.replan(view)
             # the first checkpoint wakes the BGP sessions, the second lets them send before this task goes on
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()
@@ -264,8 +270,8 @@ class ControlPlane:
             self.metrics.plans.add()
             self._bgp_statuses.wake()
             self._node_reports.wake()
-            if self.balancing is not None:
-                await self.balancing.apply(self.plan)
+            if self._config.in_use is not None:
+                self._keeper.set_plan(self.plan)
             self._send_desired_state()
             self._report_due.set()
 
@@ -374,13 +380,13 @@ class ControlPlane:
                     self._node_record.wake()
             had_metallb_election = self._has_metallb_election
             self.dataplane.record(message)
+            if isinstance(message, Members | NodeAddresses | VipStatuses):
+                self._keeper.update()
             if self._has_metallb_election != had_metallb_election:
                 log.info("election_changed", metallb=not had_metallb_election)
                 self._plan_due.set()
             if isinstance(message, Members):
                 self._node_reports.update()
-                if self.balancing is not None and self.balancing.has_other_nodes():
-                    self._plan_due.set()
                 self._wake_fact_writers()
                 self._restart_watches_if_network_returned()
 
@@ -402,9 +408,6 @@ class ControlPlane:
             for key, announced in sorted(self._announced.services.items()):
                 if event.subject in announced.addresses and key in services:
                     self._record(events.conflict(services[key], event.subject, event.why))
-        if event.what == "rules_restored" and self.balancing is not None:
-            self.balancing.restore()
-            self._record(events.rules_restored(self._node))
         if event.what == "stands_in":
             for vip in self.plan.find_vips(event.subject):
                 for service in self._find_services(vip):

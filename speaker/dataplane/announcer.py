@@ -33,8 +33,8 @@ SLICE: Final = 32
 millisecond."""
 SAMPLE: Final = 128
 """Largest number of VIPs whose next owners are determined in advance.  All of 10,000 would take 25 ms."""
-LONGEST_WAIT: Final = 30.0
-"""Longest time in seconds that a node with `--balance` waits for the shares.  Others have its VIPs then."""
+LONGEST_WAIT: Final = 5.0
+"""Longest time in seconds that a node waits for the rules that keep connections."""
 LEARN_TIME: Final = 0.2
 """Seconds after the first contact with another member in which a speaker waits for records.  If two speakers
 start at the same time, they may know only each other, and not yet the node that has a VIP."""
@@ -311,10 +311,6 @@ class Announcer:
             return waiting
         vip = self._vips.get(address)
         return vip.entries if vip is not None else ()
-
-    def list_owned(self) -> list[str]:
-        """Return the VIPs that this node owns and answers for."""
-        return [address for address in self._vips if self.owns(address)]
 
     def owns(self, address: str) -> bool:
         """Return whether this node owns the VIP and answers for it."""

@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 import trio
@@ -49,7 +49,6 @@ from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.mac_table import MacTable, MemberMacs, find_macs
 from speaker.dataplane.member_metadata import Ability, MemberMetadata
-from speaker.dataplane.no_balancer import NoBalancer
 from speaker.dataplane.own_metadata import describe_away_nodes, describe_interfaces
 from speaker.dataplane.performer import Performer
 from speaker.dataplane.status_reports import StatusReports
@@ -58,17 +57,13 @@ from speaker.dataplane.vip_monitor import CheckResult, Finding, VipMonitor
 from speaker.dataplane.vip_record import Record, group
 from speaker.ipc.messages import (
     AskLan,
-    KubeProxyState,
+    ConnectionRules,
     LazyControlPlaneMessage,
     LazyDesiredState,
-    MovedFlows,
     Seeds,
     Vip,
 )
 from speaker.settings import ConflictPolicy
-
-if TYPE_CHECKING:
-    from speaker.dataplane.balancer import Balancer
 
 log = logs.get(__name__)
 
@@ -90,21 +85,23 @@ class DataPlane:
         self_check_interval: float = 0.0,
         stand_in_time: float = 0.0,
         metallb_election: bool = False,
-        balancer: Balancer | None = None,
+        balances: bool = False,
         on_answering: Callable[[str, bool], None] | None = None,
     ) -> None:
         """`config` None disables gossip.
 
         `probe_time`, `self_check_interval`, `stand_in_time`: seconds, 0 disables them.
         `metallb_election`: let all speakers elect owners as MetalLB does.
-        `balancer`: None if each VIP's node serves all its connections.
+        `balances`: True with `--balance`.
         `on_answering`: called with a VIP and True before this node answers for it, and with False after that.
         It must let the kernel accept the VIP on the interface `lo`.  None if kube-proxy does this.
         """
         self._node = node
         self._on_answering = on_answering
-        self._balancer = balancer or NoBalancer()
-        self._balancer.restored = lambda: self._report("rules_restored", node, "another program deleted them")
+        self._balances = balances
+        self._rules = ConnectionRules(ready=True, keeps=False, spreads=False)
+        self._working: AbstractSet[str] = frozenset()
+        self._outdated: frozenset[str] = frozenset()
         self.announcer = Announcer(node, membership=config is not None, policy=policy, probe_time=probe_time)
         self._monitor: VipMonitor | None = None
         if self_check_interval:
@@ -161,7 +158,6 @@ class DataPlane:
             monitor=self._monitor,
             macs=self._macs,
             away=self._away,
-            balancer=self._balancer,
         )
         self._decoder = DesiredStateDecoder(node)
         self._decoded = DecodedState()
@@ -199,14 +195,11 @@ class DataPlane:
                     self.gossip.set_seeds(addresses)
             case AskLan(addresses) if self.checks is not None:
                 self.checks.ask(addresses, trio.current_time())
-            case KubeProxyState(works):
-                self._balancer.serves = works
+            case ConnectionRules():
+                self._rules = message
                 self._update_metadata()
-            case MovedFlows(messages, is_complete):
-                if self.gossip is not None:
-                    await self._balancer.tell(self.gossip, messages, is_complete)
-                    if is_complete and self.reports.knows_members:
-                        self._on_joined()
+                if self.reports.knows_members and message.ready:
+                    self._on_joined()
 
     async def _apply_desired_state(self, message: LazyDesiredState) -> None:
         bfd.check(message.bfd)
@@ -282,8 +275,7 @@ class DataPlane:
 
     def _on_joined(self) -> None:
         self.reports.knows_members = True
-        self._update_balancer()
-        if self._balancer.has_shares():  # the kernel knows where to send the packets for VIPs
+        if self._rules.ready:
             self._perform(self.announcer.joined(trio.current_time()))
         else:
             self.announcer.wait(trio.current_time())
@@ -291,8 +283,6 @@ class DataPlane:
 
     def _on_gossip_event(self, event: Event) -> None:
         if isinstance(event, UserMessage):
-            if self._balancer.hear(event.payload, self.announcer.list_owned, self._send_to_member):
-                return
             self._on_user_message(event.payload)
             return
         if isinstance(event, Silent):
@@ -331,7 +321,7 @@ class DataPlane:
         assert self.gossip is not None
         self._members_changed = False
         nodes = self.gossip.nodes()
-        leaving = self._leaving | self._balancer.outdated
+        leaving = self._leaving | self._outdated
         self._away.update(map(Peer.of, nodes), leaving, trio.current_time())
         self._update_macs(nodes)
         self._apply_members()
@@ -356,20 +346,24 @@ class DataPlane:
             if member_metadata.is_crier(node.meta)
         }
         now = trio.current_time()
+        self.reports.outbox.mark("members")  # before the VIPs: the kernel's rules depend on it
         self._perform(self.announcer.update_members(self._away.present, now, unable, away, speakers))
-        self.reports.outbox.mark("members")
         if self._away.addresses != self._queried:  # after the take-over, because it takes 0.3 ms
             self._queried = self._away.addresses
             self.l2.layer2.set_queried_nodes(self._queried)
             self._set_filter()
-        self._update_balancer()
+        if self._balances:
+            self._find_outdated()
 
-    def _update_balancer(self) -> None:
-        if self.gossip is not None and (self.announcer.may_answer or self.reports.knows_members):
-            links, members = self.l2.layer2.links, self.gossip.nodes()
-            if self._balancer.update(links, self.l2.subnets, members, self._away):
-                self._members_changed = True
-                self._wakeup.set()
+    def _find_outdated(self) -> None:
+        """Let the nodes without a speaker lose their VIPs if another fails.  They still give it shares."""
+        away, before = self._away.nodes.keys(), self._outdated
+        working = self._away.present | away
+        self._outdated = frozenset(away & before if self._working <= working else away)
+        self._working = working
+        if not self._outdated <= before:
+            self._members_changed = True
+            self._wakeup.set()
 
     def _query_nodes(self, now: float) -> None:
         """Send queries to the nodes whose speaker does not run, and apply the results."""
@@ -483,11 +477,8 @@ class DataPlane:
         self._wakeup.set()  # an interface that has returned counts after a while
         if self._update_metadata():
             self._update_members()
-        if self.reports.subnets != (subnets := self.l2.subnets.pairs()):
-            self.reports.subnets = subnets
-            self.reports.outbox.mark("addresses")
+        self.reports.update_links()
         self._perform(self.announcer.update_subnets(self.l2.subnets, trio.current_time()))
-        self._update_balancer()
 
     def _update_metadata(self) -> bool:
         """Send this node's interfaces to the other members if they changed.  Return whether they changed."""
@@ -501,13 +492,14 @@ class DataPlane:
         return True
 
     def _make_metadata(self) -> MemberMetadata:
+        abilities = Ability.KEEPS_CONNECTIONS * self._rules.keeps | Ability.BALANCES * self._rules.spreads
         return msgspec.structs.replace(
             describe_interfaces(self.l2, self.reports.node_addresses, self._decoded),
             stopping=self._stopping,
             away_nodes=describe_away_nodes(self._node, self._away),
             ranks=self._ranks,
             follows_placement=not self._metallb_election,
-            abilities=int(member_metadata.ABILITIES | self._balancer.abilities),
+            abilities=int(member_metadata.ABILITIES | abilities),
         )
 
     def _report(self, what: str, subject: str, why: str, mac: str = "") -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection
 from typing import Final, Protocol
 
 import trio
@@ -33,8 +33,6 @@ REOPEN_INTERVAL: Final = 0.5
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
 """Longest time in seconds from the first contact with another member until one sends its list of members."""
-RELIABLE_TIMEOUT: Final = 1.0
-"""Longest time in seconds to wait until members have a message that was sent over TCP."""
 UPDATE_TIMEOUT: Final = 0.1
 """Longest time in seconds to wait until gossip has sent new metadata.  After that, newer metadata may replace
 it."""
@@ -131,21 +129,6 @@ class Gossip:
         if self._member is not None:
             with contextlib.suppress(MemberlistError):  # gossip has forgotten the member
                 self._member.send(name, payload)
-
-    async def send_reliably(self, names: Iterable[str], payloads: Sequence[bytes]) -> None:
-        """Send user messages to members over TCP.  Give up after `RELIABLE_TIMEOUT`."""
-        if (member := self._member) is None or not payloads:
-            return
-
-        async def send(name: str) -> None:
-            with contextlib.suppress(MemberlistError, OSError):
-                for payload in payloads:
-                    await member.send_reliable(name, payload)
-
-        with trio.move_on_after(RELIABLE_TIMEOUT):
-            async with trio.open_nursery() as nursery:
-                for name in names:
-                    nursery.start_soon(send, name)
 
     def nodes(self) -> tuple[Node, ...]:
         """Return all known members, including dead members and members that have left."""

@@ -40,11 +40,6 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
     `command`: the command that starts a control plane.  `first`: a control plane that is already running.
     """
     config = _configure_gossip(settings)
-    balancer = None
-    if settings.balance:
-        from speaker.dataplane.balancer import Balancer  # memory, only if it is needed
-
-        balancer = Balancer(settings.node_name, settings.stand_in_time)
     dataplane = DataPlane(
         settings.node_name,
         config,
@@ -54,7 +49,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         self_check_interval=settings.self_check_interval,
         stand_in_time=settings.stand_in_time,
         metallb_election=settings.metallb_election,
-        balancer=balancer,
+        balances=settings.balance,
     )
     reports = dataplane.reports
     controlplane = Supervisor(
@@ -67,8 +62,6 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
             assert config is not None
             program.start_soon(_run_gossip, dataplane.gossip, config.keyring, settings.gossip_key_file)
         program.start_soon(controlplane.run)
-        if balancer is not None:
-            program.start_soon(balancer.run)
         program.start_soon(dataplane.bfd.run)
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())

@@ -47,14 +47,15 @@ class Ability(enum.IntFlag):
     """It answers in place of another speaker whose node still works."""
     ALL_KEY_FORMS = 4
     """It can decrypt both forms of the gossip key (`memberlist.wire.keyring.MetallbKey`)."""
-    BALANCES = 8
-    """Its node serves flows that the node with the VIP passes on (`speaker/balance/`)."""
+    # 8 and 32 belong to speakers that exchange lists of flows.  They must send this one none.
     READS_RECORDS = 16
     """It reads the facts about other nodes from Leases (`crier/kube/model/node_record.py`)."""
-    STORES_FLOWS = 32
-    """It stores lists of open flows, and says when its kernel knows them (`flow_exchange`)."""
     KEEPS_RECORDS = 64
     """It knows which node has each VIP (`vip_record`)."""
+    KEEPS_CONNECTIONS = 128
+    """Its kernel says whether it has a connection (`speaker/connections`)."""
+    BALANCES = 256
+    """Its node serves new connections that the node with the VIP passes on."""
 
 
 ABILITIES: Final = (

@@ -6,7 +6,7 @@ import itertools
 import time
 from collections.abc import Iterable, Mapping
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 import trio
@@ -25,12 +25,12 @@ from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.loop_latency import LoopLatency
 from speaker.dataplane.mac_table import MacTable
 from speaker.dataplane.member_metadata import Ability, MemberMetadata
-from speaker.dataplane.no_balancer import NoBalancer
 from speaker.dataplane.outbox import Outbox
 from speaker.dataplane.vip import VipState
 from speaker.dataplane.vip_monitor import VipMonitor
 from speaker.dataplane.vip_phases import Phase
 from speaker.ipc.messages import (
+    MAX_LINKS,
     MAX_NODE_ADDRESSES,
     MAX_NODE_SUBNETS,
     MAX_WATCHED,
@@ -41,6 +41,7 @@ from speaker.ipc.messages import (
     Hello,
     InterfaceAddress,
     InterfaceSubnet,
+    LanLink,
     Members,
     MemberStatus,
     NodeAddresses,
@@ -48,9 +49,6 @@ from speaker.ipc.messages import (
     VipStatus,
     encode_vip_status,
 )
-
-if TYPE_CHECKING:
-    from speaker.dataplane.balancer import Balancer
 
 log = logs.get(__name__)
 
@@ -157,9 +155,7 @@ class StatusReports:
         monitor: VipMonitor | None,
         macs: MacTable,
         away: AwayNodes,
-        balancer: Balancer | NoBalancer,
     ) -> None:
-        self._balancer = balancer
         self._away = away
         self._node, self._announcer, self._l2, self._gossip, self._bfd = node, announcer, l2, gossip, bfd
         self._query_results: set[str] = monitor.changed if monitor is not None else set()
@@ -176,6 +172,7 @@ class StatusReports:
         """The interface of each IP address that this node has."""
         self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
         """The subnets of this node's interfaces that can announce VIPs."""
+        self.links: tuple[LanLink, ...] = ()
         self.latency = LoopLatency()
         self.outbox = Outbox(
             {
@@ -200,6 +197,16 @@ class StatusReports:
                 self.outbox.mark("vips")
             elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._query_results):
                 self.outbox.mark("vip_changes")
+
+    def update_links(self) -> None:
+        """Report the interfaces and their subnets if they have changed."""
+        on_lan = sorted(link for link in self._l2.layer2.links if link.leads_to_lan)[:MAX_LINKS]
+        links = tuple(
+            LanLink(link.index, _to_text(link.name), link.mac, link.kind == "bridge") for link in on_lan
+        )
+        if (self.subnets, self.links) != (state := (self._l2.subnets.pairs(), links)):
+            self.subnets, self.links = state
+            self.outbox.mark("addresses")
 
     def hello(self, starts: int) -> Hello:
         """Return the first message to a new control plane.  `starts`: number of control planes until now."""
@@ -228,6 +235,7 @@ class StatusReports:
                 metallb_election=node.state not in (State.DEAD, State.LEFT)
                 and not metadata.follows_placement,
                 balances=Ability.BALANCES in Ability(metadata.abilities),
+                keeps=Ability.KEEPS_CONNECTIONS in Ability(metadata.abilities),
                 needs_annotations=node.state not in (State.DEAD, State.LEFT)
                 and member_metadata.is_crier(node.meta)
                 and Ability.READS_RECORDS not in Ability(metadata.abilities),
@@ -239,13 +247,16 @@ class StatusReports:
         statuses += tuple(MemberStatus(name, "", 0, "dead", reachable=False, away=True) for name in forgotten)
         joined = self._announcer.may_answer
         members = tuple(sorted(statuses, key=lambda member: member.name))
-        return Members(members, joined, complete=joined or self.knows_members)
+        macs = {_to_text(node.name): member_metadata.read(node.meta).macs for node in nodes}
+        return Members(members, joined, joined or self.knows_members, macs)
 
     async def _addresses(self) -> NodeAddresses:
         addresses = (InterfaceAddress(address, name) for address, name in self.node_addresses.items())
         subnets = (InterfaceSubnet(str(subnet), name) for subnet, name in self.subnets)
         return NodeAddresses(
-            tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]), tuple(sorted(subnets)[:MAX_NODE_SUBNETS])
+            tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]),
+            tuple(sorted(subnets)[:MAX_NODE_SUBNETS]),
+            self.links,
         )
 
     async def _vips(self) -> EncodedVipStatuses:
@@ -269,7 +280,6 @@ class StatusReports:
             loop_late_p99=self.latency.p99(),
             health=self._gossip.health if self._gossip is not None else 0,
             events_lost=self.outbox.lost,
-            balancing=self._balancer.problem,
             gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
         )
 

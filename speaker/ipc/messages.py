@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-PROTOCOL: Final = 12
+PROTOCOL: Final = 13
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -30,6 +30,9 @@ MAX_NODE_ADDRESSES: Final = 1024
 
 MAX_NODE_SUBNETS: Final = 1024
 """Largest number of subnets of a node that are reported."""
+
+MAX_LINKS: Final = 256
+"""Largest number of interfaces of a node that are reported, and on which connections are kept."""
 
 MAX_EVENTS: Final = 1024
 """Largest number of events that the data plane keeps while no control plane runs.  Older ones are dropped and
@@ -187,23 +190,15 @@ class Seeds(_Message, frozen=True):
     addresses: tuple[str, ...]
 
 
-class KubeProxyState(_Message, frozen=True):
-    """The state of this node's kube-proxy, which serves the flows that other nodes pass on."""
+class ConnectionRules(_Message, frozen=True):
+    """The state of the kernel's rules that keep connections (`speaker/connections`)."""
 
-    works: bool
-
-
-class MovedFlows(_Message, frozen=True):
-    """The open flows of the VIPs for which this node answers, for the speakers of other nodes.
-
-    The first message also says that the kernel has the shares now.
-    """
-
-    messages: tuple[bytes, ...]
-    """Messages of `speaker/balance/flows.py`."""
-    is_complete: bool = True
-    """False if these are only flows that have been opened since.  Then the data plane does not wait until the
-    other speakers know them."""
+    ready: bool
+    """False while they are new and know no other node.  Until then, a speaker that starts takes no VIP."""
+    keeps: bool
+    """True if they answer the questions of other nodes."""
+    spreads: bool
+    """True if this node also serves new connections that other nodes pass on."""
 
 
 class AskLan(_Message, frozen=True):
@@ -245,7 +240,9 @@ class MemberStatus(msgspec.Struct, frozen=True):
     metallb_election: bool = False
     """True if the speaker runs and elects owners as MetalLB does, because it is MetalLB's or an old one."""
     balances: bool = False
-    """True if the node serves flows that the node with the VIP passes on."""
+    """True if the node serves new connections that the node with the VIP passes on."""
+    keeps: bool = False
+    """True if the node's kernel says whether it has a connection."""
     needs_annotations: bool = False
     """True if an older speaker of Crier runs there, which reads the facts about other nodes only from the
     annotations of their ConfigurationStates."""
@@ -258,8 +255,9 @@ class Members(_Message, frozen=True):
     joined: bool
     """True after this node has reached another member, or has waited long enough for one."""
     complete: bool = False
-    """True as soon as the list is complete.  With `--balance`, this node then waits for the shares before it
-    answers for VIPs."""
+    """True as soon as the list is complete.  This node may then wait for `ConnectionRules.ready`."""
+    macs: dict[str, tuple[bytes, ...]] = {}
+    """The MAC addresses that each member reports."""
 
 
 class VipStatus(msgspec.Struct, frozen=True, gc=False):
@@ -364,6 +362,15 @@ class InterfaceSubnet(msgspec.Struct, frozen=True, order=True):
     now."""
 
 
+class LanLink(msgspec.Struct, frozen=True):
+    """An interface of this node on which packets for VIPs can arrive."""
+
+    index: int
+    name: str
+    mac: bytes
+    is_bridge: bool = False
+
+
 class NodeAddresses(_Message, frozen=True):
     """Snapshot from the data plane: the addresses and subnets of this node's interfaces, sorted.
 
@@ -374,6 +381,7 @@ class NodeAddresses(_Message, frozen=True):
     addresses: tuple[InterfaceAddress, ...]
     subnets: tuple[InterfaceSubnet, ...] = ()
     """Subnets of the interfaces that can announce VIPs."""
+    links: tuple[LanLink, ...] = ()
 
 
 class GossipStatus(msgspec.Struct, frozen=True):
@@ -408,8 +416,6 @@ class DataPlaneHealth(_Message, frozen=True):
     events_lost: int
     gossip: GossipStatus | None = None
     """Health of gossip; None while gossip does not run."""
-    balancing: str = ""
-    """The reason why the kernel refuses the rules for `--balance`; "" if it accepts them, or without it."""
 
 
 class DataPlaneEvent(_Message, frozen=True):
@@ -422,7 +428,7 @@ class DataPlaneEvent(_Message, frozen=True):
     `member_joined`, `member_left`, `member_unreachable`, `member_reachable`, `interface_added`,
     `interface_removed`, `conflict` (another host uses the VIP), `contradicted` (another speaker announced a
     VIP of this node), `unanswered`, `answered_twice`, `answered_by_wrong_host`, `answered_well` (changed
-    results of queries), `rules_restored` (those for balancing), `name_conflict`, ..."""
+    results of queries), `name_conflict`, ..."""
     subject: str
     """The VIP, member, interface or router that the event is about."""
     why: str = ""
@@ -430,8 +436,8 @@ class DataPlaneEvent(_Message, frozen=True):
     """Hardware address of the other sender in a conflict, or of a host that should not have answered."""
 
 
-ControlPlaneMessage: TypeAlias = DesiredState | Seeds | KubeProxyState | MovedFlows | AskLan
-LazyControlPlaneMessage: TypeAlias = LazyDesiredState | Seeds | KubeProxyState | MovedFlows | AskLan
+ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | AskLan
+LazyControlPlaneMessage: TypeAlias = LazyDesiredState | Seeds | ConnectionRules | AskLan
 DataPlaneMessage: TypeAlias = (
     Hello
     | Members
@@ -449,7 +455,7 @@ _decoder: msgspec.msgpack.Decoder[ControlPlaneMessage | DataPlaneMessage] = msgs
     ControlPlaneMessage | DataPlaneMessage
 )
 _lazy_decoder: msgspec.msgpack.Decoder[LazyControlPlaneMessage] = msgspec.msgpack.Decoder(
-    LazyDesiredState | Seeds | KubeProxyState | MovedFlows | AskLan
+    LazyDesiredState | Seeds | ConnectionRules | AskLan
 )
 _vip_decoder: msgspec.msgpack.Decoder[Vip] = msgspec.msgpack.Decoder(Vip)
 _grouped_vip_decoder: msgspec.msgpack.Decoder[GroupedVip] = msgspec.msgpack.Decoder(GroupedVip)

@@ -9,7 +9,7 @@ import trio
 
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
-from speaker.balance.nftables import Kernel
+from speaker.connections.nftables import Kernel
 from speaker.standalone import kernel, old_connections
 from speaker.standalone.kernel import Address
 

@@ -16,7 +16,7 @@ the requests on them would fail.  So it forwards these packets for a short time.
     }
 
 So a connection is old if its SYN has not arrived here.  The old owner answers directly to the client.  The
-kernel removes the table when the netlink socket is closed.  It needs only what layer 2 balancing needs, too:
+kernel removes the table when the netlink socket is closed.  It needs these options of the kernel:
 NF_TABLES_NETDEV and NFT_FWD_NETDEV.
 """
 
@@ -26,7 +26,8 @@ import socket
 import struct
 from typing import Final
 
-from speaker.balance.nftables import (
+from speaker.connections.nftables import (
+    INGRESS,
     IPV4_ADDRESS,
     IPV6_ADDRESS,
     NETWORK,
@@ -56,8 +57,6 @@ _SOURCES, _TARGETS = {4: 12, 6: 8}, {4: 16, 6: 24}
 _SYN_AND_ACK, _SYN = b"\x12", b"\x02"
 _NEW: Final = "new"
 _MOST_CONNECTIONS: Final = 65536
-_TIMEOUT: Final = 60
-"""Seconds for which the set has a connection.  The table is removed earlier."""
 
 
 def forward(vip: Address, old_owner: Address, interface: str) -> Kernel:
@@ -97,8 +96,8 @@ def forward(vip: Address, old_owner: Address, interface: str) -> Kernel:
     transaction = Transaction(f"crier-{vip.packed.hex()}")
     transaction.add_table(owned=True)
     key = (IPV4_ADDRESS if version == 4 else IPV6_ADDRESS, PORT, PORT)
-    transaction.add_set(Set(_NEW, key, size=_MOST_CONNECTIONS, timeout=_TIMEOUT, dynamic=True))
-    transaction.add_ingress_chain(chain, interface, _PRIORITY)
+    transaction.add_set(Set(_NEW, key, size=_MOST_CONNECTIONS, dynamic=True))
+    transaction.add_hook(chain, INGRESS, _PRIORITY, interface)
     transaction.add_rule(chain, to_vip, begins, connection, add_key(_NEW, 0), accept())
     transaction.add_rule(chain, to_vip, connection, find(_NEW, 0), accept())
     transaction.add_rule(chain, to_vip, to_old_owner)

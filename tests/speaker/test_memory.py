@@ -11,8 +11,8 @@ import pytest
 @pytest.mark.parametrize(
     ("process", "unneeded"),
     [
-        ("dataplane", {"memberlist.blocking", "bgp_lite.messages", "speaker.balance", "html"}),
-        ("controlplane", {"speaker.balance", "html"}),
+        ("dataplane", {"memberlist.blocking", "bgp_lite.messages", "speaker.connections", "html"}),
+        ("controlplane", {"html"}),
     ],
 )
 def test_modules_that_are_not_needed_take_no_memory(process: str, unneeded: set[str]) -> None:

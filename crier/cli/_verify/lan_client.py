@@ -10,14 +10,14 @@ import random
 import socket
 import struct
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import Final
 
 import trio
 
 from crier.cli._address_query import AddressQuery, receive
+from crier.ops.packets import ACK, SYN, Segment
 from speaker.dataplane.l2 import bpf
-from speaker.dataplane.l2.checksum import add_words, checksum
 from speaker.dataplane.l2.ethernet import ETH_P_IPV6, HEADER, render_mac
 from speaker.dataplane.l2.sockets import open_packet_socket
 
@@ -25,8 +25,7 @@ TIMEOUT: Final = 0.2
 """Seconds to wait for each answer."""
 ETH_P_IP: Final = 0x0800
 _TCP: Final = 6
-_SYN, _SYN_ACK = 0x02, 0x12
-_WINDOW: Final = 1024
+_SYN_ACK: Final = SYN | ACK
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +79,9 @@ class LanClient:
         This node's kernel resets the connection then.
         """
         port, number = random.randrange(20000, 60000), random.getrandbits(32)
-        ports = struct.pack("!HH", port, self._port)
-        segment = encode_syn(self._query.source, self._address, ports, number)
+        segment = Segment(
+            self._query.source.packed, self._address.packed, port, self._port, SYN, number
+        ).encode()
         self._segments.send(mac + own_mac + self._ethertype.to_bytes(2, "big") + segment)
         with trio.move_on_after(TIMEOUT):
             while True:
@@ -89,20 +89,6 @@ class LanClient:
                 if is_syn_ack(frame, (self._port, port), number):
                     return render_mac(frame[6:12])
         return ""
-
-
-def encode_syn(
-    source: IPv4Address | IPv6Address, target: IPv4Address | IPv6Address, ports: bytes, number: int
-) -> bytes:
-    """Return an IP packet with a TCP SYN (RFC 9293).  `number`: its sequence number."""
-    tcp = ports + struct.pack("!IIBBHHH", number, 0, 5 << 4, _SYN, _WINDOW, 0, 0)
-    pseudo = source.packed + target.packed + struct.pack("!II", len(tcp), _TCP)
-    tcp = tcp[:16] + checksum(add_words(pseudo + tcp)) + tcp[18:]
-    if isinstance(source, IPv6Address):
-        return struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, 64) + source.packed + target.packed + tcp
-    head = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(tcp), 0, 0, 64, _TCP, 0)
-    addresses = source.packed + target.packed
-    return head[:10] + checksum(add_words(head + addresses)) + addresses + tcp
 
 
 def is_syn_ack(frame: bytes, ports: tuple[int, int], number: int) -> bool:

@@ -23,6 +23,9 @@ OLD_ALLOCATED_FROM: Final = "metallb.universe.tf/ip-allocated-from-pool"
 NODE_ANNOTATION: Final = "crier.dev/node"
 """The controller writes the name of the node that should answer for the addresses into this annotation."""
 
+BALANCE_ANNOTATION: Final = "crier.dev/balance"
+"""With "false", the node that has an address serves all new connections, in spite of `--balance`."""
+
 FORMER_ADDRESSES: Final = "crier.dev/former-addresses"
 """The controller writes the addresses that a Service has lost into this annotation."""
 
@@ -34,7 +37,7 @@ ON_SERVICES: Final = frozenset(
 """All annotations of MetalLB that a Service can have."""
 BY_LOWER_CASE: Final = {name.lower(): PREFIX + name for name in _READ}
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
-_KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, FORMER_ADDRESSES}
+_KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, BALANCE_ANNOTATION, FORMER_ADDRESSES}
 _OURS: Final = ("metallb", "metalb", "metallib")
 """Words in the prefix of an annotation which show that it is meant for MetalLB."""
 MAX_MISSPELLED: Final = 5

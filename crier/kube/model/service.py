@@ -43,6 +43,7 @@ class _SpecWire(msgspec.Struct, frozen=True, rename="camel"):
     session_affinity: str | None = None
     health_check_node_port: int | None = None
     traffic_distribution: str | None = None
+    load_balancer_source_ranges: msgspec.Raw = _NULL
     selector: dict[str, str] | None = None
     ports: msgspec.Raw = _NULL
     """See `_MetaWire.labels`."""
@@ -128,6 +129,8 @@ class Service(Namespaced):
     Local."""
     prefers_same_node: bool = False
     """True if a node sends connections to its own pods, unless it has none (trafficDistribution)."""
+    has_source_ranges: bool = False
+    """True if only some clients may connect (loadBalancerSourceRanges)."""
     selector: Mapping[str, str] = field(default=NO_LABELS)
     ports: tuple[ServicePort, ...] = ()
     labels: Mapping[str, str] = field(default=NO_LABELS)
@@ -243,6 +246,7 @@ def _make_small(meta: _MetaWire, spec: _SpecWire, status: _StatusWire) -> Servic
         session_affinity=sys.intern(spec.session_affinity or "None"),
         health_check_node_port=spec.health_check_node_port or 0,
         prefers_same_node=spec.traffic_distribution == "PreferSameNode",
+        has_source_ranges=b'"' in memoryview(spec.load_balancer_source_ranges)[:64].tobytes(),
         ingress_ips=tuple(entry.ip or "" for entry in ingress),
         resource_version=meta.resource_version,
         created=meta.creation_timestamp,

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
@@ -59,6 +59,13 @@ class Link:
     the mode balance-alb puts them into ARP messages."""
     on_lan: bool = True
     """False for a bridge that connects only containers and virtual machines of this node."""
+    kind: str = field(default="", compare=False)
+    """See `LinkSeen`."""
+
+    @property
+    def leads_to_lan(self) -> bool:
+        """False for the bridge or the port of containers."""
+        return self.on_lan and not (self.kind == "veth" and _CONTAINER_PORT.match(self.name))
 
 
 def is_selected(name: str, interfaces: Interfaces) -> bool:
@@ -273,6 +280,7 @@ class LinkTable:
             source,
             ports,
             self._is_on_lan(seen),
+            seen.kind,
         )
 
     def _find_ports(self, link: LinkSeen) -> Iterator[LinkSeen]:

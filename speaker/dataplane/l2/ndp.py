@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from typing import Final, NamedTuple, TypeAlias
 
-from speaker.dataplane.l2.checksum import add_words, checksum
+from crier.ops.packets import add_words, checksum
 from speaker.dataplane.l2.ethernet import BadFrame, multicast_mac
 
 ALL_NODES: Final = bytes.fromhex("ff02 0000 0000 0000 0000 0000 0000 0001")

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from speaker.ipc import messages
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.messages import (
+    ConnectionRules,
     DataPlaneHealth,
     DesiredState,
     GroupedVip,
@@ -19,7 +20,6 @@ from speaker.ipc.messages import (
     Hello,
     Members,
     MessageError,
-    MovedFlows,
     Seeds,
     Vip,
 )
@@ -143,14 +143,14 @@ def test_ten_thousand_vips_of_services_with_local_endpoints_fit() -> None:
 
 
 async def test_messages_are_sent_in_the_order_of_the_calls() -> None:
-    """The data plane must know the open flows before the desired state lets a VIP move."""
+    """The data plane must know that it must wait before the desired state lets it take a VIP."""
     ours, theirs = trio.testing.memory_stream_pair()
     link = DataPlaneConnection(theirs)
-    for message in (DesiredState(1, ()), MovedFlows((b"flows",)), DesiredState(2, ())):
+    for message in (DesiredState(1, ()), ConnectionRules(False, False, False), DesiredState(2, ())):
         link.send(message)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(link.send_waiting)
         await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
-    expected = messages.encode(MovedFlows((b"flows",))) + messages.encode(DesiredState(2, ()))
+    expected = messages.encode(ConnectionRules(False, False, False)) + messages.encode(DesiredState(2, ()))
     assert await ours.receive_some() == expected

@@ -11,7 +11,7 @@ from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
-from speaker.controlplane.balance.plan import count_endpoints
+from speaker.controlplane.connections.plan import count_endpoints
 from speaker.controlplane.endpoint_table import ELSEWHERE, EndpointTable
 from tests.speaker.controlplane.builders import node
 

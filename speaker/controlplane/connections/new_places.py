@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-from speaker.controlplane.balance.plan import Place
+from speaker.controlplane.connections.plan import Place
 
 PATIENCE: Final = 5.0
 """Seconds after which a place counts as ready without an answer, because a firewall may block the port."""

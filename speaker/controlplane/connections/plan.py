@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
+from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint
-from speaker.balance.service_shares import PROTOCOLS, Port, Share
-from speaker.balance.shares import Weights, weigh
+from speaker.connections.sets import PROTOCOLS
+from speaker.connections.shares import Port, Share, Shares, Weights, weigh
 from speaker.controlplane.l2_plan import L2Plan, PlannedService
 from speaker.ipc.messages import GroupedVip, GroupedVips
 
-Shares: TypeAlias = Mapping[Port, Share]
+MAX_TEST_PORTS: Final = 8
+"""Largest number of ports with which a node is tested."""
 
 
 class Place(NamedTuple):
@@ -52,19 +54,19 @@ class _Planned:
     shares: Shares
     local: frozenset[str]
     """The nodes with an endpoint, if only these serve the Service."""
+    tests: tuple[tuple[Port, frozenset[str]], ...]
+    """The ports that any host may connect to, each with the nodes that would serve it if they were able."""
 
 
 class SharePlanner:
     """Plans the shares of all Services, and reads only those again that have changed."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: str) -> None:
+        self._node = node
         self._able: AbstractSet[str] = frozenset()
         self._waiting: AbstractSet[Place] = frozenset()
         self._known: dict[str, _Planned] = {}
         self.shares: Shares = {}
-        self.active = False
-        """True if several nodes can serve, or could before.  With one node there is nothing to share, but
-        some open connections may still be elsewhere."""
 
     def plan(self, plan: L2Plan, able: AbstractSet[str], waiting: AbstractSet[Place]) -> None:
         """Plan the shares again.
@@ -76,9 +78,9 @@ class SharePlanner:
         has_other_nodes = able != self._able
         self._able, self._waiting = able, waiting
         known: dict[str, _Planned] = {}
-        self.active = self.active or len(able) > 1
-        for key, service in plan.services.items() if self.active else ():
-            if service.vips and service.objection is None:
+        for key, service in plan.services.items():
+            is_wanted = service.service.annotations.get(BALANCE_ANNOTATION, "").strip().lower() != "false"
+            if service.vips and service.objection is None and is_wanted:
                 candidates = tuple(find_candidates(vip, plan.grouped) for vip in service.vips)
                 before = self._known.get(key)
                 if (
@@ -101,6 +103,24 @@ class SharePlanner:
             if planned.shares
         }
 
+    def find_nodes(self) -> set[str]:
+        """Return the nodes that have a share."""
+        return {node for weights in {share.weights for share in self.shares.values()} for node, _ in weights}
+
+    def find_test_ports(self, versions: AbstractSet[bool]) -> dict[str, list[Port]]:
+        """Return for each node some ports to test it with.  `versions`: True for IPv6, False for IPv4."""
+        groups: dict[frozenset[str], list[Port]] = {}
+        for planned in self._known.values():
+            for port, nodes in planned.tests:
+                if (":" in port.address) in versions:
+                    groups.setdefault(nodes, []).append(port)
+        found: dict[str, list[Port]] = {}
+        for nodes, ports in groups.items():
+            for node in nodes:
+                known = found.setdefault(node, [])
+                known += ports[: MAX_TEST_PORTS - len(known)]
+        return found
+
     def find_places(self) -> dict[Place, int]:
         """Return the places with endpoints whose kube-proxy can be asked, and the port for this question."""
         return {
@@ -112,21 +132,32 @@ class SharePlanner:
 
     def _divide(self, key: str, planned: PlannedService, candidates: tuple[frozenset[str], ...]) -> _Planned:
         service = planned.service
-        endpoints = (endpoint for each in planned.slices for endpoint in each.endpoints)
+        endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
         weights = count_endpoints(endpoints) if service.is_local or service.prefers_same_node else {}
+        is_gone = service.is_local and not any(
+            each.node_name == self._node and each.serving for each in endpoints
+        )
         shares: dict[Port, Share] = {}
+        tests: list[tuple[Port, frozenset[str]]] = []
         serving: frozenset[str] = frozenset()
         for vip, nodes in zip(planned.vips, candidates, strict=True):
-            all_nodes = {node: weights.get(node, 0) for node in nodes & self._able}
-            if not service.is_local and not any(all_nodes.values()):
+            possible = nodes.intersection(weights) if service.is_local else nodes
+            serving |= possible
+            all_nodes = {node: weights.get(node, 0) for node in possible & self._able}
+            if not any(all_nodes.values()):
                 all_nodes = dict.fromkeys(all_nodes, 1)
             ready = {
                 node: weight for node, weight in all_nodes.items() if Place(key, node) not in self._waiting
             }
-            divided = weigh(ready) or weigh(all_nodes)
-            serving |= {node for node, _ in weigh(all_nodes)}
-            for port in service.ports if divided else ():
-                if port.protocol in PROTOCOLS:
-                    is_sticky = service.session_affinity == "ClientIP"
-                    shares[Port(vip.address, port.protocol, port.port)] = Share(divided, is_sticky)
-        return _Planned(planned, candidates, shares, serving if service.is_local else frozenset())
+            share = Share(weigh(ready) or weigh(all_nodes), service.session_affinity == "ClientIP", is_gone)
+            ports = [
+                Port(vip.address, each.protocol, each.port)
+                for each in service.ports
+                if each.protocol in PROTOCOLS
+            ]
+            shares |= dict.fromkeys(ports, share)
+            if not service.has_source_ranges:
+                tests += [(port, possible) for port in ports if port.protocol == "TCP"][:MAX_TEST_PORTS]
+        return _Planned(
+            planned, candidates, shares, serving if service.is_local else frozenset(), tuple(tests)
+        )

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import errno
 import functools
-import math
 import os
 import socket
 import struct
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
 from bgp_lite import netlink
@@ -24,17 +22,20 @@ from bgp_lite.netlink import encode_attribute
 _NETLINK_NETFILTER: Final = 12
 _BATCH_BEGIN, _BATCH_END = 0x10, 0x11
 _SUBSYSTEM: Final = 10
-NETDEV: Final = 5
-"""The address family of tables whose rules see the frames of an interface (NFPROTO_NETDEV)."""
+INET, NETDEV = 1, 5
+"""Families of tables.  Their rules see the IP packets of the node, or the frames of an interface."""
+INGRESS, EGRESS, FORWARD = 0, 1, 2
+"""Hooks: the first two for `NETDEV`, the last for `INET`."""
 
-(NEW_TABLE, _GET_TABLE, DELETE_TABLE, NEW_CHAIN, _GET_CHAIN, DELETE_CHAIN, NEW_RULE, _GET_RULE, DELETE_RULE,
+(NEW_TABLE, _GET_TABLE, DELETE_TABLE, NEW_CHAIN, GET_CHAIN, DELETE_CHAIN, NEW_RULE, _GET_RULE, DELETE_RULE,
  NEW_SET, _GET_SET, DELETE_SET, NEW_ELEMENTS, GET_ELEMENTS, DELETE_ELEMENTS) = range(15)  # fmt: skip
+_NEW_OBJECT, _GET_OBJECT = 18, 19
+_COUNTER: Final = 1
 
 _CREATE, _APPEND = 0x400, 0x800
 _HEADER: Final = struct.Struct("!BxH")
 _ERROR: Final = struct.Struct("=i")
 _ATTRIBUTE: Final = struct.Struct("=HH")
-_INGRESS: Final = 0
 _OWNER: Final = 2
 _LIST_ELEMENT: Final = 1
 _INVERTED: Final = 1
@@ -42,8 +43,6 @@ _MAX_ATTRIBUTE: Final = 60_000
 """Largest number of octets in one attribute.  Its length has 16 bits."""
 _SEND_BUFFER: Final = 32 << 20
 _SO_SNDBUFFORCE: Final = 32
-READS: Final = 6
-"""Largest number of times that `Kernel.read` lists a set."""
 _TIMEOUT: Final = 5.0
 """Longest time in seconds until the kernel answers."""
 _MAX_ANSWER: Final = 1 << 18
@@ -52,7 +51,7 @@ _KIND: Final = 0x3FFF
 
 LINK, NETWORK, TRANSPORT = 0, 1, 2
 """The headers of a frame, for `load` and `store`."""
-_META: Final = {"protocol": 1, "mark": 3, "iif": 4, "l4proto": 16, "pkttype": 19}
+_META: Final = {"protocol": 1, "iif": 4, "oif": 5, "nfproto": 15, "l4proto": 16, "pkttype": 19}
 
 Elements: TypeAlias = Mapping[bytes, bytes]
 """The elements of a set, with their values if the set is a map."""
@@ -96,9 +95,10 @@ def load(header: int, offset: int, length: int, to: int) -> bytes:
     return _expression("payload", {1: _register(to), 2: header, 3: offset, 4: length})
 
 
-def store(header: int, offset: int, length: int, source: int) -> bytes:
-    """Write registers into the frame.  Checksums stay as they are."""
-    return _expression("payload", {2: header, 3: offset, 4: length, 5: _register(source), 6: 0, 7: 0, 8: 0})
+def store(header: int, offset: int, length: int, source: int, checksum: int = 0) -> bytes:
+    """Write registers into the frame.  `checksum`: offset in this header of one to correct; 0: none."""
+    where = {2: header, 3: offset, 4: length, 5: _register(source)}
+    return _expression("payload", {**where, 6: int(checksum > 0), 7: checksum, 8: 0})
 
 
 def load_ipv6_header(kind: int, offset: int, length: int, to: int) -> bytes:
@@ -107,12 +107,8 @@ def load_ipv6_header(kind: int, offset: int, length: int, to: int) -> bytes:
 
 
 def load_meta(what: str, to: int) -> bytes:
-    """Load a property of the packet: `protocol`, `mark`, `iif`, `l4proto` or `pkttype`."""
+    """Load one of the properties of the packet in `_META`."""
     return _expression("meta", {1: _register(to), 2: _META[what]})
-
-
-def set_mark(source: int) -> bytes:
-    return _expression("meta", {2: _META["mark"], 3: _register(source)})
 
 
 def set_register(to: int, octets: bytes) -> bytes:
@@ -136,6 +132,24 @@ def differs(source: int, octets: bytes) -> bytes:
     return _expression("cmp", {1: _register(source), 2: 1, 3: _value(octets)})
 
 
+def is_below(source: int, octets: bytes) -> bytes:
+    return _expression("cmp", {1: _register(source), 2: 2, 3: _value(octets)})
+
+
+def is_above(source: int, octets: bytes) -> bytes:
+    return _expression("cmp", {1: _register(source), 2: 4, 3: _value(octets)})
+
+
+def limit(rate: int, burst: int, *, per: int = 1, over: bool = False) -> bytes:
+    """Match `rate` packets in `per` seconds, and `burst` at once.  `over`: match all others instead."""
+    return _expression("limit", {1: rate.to_bytes(8), 2: per.to_bytes(8), 3: burst, 4: 0, 5: int(over)})
+
+
+def count(name: str) -> bytes:
+    """Add the packet to a counter of the table."""
+    return _expression("objref", {1: _COUNTER, 2: name.encode() + b"\0"})
+
+
 def find(name: str, key: int, to: int | None = None) -> bytes:
     """Match if a set has the key.  For a map, load the value into the registers from `to`."""
     attributes: dict[int, int | bytes] = {1: name.encode() + b"\0", 2: _register(key)}
@@ -147,12 +161,21 @@ def misses(name: str, key: int) -> bytes:
     return _expression("lookup", {1: name.encode() + b"\0", 2: _register(key), 5: _INVERTED})
 
 
-def update(name: str, key: int, value: int, timeout: int) -> bytes:
-    """Add an element to a map.  If it exists, keep its value.  It is removed after `timeout` seconds."""
-    return _expression(
-        "dynset",
-        {1: name.encode() + b"\0", 3: 1, 4: _register(key), 5: _register(value), 6: _milliseconds(timeout)},
-    )
+def _change_set(name: str, operation: int, key: int, value: int | None, timeout: int) -> bytes:
+    attributes: dict[int, int | bytes] = {1: name.encode() + b"\0", 3: operation, 4: _register(key)}
+    if value is not None:
+        attributes[5] = _register(value)
+    if timeout:
+        attributes[6] = _milliseconds(timeout)
+    return _expression("dynset", attributes)
+
+
+def update(name: str, key: int, timeout: int, value: int | None = None) -> bytes:
+    """Let a set have an element for `timeout` more seconds.  An element that exists keeps its value.
+
+    Matches unless the set is full.
+    """
+    return _change_set(name, 1, key, value, timeout)
 
 
 def add_key(name: str, key: int, timeout: int = 0) -> bytes:
@@ -160,13 +183,12 @@ def add_key(name: str, key: int, timeout: int = 0) -> bytes:
 
     It is removed `timeout` seconds after it was first added; 0: never.
     """
-    expiry: dict[int, int | bytes] = {6: _milliseconds(timeout)} if timeout else {}
-    return _expression("dynset", {1: name.encode() + b"\0", 3: 0, 4: _register(key), **expiry})
+    return _change_set(name, 0, key, None, timeout)
 
 
-def remove(name: str, key: int, value: int) -> bytes:
-    """Remove an element from a map.  `value` is not used, but the kernel demands it."""
-    return _expression("dynset", {1: name.encode() + b"\0", 3: 2, 4: _register(key), 5: _register(value)})
+def remove(name: str, key: int, value: int | None = None) -> bytes:
+    """Remove an element if it exists.  For a map, the kernel demands a `value`, but does not use it."""
+    return _change_set(name, 2, key, value, 0)
 
 
 def hash_registers(source: int, length: int, modulus: int, to: int) -> bytes:
@@ -201,6 +223,19 @@ def accept() -> bytes:
     return _verdict(1)
 
 
+def drop() -> bytes:
+    return _verdict(0)
+
+
+def jump(chain: str) -> bytes:
+    """Go on with the next rule when the chain ends, or at its `come_back`."""
+    return _verdict(-3, chain)
+
+
+def come_back() -> bytes:
+    return _verdict(-5)
+
+
 def go_to(chain: str) -> bytes:
     return _verdict(-4, chain)
 
@@ -228,11 +263,12 @@ class Set:
     value: tuple[Type, ...] = ()
     size: int = 0
     """Largest number of elements; 0: no limit."""
-    timeout: int = 0
-    """Seconds after which the kernel removes an element; 0: never.  Only for sets that rules change, or whose
-    elements must be refreshed."""
+    expires: bool = False
+    """True if the kernel removes each element after its time."""
     dynamic: bool = False
-    """True if rules add elements."""
+    """True if rules add elements.  They expire."""
+    sweep: int = 1
+    """Seconds between two walks of the kernel through all elements.  Until then, removed ones take room."""
     counted: bool = False
     """True if each element counts the packets that match it."""
 
@@ -240,7 +276,8 @@ class Set:
 class Transaction:
     """Requests for one table.  The kernel performs all of them, or none."""
 
-    def __init__(self, table: str) -> None:
+    def __init__(self, table: str, family: int = NETDEV) -> None:
+        self._family = family
         self._table = encode_attribute(1, table.encode() + b"\0")
         self._messages: list[bytes] = []
 
@@ -248,13 +285,10 @@ class Transaction:
         return bool(self._messages)
 
     def encode(self) -> bytes:
-        begin, end = (
-            netlink.encode(kind, 0, _HEADER.pack(0, _SUBSYSTEM)) for kind in (_BATCH_BEGIN, _BATCH_END)
-        )
-        return b"".join((begin, *self._messages, end))
+        return b"".join(self._messages)
 
     def _add(self, kind: int, body: bytes = b"", flags: int = 0) -> None:
-        self._messages.append(_encode(kind, flags, self._table + body))
+        self._messages.append(_encode(kind, flags, self._table + body, family=self._family))
 
     def add_table(self, *, owned: bool = False) -> None:
         """Create the table if it does not exist.
@@ -264,14 +298,16 @@ class Transaction:
         self._add(NEW_TABLE, encode_attribute(2, _number(_OWNER)) if owned else b"", _CREATE)
 
     def delete_table(self) -> None:
+        """Delete the table if it exists."""
+        self.add_table()
         self._add(DELETE_TABLE)
 
     def add_set(self, wanted: Set) -> None:
         """Create a set if it does not exist."""
-        flags = 0x8 * bool(wanted.value) | 0x10 * bool(wanted.timeout) | 0x20 * wanted.dynamic
+        flags = 0x8 * bool(wanted.value) | 0x10 * (wanted.expires or wanted.dynamic) | 0x20 * wanted.dynamic
         attributes: dict[int, int | bytes] = {
             2: wanted.name.encode() + b"\0",
-            3: flags | 0x100 * wanted.counted,
+            3: flags,
             4: _combine(wanted.key),
             5: _length(wanted.key),
             10: 1,
@@ -280,6 +316,8 @@ class Transaction:
             attributes |= {6: _combine(wanted.value), 7: _length(wanted.value)}
         if wanted.size:
             attributes[9] = encode_attribute(1, _number(wanted.size))
+        if wanted.sweep != 1:
+            attributes[12] = wanted.sweep * 1000
         if wanted.counted:
             attributes[17] = _counter()
         self._add(NEW_SET, _nest(attributes), _CREATE)
@@ -288,22 +326,29 @@ class Transaction:
         """Create a chain if it does not exist."""
         self._add(NEW_CHAIN, _nest({3: name.encode() + b"\0"}), _CREATE)
 
-    def clear_chain(self, name: str) -> None:
-        """Delete the rules of a chain."""
-        self._add(DELETE_RULE, _nest({2: name.encode() + b"\0"}))
+    def delete_chain(self, name: str) -> None:
+        self._add(DELETE_CHAIN, _nest({3: name.encode() + b"\0"}))
 
-    def add_ingress_chain(self, name: str, interface: str, priority: int) -> None:
-        """Create a chain for the frames that arrive on an interface."""
-        device = interface.encode() + b"\0"
-        hook: dict[int, int | bytes] = {1: _INGRESS, 2: struct.pack("!i", priority), 3: device}
-        self._add(NEW_CHAIN, _nest({3: name.encode() + b"\0", 4: _nest(hook), 7: b"filter\0"}), _CREATE)
-        self.clear_chain(name)
+    def clear_rules(self) -> None:
+        """Delete the rules of all chains."""
+        self._add(DELETE_RULE)
+
+    def add_hook(self, name: str, hook: int, priority: int, interface: str = "") -> None:
+        """Create a chain that gets the packets at a hook.  Only the hooks of `NETDEV` have an interface."""
+        where: dict[int, int | bytes] = {1: hook, 2: struct.pack("!i", priority)}
+        if interface:
+            where[3] = interface.encode() + b"\0"
+        self._add(NEW_CHAIN, _nest({3: name.encode() + b"\0", 4: _nest(where), 7: b"filter\0"}), _CREATE)
+
+    def add_counter(self, name: str) -> None:
+        """Create a counter if it does not exist."""
+        self._add(_NEW_OBJECT, _nest({2: name.encode() + b"\0", 3: _COUNTER, 4: b""}), _CREATE)
 
     def add_rule(self, chain: str, *expressions: bytes) -> None:
         self._add(NEW_RULE, _nest({2: chain.encode() + b"\0", 4: b"".join(expressions)}), _CREATE | _APPEND)
 
     def add(self, name: str, elements: Elements, timeout: int = 0) -> None:
-        """Add elements.  `timeout`: seconds after which the kernel removes them; 0: that of the set."""
+        """Add elements.  `timeout`: seconds after which the kernel removes them; 0: never."""
         self._change(NEW_ELEMENTS, name, elements, timeout)
 
     def delete(self, name: str, keys: Iterable[bytes]) -> None:
@@ -364,8 +409,8 @@ def _counter() -> bytes:
     return _nest({1: b"counter\0"})
 
 
-def _encode(kind: int, flags: int, body: bytes, sequence: int = 1) -> bytes:
-    return netlink.encode(_SUBSYSTEM << 8 | kind, flags, _HEADER.pack(NETDEV, 0) + body, sequence)
+def _encode(kind: int, flags: int, body: bytes, sequence: int = 1, family: int = NETDEV) -> bytes:
+    return netlink.encode(_SUBSYSTEM << 8 | kind, flags, _HEADER.pack(family, 0) + body, sequence)
 
 
 class Element(NamedTuple):
@@ -373,34 +418,41 @@ class Element(NamedTuple):
 
     key: bytes
     value: bytes
-    left: float
-    """Seconds until it expires."""
-    counted: tuple[int, int]
-    """The packets and octets that it has counted."""
+    packets: int
+    """Number of packets that it has counted."""
 
 
 class Kernel:
-    """A connection to the nftables of this network namespace."""
+    """A connection to the nftables of this network namespace.
+
+    `commit` and `close` wait while another program changes nftables, perhaps for seconds.  Reading does not.
+    """
 
     def __init__(self) -> None:
         """Open the socket.  Raises OSError if the kernel has no nftables."""
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
         self._socket.settimeout(_TIMEOUT)
-        # Without this, a transaction has at most some 200 kB.  It needs the capability NET_ADMIN.
-        self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)
+        try:  # Without this, a transaction has at most some 200 kB.  It needs the capability NET_ADMIN.
+            self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)
+        except OSError:
+            self._socket.close()
+            raise
         self._sequence = 1
 
     def close(self) -> None:
         self._socket.close()
 
-    def commit(self, transaction: Transaction) -> None:
-        """Perform a transaction.  Raises OSError with the first error of the kernel."""
-        if not transaction:
+    def commit(self, *transactions: Transaction) -> None:
+        """Perform all transactions, or none.  Raises OSError with the first error of the kernel."""
+        if not any(transactions):
             return
+        begin, finish = (
+            netlink.encode(kind, 0, _HEADER.pack(0, _SUBSYSTEM)) for kind in (_BATCH_BEGIN, _BATCH_END)
+        )
         self._sequence += 1
         # The kernel performs the batch during `send`, and answers to this message only after that.
         end = _encode(_GET_TABLE, netlink.ACK, encode_attribute(1, b"\0"), self._sequence)
-        self._socket.send(transaction.encode())
+        self._socket.send(b"".join((begin, *(each.encode() for each in transactions), finish)))
         self._socket.send(end)
         problem = 0
         for message in _answers(self._socket):
@@ -412,48 +464,44 @@ class Kernel:
         if problem:
             raise OSError(problem, os.strerror(problem))
 
-    @staticmethod
-    def iterate(table: str, name: str) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the elements of a set.  Raises OSError if there is none with this name."""
-        return ((element.key, element.value) for element in _read(table, name))
+    def read(self, table: str, name: str) -> Iterator[Element]:
+        """Yield the elements of a set.  Read all of them before the next request.
 
-    @classmethod
-    def read(cls, table: str, name: str, most: int) -> dict[bytes, Element]:
-        """Return the elements of a set that packets change, by key, but not many more than `most`.
-
-        If a packet changes the set while the kernel lists it, the kernel may leave out others.  So this reads
-        it until nothing new comes.
+        Raises FileNotFoundError if there is no such set, and OSError.
         """
-        found: dict[bytes, Element] = {}
-        for _ in range(READS):
-            before = len(found)
-            found.update((element.key, element) for element in islice(_read(table, name), most))
-            if len(found) == before:
-                break
-        return found
+        for attributes in self._list(GET_ELEMENTS, {1: table.encode() + b"\0", 2: name.encode() + b"\0"}):
+            for _, element in netlink.attributes(attributes.get(3, b"")):
+                yield _decode_element(element)
 
-    @staticmethod
-    def read_counters(table: str, name: str) -> dict[bytes, tuple[int, int]]:
-        """Read the packets and octets that each element of a set has counted."""
-        return {element.key: element.counted for element in _read(table, name)}
+    def read_counters(self, table: str) -> dict[str, int]:
+        """Return the number of packets of each counter.  Raises OSError."""
+        found = self._list(_GET_OBJECT, {1: table.encode() + b"\0", 3: _COUNTER})
+        return {_text(each[2]): _decode_packets(each.get(4, b"")) for each in found}
 
+    def read_chains(self, table: str) -> list[str]:
+        """Return the names of the chains.  Raises OSError."""
+        return [_text(each[3]) for each in self._list(GET_CHAIN, {}) if _text(each[1]) == table]
 
-def _read(table: str, name: str) -> Iterator[Element]:
-    names = _nest({1: table.encode() + b"\0", 2: name.encode() + b"\0"})
-    # a socket of its own, because the caller may stop before the end
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as sock:
-        sock.settimeout(_TIMEOUT)
-        sock.send(_encode(GET_ELEMENTS, netlink.DUMP, names))
-        for message in _answers(sock):
-            if message.kind == netlink.DONE:
-                return
-            if message.kind == netlink.ERROR:
+    def _list(self, kind: int, request: Mapping[int, int | bytes]) -> Iterator[dict[int, bytes]]:
+        self._sequence += 1
+        self._socket.send(_encode(kind, netlink.DUMP, _nest(request), self._sequence))
+        for message in _answers(self._socket):
+            if message.sequence != self._sequence:
+                continue
+            if message.kind in (netlink.DONE, netlink.ERROR):
                 (code,) = _ERROR.unpack_from(message.body)
-                raise OSError(-code, os.strerror(-code))
-            for kind, value in netlink.attributes(message.body, _HEADER.size):
-                if kind & _KIND == 3:
-                    for _, element in netlink.attributes(value):
-                        yield _decode_element(element)
+                if code < 0:
+                    raise OSError(-code, os.strerror(-code))
+                return
+            yield decode_attributes(message.body[_HEADER.size :])
+
+
+def decode_attributes(body: bytes) -> dict[int, bytes]:
+    return {kind & _KIND: value for kind, value in netlink.attributes(body)}
+
+
+def _text(value: bytes) -> str:
+    return value.rstrip(b"\0").decode("utf-8", "replace")
 
 
 def _answers(sock: socket.socket) -> Iterator[netlink.Message]:
@@ -466,7 +514,7 @@ def _answers(sock: socket.socket) -> Iterator[netlink.Message]:
 
 def _decode_element(element: bytes) -> Element:
     """Decode an element.  This does not use `netlink.attributes`, which takes five times as long."""
-    key, value, left, counted = b"", b"", math.inf, (0, 0)
+    key, value, packets = b"", b"", 0
     at = 0
     while at + _ATTRIBUTE.size <= len(element):
         length, kind = _ATTRIBUTE.unpack_from(element, at)
@@ -477,12 +525,11 @@ def _decode_element(element: bytes) -> Element:
                 key = _inner(element, at)
             case 2:
                 value = _inner(element, at)
-            case 5:
-                left = int.from_bytes(element[at + _ATTRIBUTE.size : at + length]) / 1000
             case 7:
-                counted = _decode_counter(element[at + _ATTRIBUTE.size : at + length])
+                counter = decode_attributes(element[at + _ATTRIBUTE.size : at + length])
+                packets = _decode_packets(counter.get(2, b""))
         at += (length + 3) & ~3
-    return Element(key, value, left, counted)
+    return Element(key, value, packets)
 
 
 def _inner(element: bytes, at: int) -> bytes:
@@ -492,9 +539,5 @@ def _inner(element: bytes, at: int) -> bytes:
     return element[begin + _ATTRIBUTE.size : begin + length]
 
 
-def _decode_counter(expression: bytes) -> tuple[int, int]:
-    """Return the packets and octets of a counter."""
-    data = {kind & _KIND: value for kind, value in netlink.attributes(expression)}
-    values = {kind & _KIND: value for kind, value in netlink.attributes(data.get(2, b""))}
-    octets, packets = (int.from_bytes(values.get(kind, b"")) for kind in (1, 2))
-    return packets, octets
+def _decode_packets(counter: bytes) -> int:
+    return int.from_bytes(decode_attributes(counter).get(2, b""))

@@ -7,7 +7,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.balance.shares import (
+from speaker.connections.shares import (
     MAX_ELEMENTS,
     MODULI,
     choose_modulus,

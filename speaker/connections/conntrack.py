@@ -1,7 +1,4 @@
-"""Reads the connections that this node's kernel already serves for VIPs.
-
-When balancing begins, they must stay here.  Otherwise the rules would send their next packets to other nodes.
-"""
+"""Reads from the kernel's connection tracking which connections this node serves, and for how long."""
 
 from __future__ import annotations
 
@@ -10,18 +7,19 @@ import struct
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
+from pathlib import Path
 from typing import Final
 
 from bgp_lite import netlink
-from speaker.balance.ruleset import FAMILIES, IPV4, Family, flow_key
+from speaker.connections.nftables import decode_attributes
+from speaker.connections.sets import IPV4, Family, port_key
 
 _NETLINK_NETFILTER: Final = 12
 _GET: Final = 1 << 8 | 1
 """linux/netfilter/nfnetlink_conntrack.h: IPCTNL_MSG_CT_GET of the subsystem for connection tracking."""
 _HEADER: Final = struct.Struct("!BxH")
 _TUPLE, _ADDRESSES, _PORTS, _TIMEOUT_LEFT = 1, 1, 2, 7
-_KIND: Final = 0x3FFF
-_TCP: Final = b"\x06"
+_TCP, _SCTP = b"\x06", b"\x84"
 _CLOSED: Final = 120
 """A TCP connection that connection tracking forgets within so many seconds has ended, or has just begun."""
 MAX_READ: Final = 1 << 20
@@ -29,18 +27,30 @@ MAX_READ: Final = 1 << 20
 _TIMEOUT: Final = 5.0
 _ATTRIBUTE: Final = 4
 """Length of the header of an attribute."""
+_OPEN_TIME: Final = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
+_BRIDGE_FILTER: Final = Path("/proc/sys/net/bridge/bridge-nf-call-iptables")
+_DAY: Final = 86400
 
 
-def find_flows(vips: Collection[bytes], limit: int) -> dict[str, list[bytes]]:
-    """Return the keys of the flows to these addresses, by IP version, at most `limit` for each.
+def read_open_time() -> int:
+    """Return the seconds for which an idle TCP connection is tracked.  kube-proxy sets a day."""
+    with suppress(OSError, ValueError):
+        return max(1, int(_OPEN_TIME.read_bytes()))
+    return _DAY
 
-    Returns none if the kernel has no connection tracking.
-    """
-    found: dict[str, list[bytes]] = {}
-    for family in FAMILIES:
-        found[family.name] = []
-        with suppress(OSError, netlink.BadNetlink, struct.error):
-            found[family.name] += islice(_read(family, vips), limit)
+
+def comes_first(is_bridge: bool) -> bool:
+    """Return whether kube-proxy changes the packets of an interface before the rules see them."""
+    with suppress(OSError):
+        return is_bridge and _BRIDGE_FILTER.read_bytes().strip() != b"0"
+    return False
+
+
+def find_connections(family: Family, vips: Collection[bytes], limit: int) -> list[bytes]:
+    """Return the keys of at most `limit` connections to these addresses; none without connection tracking."""
+    found: list[bytes] = []
+    with suppress(OSError, netlink.BadNetlink, struct.error):
+        found += islice(_read(family, vips), limit if vips else 0)
     return found
 
 
@@ -63,18 +73,14 @@ def _read(family: Family, vips: Collection[bytes]) -> Iterator[bytes]:
 
 
 def _decode(body: bytes) -> bytes:
-    """Return the key of a connection, or b"" if it has ended or has no ports."""
-    properties = _attributes(body[_HEADER.size :])
-    parts = _attributes(properties.get(_TUPLE, b""))
-    addresses = _attributes(parts.get(_ADDRESSES, b""))
-    ports = _attributes(parts.get(_PORTS, b""))
-    if len(addresses) < 2 or not {1, 2, 3} <= ports.keys():
+    """Return the key of a connection, or b"" if it has ended, or is neither TCP nor SCTP."""
+    properties = decode_attributes(body[_HEADER.size :])
+    parts = decode_attributes(properties.get(_TUPLE, b""))
+    addresses = decode_attributes(parts.get(_ADDRESSES, b""))
+    ports = decode_attributes(parts.get(_PORTS, b""))
+    if len(addresses) < 2 or not {1, 2, 3} <= ports.keys() or ports[1] not in (_TCP, _SCTP):
         return b""
     if ports[1] == _TCP and int.from_bytes(properties.get(_TIMEOUT_LEFT, b"")) <= _CLOSED:
         return b""
     source, target = (addresses[kind] for kind in sorted(addresses)[:2])
-    return flow_key(source, ports[2], target, ports[3], ports[1])
-
-
-def _attributes(body: bytes) -> dict[int, bytes]:
-    return {kind & _KIND: value for kind, value in netlink.attributes(body)}
+    return source + ports[2] + bytes(2) + port_key(target, int.from_bytes(ports[3]), ports[1][0])

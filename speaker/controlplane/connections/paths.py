@@ -1,0 +1,308 @@
+"""Finds out by tests to which nodes this one can pass packets, and at which MAC addresses.  Does no I/O.
+
+A *path* leads from one interface of this node to another node.  It exists when that node's rules return
+a test frame with a foreign source address, as a client's packets have.  So no MAC address is guessed, and a
+switch that drops such frames is noticed.  With `--balance`, a node gets new connections only while it also
+accepts a SYN for a Service over this path.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Final, NamedTuple
+
+from speaker.connections.sets import Contents, node_id, number, on_link
+from speaker.connections.shares import Port
+from speaker.ipc.messages import LanLink, MemberStatus
+
+MAX_ASKED: Final = 64
+"""Largest number of nodes in a search."""
+MISSES: Final = 2
+"""Number of unanswered tests in a row after which a path is silent, or its node does not serve."""
+RETRY: Final = 0.2
+"""Seconds until a test is repeated if it gets no answer."""
+INTERVAL: Final = 10.0
+"""Seconds between two tests of a path that works."""
+SHORT_INTERVAL: Final = 2.0
+"""The same for SYNs, and for a node without a speaker."""
+RATE: Final = 20
+"""Largest number of tests a second of each kind while all are answered.  Then the intervals grow."""
+LONGEST_INTERVAL: Final = 300.0
+"""Longest time in seconds between two attempts to find a path.  The node may be on another LAN."""
+MAX_TESTS: Final = 256
+"""Number of tests after which a call of `tick` begins no more."""
+_LATE: Final = 2.0
+"""Seconds after which an answer no longer counts."""
+
+
+class Probe(NamedTuple):
+    """A frame to send."""
+
+    number: int
+    link: LanLink
+    mac: bytes
+    port: Port | None = None
+    """The port that gets a SYN; None: the frame only tests the path."""
+
+
+@dataclass(slots=True)
+class _Trial:
+    """A test that is repeated."""
+
+    due: float = -math.inf
+    unanswered: int = 0
+    sent_at: float = -math.inf
+
+
+@dataclass(slots=True)
+class _Path:
+    mac: bytes = b""
+    """b"" before the first answer, and after the node's death."""
+    silent_since: float | None = None
+    serves: bool = False
+    turn: int = 0
+    """Chooses the port for the SYN.  It grows with each miss, so that one broken Service takes no share."""
+    frame: _Trial = field(default_factory=_Trial)
+    syn: _Trial = field(default_factory=_Trial)
+
+    @property
+    def answers(self) -> bool:
+        return bool(self.mac) and self.silent_since is None
+
+
+class Paths:
+    def __init__(self, node: str, wait: float, rng: random.Random) -> None:
+        """`wait`: seconds after which a silent node counts as dead."""
+        self._me, self._wait, self._rng = node_id(node), wait, rng
+        self._links: dict[int, LanLink] = {}
+        self._members: dict[bytes, MemberStatus] = {}
+        self._macs: dict[bytes, tuple[bytes, ...]] = {}
+        self._ports: Mapping[bytes, Sequence[Port]] = {}
+        self._paths: dict[tuple[int, bytes], _Path] = {}
+        self._sent: dict[int, tuple[Probe, _Path, float]] = {}
+        self._recent: dict[bytes, float] = {}
+        self.version = 0
+        """Number that grows whenever the result of `list_elements` may have changed."""
+
+    # ---------------------------------------------------------------------------------------------- inputs
+
+    def restore(self, macs: Mapping[bytes, bytes], ready: Iterable[bytes]) -> None:
+        """Go on with the elements that an earlier speaker has left in the sets with these names."""
+        serving = set(ready)
+        for index, node in ((index, key[4:10]) for key in macs for index in self._links):
+            if node != self._me and (key := on_link(index, node)) in macs:
+                self._paths[index, node] = _Path(macs[key], serves=key in serving)
+
+    def set_links(self, links: Iterable[LanLink]) -> None:
+        self._links = {link.index: link for link in links}
+        self._paths = {key: path for key, path in self._paths.items() if key[0] in self._links}
+        self._add_paths()
+
+    def set_members(
+        self, members: Iterable[MemberStatus], macs: Mapping[str, tuple[bytes, ...]], now: float
+    ) -> None:
+        before, old_macs = self._members, self._macs
+        self._members = {node: each for each in members if (node := node_id(each.name)) != self._me}
+        self._macs = {node: macs.get(each.name, ()) for node, each in self._members.items()}
+        for (_, node), path in self._paths.items():
+            old, new = before.get(node), self._members.get(node)
+            if _runs(old) and not _runs(new) and path.answers:
+                path.silent_since, path.frame = now, _Trial()
+            elif _runs(new) and (new != old or self._macs[node] != old_macs.get(node)):
+                path.frame = _Trial()
+            if new is not None and not new.balances:
+                path.serves, path.syn = False, _Trial()
+        self._add_paths()
+
+    def _add_paths(self) -> None:
+        for node, member in self._members.items():
+            for index in self._links if member.keeps and _runs(member) else ():
+                self._paths.setdefault((index, node), _Path())
+        self.version += 1
+
+    def set_ports(self, ports: Mapping[str, Sequence[Port]]) -> None:
+        """Apply for each node some ports that it would serve, and that a SYN of this node can test."""
+        if (wanted := {node_id(name): each for name, each in ports.items()}) != self._ports:
+            self._ports = wanted
+            self.version += 1
+
+    def prefer(self, nodes: Iterable[bytes], now: float) -> None:
+        """Ask these nodes first, because they have just lost a VIP or a share, but not their connections."""
+        if found := dict.fromkeys(nodes, now):
+            self._recent = {node: at for node, at in (self._recent | found).items() if node in self._members}
+            self.version += 1
+
+    def answered(self, numbers: Iterable[int], now: float) -> list[Probe]:
+        """Apply the numbers of answered tests.  Return the SYNs among them, whose connections must end."""
+        heard, accepted = set(numbers), []
+        for test, path, sent_at in [each for key, each in self._sent.items() if key in heard]:
+            del self._sent[test.number]
+            if test.port is not None:
+                self.version += not path.serves
+                path.serves, path.syn = True, _Trial(self._later(now, SHORT_INTERVAL))
+                accepted.append(test)
+            elif path.silent_since is None or sent_at >= path.silent_since:
+                if not path.answers:
+                    path.mac, path.silent_since = test.mac, None
+                    self.version += 1
+                path.frame = _Trial(self._later(now, INTERVAL), sent_at=sent_at)
+        return accepted
+
+    def _later(self, now: float, interval: float) -> float:
+        return math.ceil(now + max(interval, len(self._paths) / RATE))  # many tests for one wake-up
+
+    # ----------------------------------------------------------------------------------------------- timers
+
+    @property
+    def is_waiting(self) -> bool:
+        """True while answers may come."""
+        return bool(self._sent)
+
+    def next_deadline(self) -> float:
+        """Return the time at which to call `tick`."""
+        return min(
+            (due for key, path in self._paths.items() for due in self._find_due(key[1], path)),
+            default=math.inf,
+        )
+
+    def _find_due(self, node: bytes, path: _Path) -> tuple[float, float]:
+        """Return the times of the next test frame and of the next SYN."""
+        member, frame = self._members.get(node), path.frame.due
+        if path.answers and not _runs(member) and not path.frame.unanswered:
+            frame = min(frame, path.frame.sent_at + SHORT_INTERVAL)  # gossip would not notice its death
+        is_tested = path.answers and member is not None and member.balances and node in self._ports
+        return frame, path.syn.due if is_tested else math.inf
+
+    def tick(self, now: float) -> list[Probe]:
+        """Decide which paths are silent or dead, and return the tests that are due."""
+        self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _LATE}
+        tests: list[Probe] = []
+        for (index, node), path in tuple(self._paths.items()):
+            if len(tests) >= MAX_TESTS:
+                break
+            frame, syn = self._find_due(node, path)
+            if now >= frame:
+                tests += self._test_path(index, node, path, now)
+            if now >= syn and path.answers:
+                tests.append(self._test_service(index, self._ports[node], path, now))
+        return tests
+
+    def _test_path(self, index: int, node: bytes, path: _Path, now: float) -> list[Probe]:
+        trial, member = path.frame, self._members.get(node)
+        if path.answers and trial.unanswered >= MISSES:
+            path.silent_since = now
+            self.version += 1
+        # The last test counts and not the clock, because this process may have stood still.
+        if (
+            path.silent_since is not None
+            and trial.unanswered
+            and trial.sent_at + RETRY >= path.silent_since + self._wait
+        ):
+            self._paths[index, node] = path = _Path()
+            trial = path.frame
+            self.version += 1
+        if not path.mac and not (member is not None and member.keeps and _runs(member)):
+            del self._paths[index, node]
+            return []
+        pause = RETRY if path.mac else min(RETRY / 4 * 2 ** min(trial.unanswered, 20), LONGEST_INTERVAL)
+        path.frame = _Trial(now + pause, trial.unanswered + 1, now)
+        macs = dict.fromkeys((path.mac, *(() if path.answers else self._macs.get(node, ()))))
+        return [self._send(index, mac, path, now) for mac in macs if mac]
+
+    def _test_service(self, index: int, ports: Sequence[Port], path: _Path, now: float) -> Probe:
+        misses = path.syn.unanswered
+        path.turn += misses > 0
+        if path.serves and misses > MISSES:
+            path.serves = False
+        self.version += misses == MISSES + 1
+        path.syn = _Trial(now + (RETRY if misses < 10 else SHORT_INTERVAL), misses + 1, now)
+        return self._send(index, path.mac, path, now, ports[path.turn % len(ports)])
+
+    def _send(self, index: int, mac: bytes, path: _Path, now: float, port: Port | None = None) -> Probe:
+        test = Probe(self._rng.randrange(1, 1 << 32), self._links[index], mac, port)
+        self._sent[test.number] = test, path, now
+        return test
+
+    # ---------------------------------------------------------------------------------------------- results
+
+    def find_unreached(self) -> list[str]:
+        """Return the nodes that have the rules and run, but to which there is no path."""
+        reached = {node for (_, node), path in self._paths.items() if path.mac}
+        return sorted(
+            each.name
+            for node, each in self._members.items()
+            if each.keeps and _runs(each) and node not in reached
+        )
+
+    def find_serving(self) -> frozenset[str]:
+        """Return the other nodes that may have shares.  A silent one keeps its own until it is dead."""
+        return frozenset(
+            self._members[node].name for (_, node), path in self._paths.items() if self._serves(node, path)
+        )
+
+    def find_refusing(self) -> list[str]:
+        """Return the nodes that have no share because they accept no SYN."""
+        missed = (node for (_, node), path in self._paths.items() if path.syn.unanswered > MISSES + 1)
+        names = {self._members[node].name for node in missed if node in self._members and node in self._ports}
+        return sorted(names - self.find_serving())
+
+    def _serves(self, node: bytes, path: _Path) -> bool:
+        member = self._members.get(node)
+        return (
+            bool(path.mac)
+            and member is not None
+            and member.balances
+            and (path.serves or node not in self._ports)
+        )
+
+    def count(self) -> tuple[int, int]:
+        """Return the numbers of paths that answer, and of silent ones."""
+        answering = sum(path.answers for path in self._paths.values())
+        return answering, sum(bool(path.mac) for path in self._paths.values()) - answering
+
+    def list_elements(self, *, serves: bool) -> Contents:
+        """Return the elements of the sets that describe the nodes.  `serves`: this node may have shares."""
+        sets: dict[str, dict[bytes, bytes]] = {
+            name: {} for name in ("macs", "peers", "answers", "next", "ready")
+        }
+        members = {mac: b"" for macs in self._macs.values() for mac in macs}
+        for (index, node), path in self._paths.items():
+            if path.mac:
+                members[path.mac] = sets["peers"][on_link(index, path.mac)] = b""
+                sets["macs"][on_link(index, node)] = path.mac
+            if path.answers:
+                sets["answers"][on_link(index, path.mac)] = b""
+                if self._serves(node, path) and _runs(self._members[node]):
+                    sets["ready"][on_link(index, node)] = b""
+        for index, link in self._links.items():
+            sets["macs"][on_link(index, self._me)] = link.mac
+            if serves:
+                sets["ready"][on_link(index, self._me)] = b""
+            sets["next"].update(self._chain(link))
+        counted = dict.fromkeys(sets["macs"].values(), b"")
+        own = {number(index): link.mac for index, link in self._links.items()}
+        return {**sets, "members": members, "own": own, "began": counted, "packets": counted}
+
+    def _chain(self, link: LanLink) -> Iterator[tuple[bytes, bytes]]:
+        """Yield whom to ask after each node.  A bond may answer from any of its MAC addresses."""
+        paths = [
+            (node, path) for (index, node), path in self._paths.items() if index == link.index and path.mac
+        ]
+        paths.sort(key=lambda each: (-self._recent.get(each[0], -math.inf), each[0]))
+        silent = [each for each in paths if not each[1].answers][: MAX_ASKED // 2]
+        answering = islice((each for each in paths if each[1].answers), MAX_ASKED - len(silent))
+        before, used = [link.mac], {link.mac}
+        for node, path in (*answering, *silent):
+            if path.mac not in used:  # or the list would have no end
+                yield from ((on_link(link.index, mac), path.mac) for mac in before)
+                before = [mac for mac in {path.mac, *self._macs.get(node, ())} if mac not in used]
+                used.update(before)
+
+
+def _runs(member: MemberStatus | None) -> bool:
+    """Return whether the data plane counts a node as working, with or without its speaker."""
+    return member is not None and (member.reachable or member.away)

@@ -1,0 +1,80 @@
+"""Plans the shares for `--balance`, and asks other nodes' kube-proxies whether they serve new endpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+import trio
+
+from crier.ops.wakeup import Wakeup
+from speaker.connections.sets import node_id
+from speaker.connections.shares import Shares, find_portions
+from speaker.controlplane import kube_proxy
+from speaker.controlplane.connections.new_places import NewPlaces
+from speaker.controlplane.connections.paths import Paths
+from speaker.controlplane.connections.plan import Place, SharePlanner
+from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.controlplane.l2_plan import L2Plan
+
+PLACE_INTERVAL: Final = 0.1
+"""Seconds between two questions to the kube-proxies of other nodes, while an endpoint there is new."""
+MAX_QUESTIONS: Final = 64
+"""Largest number of questions at one time."""
+
+
+class Spreading:
+    def __init__(self, dataplane: DataPlaneState, paths: Paths, changed: Callable[[], None]) -> None:
+        """`changed` is called if `plan` would have another result."""
+        self._dataplane, self._paths, self._changed = dataplane, paths, changed
+        self._planner = SharePlanner(dataplane.hello.node)
+        self._new = NewPlaces()
+        self._planned: tuple[object, ...] = ()
+        self._places_due = Wakeup()
+
+    def plan(self, plan: L2Plan, *, serves: bool) -> Shares:
+        """Return the shares of all ports.  `serves`: this node may have some."""
+        me = frozenset([self._dataplane.hello.node] if serves else [])
+        versions = frozenset(":" in each.address for each in self._dataplane.own_addresses)
+        # A plan can name new ports to test and new places to wait for, and these can change the plan.
+        while (
+            inputs := (plan, self._paths.find_serving() | me, self._new.waiting, versions)
+        ) != self._planned:
+            self._planned, before = inputs, self._planner.find_nodes()
+            self._planner.plan(plan, inputs[1], self._new.waiting)
+            self._paths.set_ports(self._planner.find_test_ports(versions))
+            self._paths.prefer(map(node_id, before - self._planner.find_nodes()), trio.current_time())
+            self._new.update(self._planner.find_places().keys(), trio.current_time())
+            self._places_due.set()
+        return self._planner.shares
+
+    def find_portions(self) -> dict[str, dict[str, float]]:
+        """Return for each Service the part of its connections that each node gets."""
+        return {key: find_portions(weights) for key, weights in self._planner.find_weights().items()}
+
+    def find_portions_of_vips(self) -> dict[str, dict[str, float]]:
+        """Do the same for each VIP.  If Services share it, one of them counts."""
+        return {port.address: find_portions(share.weights) for port, share in self._planner.shares.items()}
+
+    async def run(self) -> None:
+        """Ask the kube-proxies of the places that wait.  Never returns."""
+        while True:
+            if not self._new.waiting:
+                await self._places_due.wait()
+                continue
+            await trio.sleep(PLACE_INTERVAL)
+            ports = self._planner.find_places()
+            addresses = {member.name: member.address for member in self._dataplane.member_statuses}
+            results: dict[Place, bool] = {}
+
+            async def ask(place: Place, host: str, port: int) -> None:
+                results[place] = await kube_proxy.is_healthy(host, port, "/")  # noqa: B023
+
+            async with trio.open_nursery() as nursery:
+                for place in sorted(self._new.waiting)[:MAX_QUESTIONS]:
+                    if place in ports and (host := addresses.get(place.node)):
+                        nursery.start_soon(ask, place, host, ports[place])
+            before = self._new.waiting
+            self._new.answered(results, trio.current_time())
+            if self._new.waiting != before:
+                self._changed()

@@ -1,0 +1,180 @@
+"""Tests which nodes get the connections of a Service (speaker/controlplane/connections)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_address
+
+import pytest
+
+from crier.election.candidates import ServiceOptions
+from crier.kube.model.service import ServicePort
+from speaker.connections.sets import node_id
+from speaker.connections.shares import Port, Share
+from speaker.controlplane.connections import vips
+from speaker.controlplane.connections.new_places import PATIENCE, NewPlaces
+from speaker.controlplane.connections.plan import Place, SharePlanner
+from speaker.controlplane.l2_plan import plan
+from speaker.ipc.messages import VipStatus
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    configuration,
+    endpoint,
+    node,
+    nodes,
+    on_node,
+    service,
+    slice_of,
+    view,
+)
+
+IP = "10.20.30.1"
+ALL = frozenset("abc")
+HTTP = Port(IP, "TCP", 80)
+VIP = ip_address(IP).packed
+
+
+def make_plan(
+    *endpoints, local=False, found=None, ads=None, affinity="None", check_port=0, same_node=False, **more
+):
+    web = replace(
+        service("web", IP, local=local),
+        ports=(ServicePort("TCP", 80), ServicePort("SCTP", 81)),
+        session_affinity=affinity,
+        health_check_node_port=check_port,
+        prefers_same_node=same_node,
+        **more,
+    )
+    configured = configuration(*(ads or [ad_object()]))
+    return plan(
+        view([web], [slice_of("web", *endpoints)], found or nodes(*ALL), configured), "a", ServiceOptions()
+    )
+
+
+def shares(planned, able=ALL, waiting=frozenset()):
+    planner = SharePlanner("a")
+    planner.plan(planned, able, waiting)
+    return planner.shares
+
+
+def test_with_policy_cluster_all_candidates_serve_all_ports():
+    wanted = Share((("a", 1), ("b", 1), ("c", 1)))
+    assert shares(make_plan(endpoint("a"))) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
+
+
+def test_with_policy_local_nodes_serve_in_proportion_to_their_ready_endpoints():
+    endpoints = [endpoint("a"), endpoint("b"), endpoint("b"), endpoint("c", ready=False, serving=True)]
+    assert shares(make_plan(*endpoints, local=True))[HTTP].weights == (("a", 1), ("b", 2))
+
+
+def test_a_service_that_prefers_the_same_node_needs_no_second_node_if_possible():
+    """Otherwise a connection would end with the node that translates it, although its pod is elsewhere."""
+    endpoints = [endpoint("b"), endpoint("b"), endpoint("c")]
+    assert shares(make_plan(*endpoints, same_node=True))[HTTP].weights == (("b", 2), ("c", 1))
+    only_a = make_plan(*endpoints, same_node=True, ads=[ad_object(nodeSelectors=on_node("a"))])
+    assert shares(only_a)[HTTP].weights == (("a", 1),)
+
+
+def test_terminating_endpoints_serve_if_no_other_is_ready():
+    endpoints = [endpoint("a", ready=False, serving=True), endpoint("b", ready=False, serving=False)]
+    assert shares(make_plan(*endpoints, local=True))[HTTP].weights == (("a", 1),)
+
+
+def test_nodes_that_may_not_announce_the_address_do_not_serve():
+    only_two = make_plan(endpoint("a"), ads=[ad_object(nodeSelectors=on_node("a", "b"))])
+    assert shares(only_two)[HTTP].weights == (("a", 1), ("b", 1))
+    drained = make_plan(endpoint("a"), found=[node("a", drain="*"), node("b"), node("c")])
+    assert shares(drained)[HTTP].weights == (("b", 1), ("c", 1))
+
+
+def test_nodes_that_cannot_serve_for_others_get_nothing():
+    assert shares(make_plan(endpoint("a")), able=frozenset("ab"))[HTTP].weights == (("a", 1), ("b", 1))
+    assert shares(make_plan(endpoint("a")), able=frozenset())[HTTP].weights == ()
+
+
+def test_client_affinity_is_kept():
+    assert shares(make_plan(endpoint("a"), affinity="ClientIP"))[HTTP].sticky
+
+
+def test_a_new_endpoint_waits_for_its_kube_proxy():
+    planned = make_plan(endpoint("a"), endpoint("b"), local=True, check_port=30123)
+    planner, new = SharePlanner("a"), NewPlaces()
+    planner.plan(planned, ALL, frozenset())
+    new.update(planner.find_places().keys(), 0.0)
+    assert not new.waiting  # older than this speaker
+
+    more = make_plan(endpoint("a"), endpoint("b"), endpoint("c"), local=True, check_port=30123)
+    planner.plan(more, ALL, new.waiting)
+    assert planner.find_places()[Place("default/web", "c")] == 30123
+    new.update(planner.find_places().keys(), 1.0)
+    assert new.waiting == {Place("default/web", "c")}
+    planner.plan(more, ALL, new.waiting)
+    assert planner.shares[HTTP].weights == (("a", 1), ("b", 1))
+
+    new.answered({Place("default/web", "c"): False}, 1.1)
+    assert new.waiting
+    new.answered({Place("default/web", "c"): True}, 1.2)
+    planner.plan(more, ALL, new.waiting)
+    assert planner.shares[HTTP].weights == (("a", 1), ("b", 1), ("c", 1))
+
+
+def test_a_kube_proxy_that_cannot_be_asked_delays_an_endpoint_only_for_a_while():
+    new = NewPlaces()
+    new.update(frozenset(), 0.0)
+    new.update({Place("default/web", "a")}, 1.0)
+    new.answered({}, 1.0 + PATIENCE)
+    assert not new.waiting
+
+
+def test_new_endpoints_serve_at_once_if_there_is_no_other():
+    planned = make_plan(endpoint("c"), local=True, check_port=30123)
+    waiting = frozenset({Place("default/web", "c")})
+    assert shares(planned, waiting=waiting)[HTTP].weights == (("c", 1),)
+
+
+def test_an_annotation_turns_spreading_off_for_a_service():
+    assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "false"})) == {}
+    assert shares(make_plan(endpoint("a"), annotations={"crier.dev/balance": "true"}))
+
+
+def test_udp_flows_must_leave_a_node_only_if_it_lacks_a_needed_endpoint():
+    terminating = endpoint("a", ready=False, serving=True)
+    assert shares(make_plan(endpoint("b"), local=True))[HTTP].is_gone
+    assert not shares(make_plan(endpoint("b"), terminating, local=True))[HTTP].is_gone
+    assert not shares(make_plan(endpoint("b")))[HTTP].is_gone
+
+
+def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
+    def find(planned, has_ipv6=False):
+        planner = SharePlanner("a")
+        planner.plan(planned, frozenset(), frozenset())
+        return planner.find_test_ports({has_ipv6})
+
+    assert find(make_plan(endpoint("b"), local=True)) == {"b": [HTTP]}
+    assert find(make_plan(endpoint("b"))) == {name: [HTTP] for name in ALL}
+    assert find(make_plan(endpoint("b"), has_source_ranges=True)) == {}
+    assert find(make_plan(endpoint("b")), has_ipv6=True) == {}
+
+
+@pytest.mark.parametrize(
+    ("planned", "is_kept", "is_pinged"),
+    [
+        (make_plan(endpoint("a")), True, True),
+        (make_plan(endpoint("a"), ads=[ad_object(ipAddressPools=["other"])]), True, True),
+        (make_plan(endpoint("a", ready=False, serving=True)), True, False),
+        (make_plan(), True, False),
+        (make_plan(endpoint("a"), ingress_ips=("192.168.99.1",)), False, False),
+    ],
+    ids=["layer 2", "routed", "terminating", "no endpoint", "in no pool"],
+)
+def test_connections_are_kept_for_each_address_of_a_pool(planned, is_kept, is_pinged):
+    sets = vips.list_vips(planned)
+    assert (len(sets["vips4"]) == 2, VIP in sets["pinged4"]) == (is_kept, is_pinged)
+
+
+def test_the_owner_of_a_vip_remembers_the_one_before():
+    former = {"former4": {}, "former6": {}}
+    for owner, wanted in (("b", "b"), (None, "b"), ("a", "b"), ("c", "c")):
+        former = vips.list_former(former, [VipStatus(IP, owner, False, (), False, 0, 0, 0)], "a")
+        assert former["former4"] == {VIP: node_id(wanted)}
+    assert vips.list_former(former, [], "a")["former4"] == {}

@@ -1,0 +1,231 @@
+"""Tests the rules of `--balance` with real packets.  The VIPs are on node a at first."""
+
+from __future__ import annotations
+
+import functools
+import random
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from lab import netns
+from speaker.connections import nftables, ruleset
+from speaker.connections.ruleset import Signal
+from speaker.connections.shares import Port
+from speaker.controlplane.connections.paths import Probe
+from speaker.controlplane.connections.probes import ProbeSocket
+from speaker.ipc.messages import InterfaceAddress
+from tests.speaker.connections.nodes import NODES, PORT, VIPS
+from tests.speaker.connections.test_keeping import ask, both_versions, follow, limit_set, stray, too_big
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.netns
+ALL = dict.fromkeys(NODES, 1)
+
+
+def share(cluster, weights, **more):
+    for node in cluster.nodes.values():
+        node.share(weights, **more)
+
+
+def nodes_of(connections):
+    return [each.node for each in connections]
+
+
+def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster):
+    share(cluster, {"a": 1, "b": 1, "c": 6})
+    opened = [each for port in range(2000, 2100) for each in cluster.connect(source=port)]
+    served = Counter(ask(opened))
+    assert served["c"] > 2 * max(served["a"], served["b"]) > 0
+    owner = cluster["a"]
+    assert (owner.count("mine"), owner.count("moved")) == (served["a"], 0)
+    assert owner.table.read_packets("began") == {cluster[name].mac: count for name, count in served.items()}
+    assert all(packets >= 3 for packets in owner.table.read_packets("packets").values())
+
+
+def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(cluster):
+    rng, opened = random.Random(1), []
+    for _ in range(12):
+        for node in cluster.nodes.values():
+            node.share(dict.fromkeys(rng.sample(NODES, rng.randint(0, 3)), 1))
+        cluster.move(rng.choice(NODES))
+        opened += cluster.connect(2)
+        assert ask(opened) == nodes_of(opened)
+    assert set(nodes_of(opened)) == set(NODES)
+
+
+def test_connections_stay_when_spreading_is_turned_on_and_off(cluster):
+    opened = cluster.connect(3)
+    share(cluster, {"b": 1, "c": 1})
+    opened += cluster.connect(3)
+    assert ask(opened) == nodes_of(opened)
+    for node in cluster.nodes.values():
+        node.modulus = 0
+        node.write({})
+    assert ask(opened) == nodes_of(opened)
+    assert nodes_of(cluster.connect()) == ["a", "a"]
+
+
+@pytest.mark.parametrize("sticky", [False, True])
+@pytest.mark.parametrize("why", [{"silent": "b"}, {"ready": "ac"}])
+def test_a_node_that_is_not_ready_keeps_open_connections_but_gets_no_new_ones(cluster, sticky, why):
+    share(cluster, {"b": 1}, sticky=sticky)
+    opened = cluster.connect(3)
+    share(cluster, {"b": 1, "c": 1}, sticky=sticky)
+    cluster["a"].know(cluster.nodes.values(), **why)
+    assert ask(opened) == ["b"] * 6
+    assert set(nodes_of(cluster.connect(15))) == {"c"}
+
+
+def test_if_no_node_of_a_share_is_ready_the_owner_serves(cluster):
+    share(cluster, {"b": 1, "c": 1})
+    cluster["a"].know(cluster.nodes.values(), ready="")
+    assert set(ask(cluster.connect(5))) == {"a"}
+
+
+def test_a_client_with_affinity_stays_with_its_node_while_that_has_a_share(cluster):
+    share(cluster, {"b": 1}, sticky=True)
+    opened = cluster.connect(3)
+    share(cluster, {"a": 500, "b": 1, "c": 500}, sticky=True)
+    assert set(nodes_of(cluster.connect(10))) == {"b"}
+    share(cluster, {"c": 1}, sticky=True)
+    assert set(nodes_of(cluster.connect(3))) == {"c"}
+    assert ask(opened) == ["b"] * 6
+
+
+@both_versions
+def test_a_new_owner_sends_a_client_with_affinity_to_the_same_node(cluster, vip):
+    share(cluster, ALL, sticky=True)
+    found = set()
+    for name in NODES:
+        cluster.move(name)
+        found.update(nodes_of(cluster.connect(5, [vip]) + cluster.connect(5, [vip], PORT + 1)))
+    assert len(found) == 1
+
+
+def test_services_that_share_an_address_have_their_own_nodes(cluster):
+    share(cluster, {"b": 1}, more={"c": 1})
+    assert nodes_of(cluster.connect() + cluster.connect(port=PORT + 1)) == ["b", "b", "c", "c"]
+
+
+@pytest.mark.parametrize("name", ["opening", "mine", "moved"])
+def test_new_connections_work_although_a_set_is_full(cluster, monkeypatch, name):
+    limit_set(monkeypatch, name, 1)
+    cluster.start()
+    share(cluster, ALL)
+    opened = cluster.connect(15)
+    assert ask(opened * 2) == nodes_of(opened * 2)
+    assert len(set(nodes_of(opened))) > 1
+
+
+@both_versions
+def test_a_search_after_a_wrong_guess_asks_each_node_twice_at_most(cluster, vip):
+    for guess in "bc":
+        share(cluster, {guess: 1})
+        with cluster.watch() as wire:
+            hops = follow(wire, stray(vip))
+        assert ("a", guess, Signal.TAKE) in hops
+        assert 7 <= len(hops) <= 9
+
+
+@both_versions
+def test_a_udp_flow_stays_when_shares_and_owner_change(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    for name in "acb":
+        cluster.move(name)
+        assert [send(), send(5000), cluster.stream(vip)()] == ["b", "b", "c"]
+
+
+@both_versions
+def test_a_udp_flow_does_not_wait_for_a_silent_node(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    assert send() == "b"
+    cluster["a"].know(cluster.nodes.values(), silent="b")
+    with cluster.silence("b"):
+        assert send() == "c"
+
+
+@both_versions
+def test_a_udp_flow_leaves_a_node_that_has_lost_its_endpoint(cluster, vip):
+    share(cluster, {"b": 1})
+    send = cluster.stream(vip)
+    assert send() == "b"
+    share(cluster, {"c": 1})
+    cluster["b"].share({"c": 1}, gone=True)
+    assert send() == "c"
+
+
+def test_many_udp_flows_cause_few_searches_and_end_no_connection(cluster, monkeypatch):
+    monkeypatch.setattr(ruleset, "UDP_QUESTIONS", (1, 6))
+    monkeypatch.setattr(ruleset, "limit", functools.partial(nftables.limit, per=86400))
+    limit_set(monkeypatch, "streams", 4)
+    cluster.start()
+    share(cluster, {"b": 1})
+    opened = cluster.connect()
+    assert {cluster.stream(VIPS[0])() for _ in range(30)} == {"b"}
+    assert cluster["a"].table.read_counters()["questions"] == 6
+    assert cluster["b"].table.read_counters()["streams-full"] == 26
+    share(cluster, {"c": 1})
+    assert ask(opened) == ["b", "b"]
+
+
+@pytest.mark.parametrize("room", [1000, 3])
+@both_versions
+def test_all_fragments_of_a_datagram_reach_one_node(cluster, monkeypatch, vip, room):
+    limit_set(monkeypatch, "fragments", room)
+    cluster.start()
+    share(cluster, {"b": 1, "c": 1})
+    served = Counter(cluster.stream(vip)(5000) for _ in range(40))
+    assert served["b"] + served["c"] == min(room, 40)
+
+
+@both_versions
+def test_an_icmp_error_follows_the_shares(cluster, vip):
+    share(cluster, {"b": 1, "c": 1})
+    with cluster.watch() as wire:
+        for opened in cluster.connect(6, [vip]):
+            error = too_big(vip, opened.port)
+            wire.send(error)
+            for attempt in eventually():
+                with attempt:
+                    assert wire.hops(error) == [("a", opened.node, Signal.TAKE)]
+
+
+@pytest.mark.parametrize("vip", [None, *VIPS])
+def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip):
+    """The switch drops frames of node b with a foreign source address."""
+    share(cluster, ALL)
+    node, port = cluster["a"], vip and Port(vip, "TCP", PORT)
+    own = [InterfaceAddress(address, "eth0") for address in (node.station.ipv4, node.station.ipv6)]
+    guard = f'iifname "b-eth0" ip saddr != {cluster["b"].station.ipv4} drop; '
+    guard += f'iifname "b-eth0" ip6 saddr {VIPS[1]} drop'
+    netns.nft(
+        cluster.client.lan.bridge,
+        f"table bridge guard {{ chain every {{ type filter hook forward priority 0; {guard}; }}; }}",
+    )
+    for name in "bc":  # each kernel has the VIPs, and would send its query for this address from one of them
+        for address in own:
+            cluster[name].station.ip(
+                "neighbour", "replace", address.address, "lladdr", node.mac.hex(":"), "dev", "eth0"
+            )
+    try:
+        with closing(node.inside(ProbeSocket)) as probes:
+            tests = [Probe(1, node.link, cluster["b"].mac, port), Probe(2, node.link, cluster["c"].mac, port)]
+            node.inside(lambda: [probes.send(test, own) for test in tests])
+            for attempt in eventually():
+                with attempt:
+                    assert list(node.table.read("heard")) == [(2).to_bytes(4)]
+            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
+    finally:
+        netns.nft(cluster.client.lan.bridge, "delete table bridge guard")
+    for attempt in eventually():
+        with attempt:
+            assert cluster["c"].station.run("ss", "-Htn", "state", "syn-recv", "dst", own[0].address) == ""
+            assert cluster["c"].count("opening") == 0
