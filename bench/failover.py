@@ -14,12 +14,14 @@ node serves, and ends the fault.  All runs count.  `lab/client.py` is the client
 - api-hangs: the Kubernetes API server hangs for 10 s.
 - carrier: the nodes have a second interface for gossip, and the owner loses the link of the first.
 - carrier-only: the nodes have only one interface, and the owner loses its link.
+- hiccup-cut, hiccup-pause: the owner, and then another node, is cut off or stands still for 0.1 to 3 s.
+- hiccup-switch: the switch forwards nothing for 0.1 to 3 s.  No hiccup should end a connection.
 - stalls: the data plane of each speaker stops for 0.1 to 0.5 s, 20 times.
 - pauses-50ms: each node pauses as a whole for 50 ms, 4 times.
 - pauses-150ms: the owner pauses as a whole for 150 ms, 10 times.
 - udp-blocked, udp-blocked-one: the firewalls of all nodes, or that of the owner, drop gossip's UDP packets.
 
-The last five are no failures: no VIP should move (see `bench/pauses.py`).
+The last five are no failures either: no VIP should move (see `bench/pauses.py`).
 
 A row is a scenario with a number of nodes and a Service.  Rows that need the same lab are measured in turn.
 With `--json` each sample is saved at once, and runs in the file are not repeated, so an interrupted benchmark
@@ -48,7 +50,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench import pauses
-from bench.tables.failover import NOT_MEASURED, SYSTEMS, Book, Sample, table
+from bench.tables.failover import HICCUPS, NOT_MEASURED, SYSTEMS, Book, Sample, table
 from crier.kube.model.annotations import NODE_ANNOTATION
 from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings, Programs, check_machine, machine
@@ -100,6 +102,7 @@ SCENARIOS: Final = {
     "return-10": ("partition", 10, "web"),
     "carrier": ("carrier", 3, "web"),
     "carrier-only": ("carrier-only", 3, "web"),
+    **{name: (name, 3, "web") for name in HICCUPS},
     "stalls": ("stalls", 3, "web"),
     "pauses-50ms": ("pauses-50ms", 3, "web"),
     "pauses-150ms": ("pauses-150ms", 3, "web"),
@@ -126,7 +129,7 @@ YIELDS: Final = 15.0
 """Seconds for which a node that was unreachable takes no VIP back, at most."""
 HANG: Final = 10.0
 """Seconds for which the API server or a control plane hangs."""
-HARMLESS: Final = {"stalls", "pauses-50ms", "pauses-150ms", "udp-blocked", "udp-blocked-one"}
+HARMLESS: Final = {"stalls", "pauses-50ms", "pauses-150ms", "udp-blocked", "udp-blocked-one", *HICCUPS}
 """Scenarios without a failure.  The VIP may be on another node afterwards, if a speaker was wrong."""
 PLANNED: Final = {"update", "control", "control-hangs", "api-hangs", *HARMLESS}
 """Scenarios that end by themselves, so there is nothing to undo."""
@@ -214,6 +217,9 @@ class Bench:
         flood = self._flood() if scenario == "power-off-flood" else None
         await trio.sleep(FLOODED if flood is not None else 0)
         await trio.sleep(self._rng.uniform(0, 1))  # a random moment of the protocols' intervals
+        if scenario in HICCUPS:
+            await self._hiccups(scenario, number)
+            return
         if scenario in PLANNED:
             await self._phase(scenario, number, owner, undone=False)
             return
@@ -235,6 +241,15 @@ class Bench:
         self._without_speaker = frozenset()
         await self._phase(scenario, number, owner, undone=True)
 
+    async def _hiccups(self, scenario: str, number: int) -> None:
+        """Measure a hiccup of each length.  Unless it is the switch's, it hits the owner and another node."""
+        for seconds in pauses.HICCUPS:
+            for hits_owner in (True,) if scenario == "hiccup-switch" else (True, False):
+                owner = await self._steady(None)
+                await self._prober.connected()
+                node = owner if hits_owner else self._rng.choice(sorted(self._live - {owner}))
+                await self._phase(scenario, number, node, undone=False, seconds=seconds, owner=owner)
+
     def _flood(self) -> LabProcess:
         lan = self._system.lan
         self._flooder = self._flooder or lan.plug_in("flooder", FLOODER)
@@ -243,8 +258,11 @@ class Bench:
         self._floods += 1
         return self._system.processes.start(f"flood-{self._floods}", command, namespace=self._flooder.netns)
 
-    async def _phase(self, scenario: str, number: int, node: str, *, undone: bool) -> None:
-        act = self._undo(scenario, node) if undone else self._do(scenario, node)
+    async def _phase(
+        self, scenario: str, number: int, node: str, *, undone: bool, seconds: float = 0.0, owner: str = ""
+    ) -> None:
+        """Cause or end a fault of `node`, and measure it.  `owner`: the VIP's node, if it is another one."""
+        act = self._undo(scenario, node) if undone else self._do(scenario, node, seconds)
         load = os.getloadavg()[0]
         clock = time.strftime("%H:%M:%S") + f"{time.time() % 1:.3f}"[1:]
         at = time.monotonic()
@@ -266,12 +284,13 @@ class Bench:
             connections=record.connections.open, reset=record.connections.reset,
             steady=round(took * 1000), client_late=round(late.client * 1000, 1),
             backend_late=round(late.backend * 1000, 1), load=round(load, 1),
-            moves=count_moves(segments.owners, node),
+            moves=count_moves(segments.owners, owner or node), seconds=seconds,
         )  # fmt: skip
         self.samples.append(sample)
         print(
             f"{clock} {self.name} {scenario}{' undone' if undone else ''} {number}, {node}: "
-            f"outage {sample.outage:g} ms, lost {sample.lost}, ARP gap {sample.unanswered:g} ms, "
+            + (f"for {seconds:g} s, " if seconds else "")
+            + f"outage {sample.outage:g} ms, lost {sample.lost}, ARP gap {sample.unanswered:g} ms, "
             f"two owners {sample.shared:g} ms, "
             f"{sample.reset} of {sample.connections} connections reset, {sample.moves} moves, "
             f"steady after {sample.steady:g} ms, load {sample.load:g}"
@@ -280,7 +299,7 @@ class Bench:
             file=sys.stderr, flush=True,
         )  # fmt: skip
 
-    def _do(self, scenario: str, node: str) -> Callable[[], Awaitable[None]]:
+    def _do(self, scenario: str, node: str, seconds: float) -> Callable[[], Awaitable[None]]:
         async def do() -> None:
             match scenario:
                 case "power-off" | "power-off-flood":
@@ -309,6 +328,8 @@ class Bench:
                     self._system.lan.cut(node, silent=True)
                 case "carrier" | "carrier-only":
                     self._system.lan.cut(node)
+                case _ if scenario in HICCUPS:
+                    await pauses.hiccup(self._system.lan, scenario, node, seconds)
                 case "stalls":
                     processes = self._system.processes.all
                     speakers = [processes[f"speaker-{name}"] for name in self._system.lan.nodes]

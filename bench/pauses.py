@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from lab import netns
-from lab.lan import Lan
+from lab.lan import Lan, render_faults
 from lab.process import LabProcess
 
 GAP: Final = (8.0, 10.0)
@@ -32,6 +32,11 @@ SHORT_PAUSES: Final = 4
 """Number of pauses of each node in a run."""
 LONG: Final = 0.15
 LONG_PAUSES: Final = 10
+HICCUPS: Final = (0.1, 0.3, 1.0, 3.0)
+"""Seconds for which a node or the switch is gone, in each run."""
+RECOVERY: Final = 2.0
+"""Seconds after a hiccup in which a connection must work again, plus the length of the hiccup.  TCP doubles
+its pause with each repeated segment (RFC 6298)."""
 BLOCKED: Final = 150.0
 """Seconds for which gossip's UDP port is blocked."""
 _FIREWALL: Final = """
@@ -81,6 +86,18 @@ async def pause_owner(
 
 async def pause(lan: Lan, name: str, seconds: float) -> None:
     await trio.to_thread.run_sync(lan.pause, name, seconds)
+
+
+async def hiccup(lan: Lan, scenario: str, name: str, seconds: float) -> None:
+    """Let a node or the whole switch be gone for some seconds.  Then wait until TCP has tried again."""
+    if scenario == "hiccup-pause":
+        await pause(lan, name, seconds)
+    else:
+        silent = set(lan.nodes) if scenario == "hiccup-switch" else {name}
+        netns.nft(lan.switch, render_faults(silent, {}))  # all ports in the same moment
+        await trio.sleep(seconds)
+        netns.nft(lan.switch, render_faults(set(), {}))
+    await trio.sleep(seconds + RECOVERY)
 
 
 async def block_udp(lan: Lan, names: Iterable[str]) -> None:

@@ -12,6 +12,11 @@ from typing import Final
 SYSTEMS: Final = ("crier", "metallb", "keepalived", "keepalived-30ms")
 MANY: Final = 10
 """Number of nodes in the rows with a larger cluster."""
+HICCUPS: Final = {
+    "hiccup-cut": "a node is cut off",
+    "hiccup-pause": "a node stands still",
+    "hiccup-switch": "the switch is silent",
+}
 _KERNELS: Final = "the VIP is an address of the kernel, which goes with keepalived"
 NOT_MEASURED: Final = {
     **{
@@ -69,7 +74,7 @@ class Sample:
     shared: float
     """The longest time in which two nodes answered ARP queries for the VIP."""
     connections: int
-    """Number of long-lived TCP connections before the fault; 0 with keepalived."""
+    """Number of long-lived TCP connections before the fault."""
     reset: int
     """Number of long-lived TCP connections that were reset."""
     steady: float
@@ -82,6 +87,8 @@ class Sample:
     load: float
     moves: int = 0
     """How often another node than `node` began to answer ARP queries for the VIP."""
+    seconds: float = 0.0
+    """Length of a hiccup."""
 
 
 Figure = Callable[[Sample], float | None]
@@ -99,6 +106,8 @@ class Line:
     value."""
     nodes: int = 3
     service: str = "web"
+    adds: bool = False
+    """True if the line shows the sum of all values, and the number of open connections."""
 
 
 def _resets(sample: Sample) -> float | None:
@@ -139,6 +148,8 @@ LINES: Final = (
     Line("the only link lost: client's outage", ("carrier-only",), False, lambda s: s.outage),
     Line("the only link back: two owners answer", ("carrier-only",), True, lambda s: s.shared),
     Line("the only link back: probes lost", ("carrier-only",), True, lambda s: s.lost),
+    Line("hiccups of 0.1 to 3 s: connections that end", tuple(HICCUPS), False, _resets, adds=True),
+    *(Line(f"of these, {what}", (name,), False, _resets, adds=True) for name, what in HICCUPS.items()),
     *(
         Line(f"{what}: {unit}", (scenario,), False, figure)
         for what, scenario in (
@@ -187,16 +198,20 @@ def table(samples: Sequence[Sample]) -> str:
     for line in LINES:
         cells = []
         for system in systems:
-            values = [
-                figure
+            found = [
+                (figure, s.connections)
                 for s in samples
                 if (s.system, s.nodes, s.service, s.undone) == (system, line.nodes, line.service, line.undone)
                 and s.scenario in line.scenarios
                 and (figure := line.figure(s)) is not None
             ]
-            cells.append(
-                f"{statistics.median(values):.0f} / {max(values):.0f} ({len(values)})" if values else "-"
-            )
+            values = [figure for figure, _ in found]
+            if not values:
+                cells.append("-")
+            elif line.adds:
+                cells.append(f"{sum(values):.0f} of {sum(count for _, count in found)} ({len(values)})")
+            else:
+                cells.append(f"{statistics.median(values):.0f} / {max(values):.0f} ({len(values)})")
         if any(cell != "-" for cell in cells):
             lines.append(f"| {line.what} | {' | '.join(cells)} |")
     lines += ["", *_reasons(systems)]

@@ -22,7 +22,11 @@ from lab.services import LabService, ServicePort
 
 VIP: Final = IPv4Address("172.30.0.200")
 SERVICE: Final = LabService(
-    "echo", ("IPv4",), (ServicePort("probe", "UDP", 9080, 9080),), "Cluster", "UDP, IPv4, on the node itself"
+    "echo",
+    ("IPv4",),
+    (ServicePort("http", "TCP", 80, 80), ServicePort("probe", "UDP", 9080, 9080)),
+    "Cluster",
+    "TCP and UDP, IPv4, on the node itself",
 )
 STOP_PATIENCE: Final = 15.0
 
@@ -71,10 +75,10 @@ class Keepalived:
     def _start_node(self, name: str) -> None:
         host = self.lan.nodes[name]
         netns.set_sysctls(host.netns, {"ipv4/ip_nonlocal_bind": 1})
-        port = f"{SERVICE.port('UDP')}={SERVICE.key}"
+        ports = [f"--{port.protocol.lower()}={port.target}={SERVICE.key}" for port in SERVICE.ports]
         self.processes.start(
             f"backend-{name}",
-            [sys.executable, "-m", "lab.backend", "--node", name, "--address", str(VIP), "--udp", port],
+            [sys.executable, "-m", "lab.backend", "--node", name, "--address", str(VIP), *ports],
             namespace=host.netns,
         )
         self.start_speaker(name)
