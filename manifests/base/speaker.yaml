@@ -30,7 +30,7 @@ spec:
       nodeSelector:
         kubernetes.io/os: linux
       securityContext:
-        # The speaker needs the two capabilities below, and Kubernetes gives capabilities only to root.
+        # The speaker needs the capabilities below, and Kubernetes gives capabilities only to root.
         runAsUser: 0
         runAsGroup: 0
         seccompProfile:
@@ -126,7 +126,8 @@ spec:
             capabilities:
               drop: [ALL]
               # NET_RAW: sockets for ARP, NDP and pings. SYS_NICE: real-time priority on a busy node.
-              add: [NET_RAW, SYS_NICE]
+              # NET_ADMIN: rules of nftables, which keep open connections when an address moves.
+              add: [NET_RAW, SYS_NICE, NET_ADMIN]
           volumeMounts:
             - name: memberlist
               mountPath: /etc/ml_secret_key

@@ -174,7 +174,9 @@ speaker:
   conflictPolicy: defend
   # choose the node of each VIP by hash, as MetalLB does, instead of the node with the fewest VIPs
   metallbElection: false
-  # layer 2: all nodes serve each VIP, and open connections survive when it moves; adds the capability NET_ADMIN
+  # false drops the capability NET_ADMIN, if a policy forbids it; then open connections end when a VIP moves
+  netAdmin: true
+  # layer 2: spread the new connections of each VIP over all nodes
   balance: false
   image:
     repository: crier

@@ -28,7 +28,7 @@ from tests.migration.stage import PATIENCE, Stage, open_stage
 
 pytestmark = pytest.mark.system
 
-NET_RAW, SYS_NICE = 1 << 13, 1 << 23
+NET_ADMIN, NET_RAW, SYS_NICE = 1 << 12, 1 << 13, 1 << 23
 
 
 def status_of(pid: int) -> dict[str, str]:
@@ -48,7 +48,7 @@ def confinement(process: LabProcess) -> dict[str, str]:
 def check_speaker(process: LabProcess) -> None:
     state = confinement(process)
     assert state["Uid"].split() == ["0"] * 4
-    assert int(state["CapBnd"], 16) == int(state["CapEff"], 16) == NET_RAW | SYS_NICE
+    assert int(state["CapBnd"], 16) == int(state["CapEff"], 16) == NET_ADMIN | NET_RAW | SYS_NICE
     assert state["NoNewPrivs"] == "1"
     assert "ro" in state["root"].split(",")
     assert state["file system"] == "overlay"
@@ -199,7 +199,10 @@ async def test_they_work_under_a_runtimes_seccomp_profile(image: Path, kube_prog
             processes = stage.cluster.processes.all
             for name, capabilities, user in (
                 ("controller", 0, "65534"),
-                *((f"speaker-{node}", NET_RAW | SYS_NICE, "0") for node in stage.cluster.lan.nodes),
+                *(
+                    (f"speaker-{node}", NET_ADMIN | NET_RAW | SYS_NICE, "0")
+                    for node in stage.cluster.lan.nodes
+                ),
             ):
                 status = status_of(init_of(processes[name]))
                 assert (status["Seccomp"], status["NoNewPrivs"]) == (FILTERED, "1")

@@ -218,7 +218,7 @@ def test_programs_take_the_flags_and_variables(documents: tuple[Document, ...]) 
                 assert named["memberlist-tcp"] == named["memberlist-udp"] == speaker.ml_bind_port
             assert named["metricshttps"] == speaker.metrics_port
             assert named.get("metrics", 0) == speaker.plain_metrics_port
-            assert set(container["securityContext"]["capabilities"]["add"]) >= {"NET_RAW"}
+            assert container["securityContext"]["capabilities"]["add"] == ["NET_RAW", "SYS_NICE", "NET_ADMIN"]
 
 
 def test_crier_finds_their_pods(documents: tuple[Document, ...]) -> None:
@@ -418,6 +418,7 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
             {"speaker": {"memberlist": {"enabled": False}, "nodeSelector": {"a": "b"}}},
             "speaker.nodeSelector: needs speaker.memberlist.enabled",
         ),
+        ({"speaker": {"balance": True, "netAdmin": False}}, "speaker.balance: needs speaker.netAdmin"),
         ({"prometheus": {"prometheusRule": {"staleConfig": {"on": 1}}}}, "additional properties 'on' not"),
         ({"speaker": {"readinessProbe": {"port": 1}}}, "speaker.readinessProbe.port: must be the same"),
     ],
@@ -426,6 +427,14 @@ def test_the_chart_refuses_wrong_values(values: dict[str, Any], complaint: str, 
     done = helm.template(values, tmp_path)
     assert done.returncode != 0
     assert complaint in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "has_net_admin"), [({}, True), ({"balance": True}, True), ({"netAdmin": False}, False)]
+)
+def test_only_one_value_drops_net_admin(values: dict[str, Any], has_net_admin: bool, tmp_path: Path) -> None:
+    (speaker,) = pods(helm.render({"speaker": values}, tmp_path))["speaker"]["containers"]
+    assert ("NET_ADMIN" in speaker["securityContext"]["capabilities"]["add"]) is has_net_admin
 
 
 def test_alerts_are_chosen_one_by_one(tmp_path: Path) -> None:

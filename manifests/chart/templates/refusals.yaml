@@ -35,6 +35,9 @@
 {{- if .frr.enabled }}
 {{- $wrong = append $wrong "speaker.frr.enabled: set `false`, because Crier has its own BGP; to use FRR's daemons, install manifests/components/frr instead of this chart" }}
 {{- end }}
+{{- if and .balance (not .netAdmin) }}
+{{- $wrong = append $wrong "speaker.balance: needs speaker.netAdmin, because rules of nftables spread the connections" }}
+{{- end }}
 {{- if and (not .memberlist.enabled) .nodeSelector }}
 {{- $wrong = append $wrong "speaker.nodeSelector: needs speaker.memberlist.enabled; without gossip, speakers must run on all nodes, because they do not know where the others run" }}
 {{- end }}

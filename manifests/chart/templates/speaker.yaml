@@ -42,7 +42,7 @@ spec:
         {{- end }}
       {{- end }}
       securityContext:
-        # The speaker needs the two capabilities below, and Kubernetes gives capabilities only to root.
+        # The speaker needs the capabilities below, and Kubernetes gives capabilities only to root.
         {{- $needed := dict "runAsUser" 0 "runAsGroup" 0 "seccompProfile" (dict "type" "RuntimeDefault") }}
         {{- merge (deepCopy $values.securityContext) $needed | toYaml | nindent 8 }}
       containers:
@@ -144,8 +144,8 @@ spec:
             capabilities:
               drop: [ALL]
               # NET_RAW: sockets for ARP, NDP and pings. SYS_NICE: real-time priority on a busy node.
-              {{- if $values.balance }}
-              # NET_ADMIN: rules of nftables, which pass connections on to the nodes that serve them.
+              {{- if $values.netAdmin }}
+              # NET_ADMIN: rules of nftables, which keep open connections when an address moves.
               add: [NET_RAW, SYS_NICE, NET_ADMIN]
               {{- else }}
               add: [NET_RAW, SYS_NICE]

@@ -1,5 +1,4 @@
-# Layer 2: the node with an address passes each connection on to a node that serves it, and open connections survive
-# when the address moves. The speakers need the capability NET_ADMIN for the rules of nftables.
+# Layer 2: the node with an address spreads new connections over all nodes that can serve them.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 namespace: metallb-system
@@ -11,6 +10,3 @@ patches:
       - op: add
         path: /spec/template/spec/containers/0/args/-
         value: --balance
-      - op: add
-        path: /spec/template/spec/containers/0/securityContext/capabilities/add/-
-        value: NET_ADMIN
