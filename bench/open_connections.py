@@ -5,9 +5,9 @@
                               'crier drain node-1' 192.0.2.200:80 [2001:db8::200]:80
 
 Keeps `--count` HTTP connections open to each address, and sends a request on each twice a second.  Opens 50
-new connections a second to the first address.  A run lasts until `--seconds` after the command.  Then the
-command `--then` runs, ended connections are opened again, and the next run begins.  The shell variable RUN
-has its number.  Needs no packages.
+new connections a second to the first address.  A run lasts until `--seconds` after the command, and until no
+connection waits.  Then the command `--then` runs, ended connections are opened again, and the next run
+begins.  The shell variable RUN has its number.  Needs no packages.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
+import math
 import os
 import re
 import subprocess
@@ -25,7 +26,7 @@ from statistics import median
 
 INTERVAL = 0.5
 """Seconds between two requests on one connection."""
-TIMEOUT = 5.0
+TIMEOUT = 10.0
 """Seconds without an answer after which a connection counts as ended."""
 NEW_RATE = 50
 """New connections per second."""
@@ -45,6 +46,8 @@ class Window:
     reasons: Counter[str] = field(default_factory=Counter)
     longest: float = 0.0
     """Longest time in seconds for which an open connection waited for an answer."""
+    reset_at: float = 0.0
+    """Time of the last reset."""
     failed: list[float] = field(default_factory=list)
     """Times at which new connections were opened that failed."""
 
@@ -54,6 +57,8 @@ class Client:
         self.addresses, self.count = addresses, count
         self.window = Window()
         self.open: Counter[str] = Counter()
+        self.asked_at: dict[tuple[str, int], float] = {}
+        """For each connection that waits for an answer, since when."""
         self.reopen = asyncio.Event()
         """Set while ended connections may be opened again."""
 
@@ -72,15 +77,19 @@ class Client:
             try:
                 answer = ""
                 while True:
-                    sent = time.monotonic()
+                    sent = self.asked_at[address, number] = time.monotonic()
                     async with asyncio.timeout(TIMEOUT):
                         answer = await exchange(reader, writer)
+                    del self.asked_at[address, number]
                     self.window.longest = max(self.window.longest, time.monotonic() - sent)
                     await asyncio.sleep(INTERVAL)
             except (OSError, EOFError, TimeoutError) as problem:
                 self.window.ended[f"{address} {answer}"] += 1
                 self.window.reasons[type(problem).__name__] += 1
+                if not isinstance(problem, TimeoutError):
+                    self.window.reset_at = time.monotonic()
             finally:
+                self.asked_at.pop((address, number), None)
                 self.open[address] -= 1
                 writer.transport.abort()
 
@@ -160,6 +169,8 @@ async def measure(options: argparse.Namespace) -> None:
         await shell(options.command, run)
         took = time.monotonic() - begin
         await asyncio.sleep(options.seconds)
+        while min(client.asked_at.values(), default=math.inf) < time.monotonic() - INTERVAL:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
         ended.append(window.ended.total())
         pauses.append(window.longest)
         outages.append(max(window.failed, default=begin) - begin)
@@ -167,7 +178,7 @@ async def measure(options: argparse.Namespace) -> None:
             "run": run, "open": options.count * len(options.addresses), "ended": dict(window.ended),
             "reasons": dict(window.reasons), "pause": round(window.longest, 2),
             "failed": len(window.failed), "outage": round(outages[-1], 2), "command": round(took, 1),
-            "load": round(os.getloadavg()[0], 1),
+            "last_reset": round(max(0.0, window.reset_at - begin), 1), "load": round(os.getloadavg()[0], 1),
         }  # fmt: skip
         print(json.dumps(result), flush=True)
         if options.then:

@@ -1,6 +1,6 @@
-"""Measures how many open connections end at each event, with layer 2 balancing.
+"""Measures how many open connections end at each event.
 
-    python bench/balance_events.py [--runs 20] [--count 75] [--without] [--events drain,update,...]
+    python bench/connection_events.py [--runs 3] [--balance | --bgp] [--kube] [--events drain,cut-0.3,...]
 
 Needs root.  Two Services have a pod on each of three nodes, with the policies Local and Cluster.  Each has an
 IPv4 and an IPv6 address.  `bench/open_connections.py` keeps `--count` connections to each of the four
@@ -10,11 +10,13 @@ addresses open.  The events take turns:
 - rebalance: one node has all addresses, and `crier rebalance` moves some.
 - update: the speakers restart one after another.
 - pod: the pods of a node are no longer ready, but still serve.
-- owner: the node with this address loses power; return: it boots.
-- other: another node loses power.
+- owner: the node with this address loses power; return: it boots.  other: another node loses power.
+- cut-S, pause-S: the node with this address loses its frames, or stands still, for S seconds.  cut-other-S,
+  pause-other-S: another node does.  switch-S: all nodes lose their frames.
 
 `elsewhere` counts connections that ended although another node than the dead one served them.  New
-connections are opened to the IPv4 address of the first Service.  `--without` turns balancing off.
+connections are opened to the IPv4 address of the first Service.  With `--bgp`, FRR spreads the connections
+(ECMP), and the first node is the one that is drained or fails.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import run_directory
+from lab import kube, run_directory
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.kubelet import backend_pod
@@ -45,16 +47,22 @@ from lab.process import entry_point
 from lab.services import NAMESPACE, LabService, ServicePort
 
 EVENTS: Final = ("drain", "undrain", "rebalance", "update", "pod", "owner", "return", "other")
+HICCUP: Final = re.compile(r"((?:cut|pause)(?:-other)?|switch)-(\d+\.?\d*)")
+HICCUPS: Final = tuple(
+    f"{kind}-{seconds}"
+    for seconds in (0.1, 1, 3)
+    for kind in ("cut", "cut-other", "pause", "pause-other", "switch")
+)
 FAMILIES: Final = ("IPv4", "IPv6")
 SERVICES: Final = (
     LabService("first", FAMILIES, (ServicePort("http", "TCP", 80, 8090),), "Local", ""),
     LabService("second", FAMILIES, (ServicePort("http", "TCP", 80, 8091),), "Cluster", ""),
 )
 PATIENCE: Final = 60.0
+FOLLOW: Final = 4.0
+"""Seconds until the annotation of a Service names the node that has its address."""
 SETTLE: Final = 1.5
 """Seconds after a speaker's start until the next one stops."""
-SECONDS: Final = {"owner": 7.0, "other": 7.0}
-"""Seconds for which a run lasts after an event.  Without power, a connection counts as ended after 5 s."""
 
 
 class Stage:
@@ -66,6 +74,8 @@ class Stage:
         """The node of the present event."""
 
     async def _find_owner(self) -> str:
+        if self._cluster.router is not None:
+            return next(iter(self._cluster.lan.nodes))
         with trio.move_on_after(PATIENCE):
             while True:
                 for name in self._cluster.lan.nodes:
@@ -77,21 +87,24 @@ class Stage:
 
     async def prepare(self, event: str) -> None:
         """Choose the node for an event."""
+        if event == "rebalance":
+            await trio.sleep(FOLLOW)
         owner = await self._find_owner()
         others = [name for name in self._cluster.lan.nodes if name != owner]
         if event == "rebalance":
-            await self._gather(owner, others)
+            await self._gather(owner)
         if event not in ("return", "undrain"):
-            self.node = others[-1] if event in ("other", "pod") else owner
+            self.node = others[-1] if "other" in event or event == "pod" else owner
 
-    async def _gather(self, owner: str, others: list[str]) -> None:
+    async def _gather(self, owner: str) -> None:
         """Move all addresses to one node."""
-        for is_drained in (True, False):
-            for name in others:
-                await trio.to_thread.run_sync(self._cluster.kubelet.drain, name, is_drained)
-            await self._wait_for(
-                lambda status: all(vip["answering"] for vip in status["vips"]), owner, "to get all addresses"
-            )
+        change = {"metadata": {"annotations": {"crier.dev/node": owner}}}
+        for service in SERVICES:
+            path = f"/api/v1/namespaces/{NAMESPACE}/services/{service.name}"
+            await trio.to_thread.run_sync(self._cluster.kubelet.api.merge, path, change)
+        await self._wait_for(
+            lambda status: all(vip["answering"] for vip in status["vips"]), owner, "to get all addresses"
+        )
 
     async def _wait_for(self, condition: Callable[[dict[str, Any]], bool], node: str, what: str) -> None:
         with trio.move_on_after(PATIENCE):
@@ -101,7 +114,21 @@ class Stage:
                 await trio.sleep(0.1)
         raise LabError(f"waited {PATIENCE:g} s for {node} {what}")
 
+    async def _hiccup(self, kind: str, seconds: float) -> None:
+        lan = self._cluster.lan
+        if kind.startswith("pause"):
+            await trio.to_thread.run_sync(lan.pause, self.node, seconds)
+            return
+        nodes = list(lan.nodes) if kind == "switch" else [self.node]
+        for name in nodes:
+            lan.cut(name, silent=True)
+        await trio.sleep(seconds)
+        for name in nodes:
+            lan.heal(name)
+
     async def act(self, event: str) -> None:
+        if hiccup := HICCUP.fullmatch(event):
+            await self._hiccup(hiccup[1], float(hiccup[2]))
         match event:
             case "drain" | "undrain":
                 await trio.to_thread.run_sync(self._cluster.kubelet.drain, self.node, event == "drain")
@@ -158,7 +185,7 @@ async def play(cluster: Cluster, options: argparse.Namespace) -> None:
     for run in range(1, options.runs + 1):
         for event, following in zip(options.events, (*options.events[1:], ""), strict=True):
             await stage.prepare(event)
-            client = measure(cluster, addresses, SECONDS.get(event, 2.0), options.count)
+            client = measure(cluster, addresses, 2.0, options.count)
             assert client.stdin is not None
             assert client.stderr is not None
             await trio.to_thread.run_sync(client.stderr.readline)
@@ -180,7 +207,7 @@ async def play(cluster: Cluster, options: argparse.Namespace) -> None:
                 f"{time.strftime('%T')} run {run}, {event} {stage.node}: {sum(result['ended'].values())} of "
                 f"{result['open']} ended {result['reasons'] or ''}, {result['elsewhere']} elsewhere "
                 f"{elsewhere or ''}, "
-                f"pause {result['pause']} s, "
+                f"last reset after {result['last_reset']} s, pause {result['pause']} s, "
                 f"{result['failed']} new ones failed until {result['outage']} s, event {took:.1f} s, "
                 f"load {result['load']}",
                 flush=True,
@@ -195,31 +222,38 @@ async def play(cluster: Cluster, options: argparse.Namespace) -> None:
         print(
             f"{event}, {len(all_runs)} runs: {median(ended):g} / {max(ended)} of {options.count * 4} ended, "
             f"{elsewhere} elsewhere, new connections fail for {median(outages):.2f} / {max(outages):.2f} s, "
-            f"longest pause {pause} s"
+            f"longest pause {pause} s, last reset after {max(result['last_reset'] for result in all_runs)} s"
         )
 
 
 def parse_events(text: str) -> tuple[str, ...]:
     events = tuple(text.split(","))
-    if not set(events) <= set(EVENTS):
-        raise argparse.ArgumentTypeError(f"only {', '.join(EVENTS)} are possible")
+    if not all(event in EVENTS or HICCUP.fullmatch(event) for event in events):
+        raise argparse.ArgumentTypeError(f"only {', '.join(EVENTS)} and such as {HICCUPS[0]} are possible")
     return events
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
-    parser.add_argument("--runs", type=int, default=20)
+    parser.add_argument("--runs", type=int, default=3)
     parser.add_argument(
         "--count", type=int, default=75, help="open connections to each of the four addresses"
     )
-    parser.add_argument("--without", action="store_true", help="without balancing")
+    parser.add_argument("--balance", action="store_true")
+    parser.add_argument("--bgp", action="store_true", help="behind a router")
+    parser.add_argument("--kube", action="store_true", help="with a real API server and kube-proxy")
     parser.add_argument("--logs", type=Path, help="copy the programs' logs to this directory")
-    parser.add_argument("--events", type=parse_events, default=EVENTS)
+    parser.add_argument("--events", type=parse_events, default=EVENTS + HICCUPS)
     options = parser.parse_args()
+    if options.bgp:  # a route has no owner
+        options.events = tuple(event for event in options.events if event != "rebalance")
     check_machine()
     try:
         with run_directory.create() as run:
-            settings = ClusterSettings(3, SERVICES, balance=not options.without)
+            settings = ClusterSettings(
+                3, SERVICES, balance=options.balance, router="frr" * options.bgp,
+                kube=kube.programs(print) if options.kube else None, kube_proxy=options.kube,
+            )  # fmt: skip
             try:
                 trio.run(play, Cluster(run, settings), options)
             finally:
