@@ -117,6 +117,8 @@ def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
         return {"enum": CHOICES[name]}
     if name in NULLABLE:
         return {**NULLABLE[name], "type": [*NULLABLE[name]["type"], "null"]}
+    if name == "connectionWait":
+        return {"type": "integer", "minimum": 0, "maximum": 3600}
     if name in PORTS:
         return {"type": "integer", "minimum": 1, "maximum": 65535}
     if name in OPTIONAL_PORTS:

@@ -215,7 +215,8 @@ def table(samples: Sequence[Sample]) -> str:
         if any(cell != "-" for cell in cells):
             lines.append(f"| {line.what} | {' | '.join(cells)} |")
     lines += ["", *_reasons(systems)]
-    late = max((max(s.client_late, s.backend_late) for s in samples), default=0)
+    running = (s for s in samples if s.scenario != "hiccup-pause")  # there, backends stand still on purpose
+    late = max((max(s.client_late, s.backend_late) for s in running), default=0)
     lines += [
         "",
         f"Client or backends were {late:g} ms late at worst; delays below 20 ms are left out.",

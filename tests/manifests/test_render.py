@@ -190,15 +190,19 @@ FIELDS = {
 }
 
 
+def read_environment(container: dict[str, Any]) -> dict[str, str]:
+    return {
+        variable["name"]: str(variable["value"])
+        if "value" in variable
+        else FIELDS[variable["valueFrom"]["fieldRef"]["fieldPath"]]
+        for variable in container.get("env", ())
+    }
+
+
 def test_programs_take_the_flags_and_variables(documents: tuple[Document, ...]) -> None:
     for component, spec in pods(documents).items():
         container = next(container for container in spec["containers"] if container["name"] == component)
-        environ = {
-            variable["name"]: str(variable["value"])
-            if "value" in variable
-            else FIELDS[variable["valueFrom"]["fieldRef"]["fieldPath"]]
-            for variable in container.get("env", ())
-        }
+        environ = read_environment(container)
         port: dict[str, Any] = container["readinessProbe"]["httpGet"]
         mounts = {mount["mountPath"] for mount in container.get("volumeMounts", ())}
         if component == "controller":
@@ -418,6 +422,8 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
             {"speaker": {"memberlist": {"enabled": False}, "nodeSelector": {"a": "b"}}},
             "speaker.nodeSelector: needs speaker.memberlist.enabled",
         ),
+        ({"speaker": {"balance": True, "keepConnections": False}}, "needs speaker.keepConnections"),
+        ({"speaker": {"connectionWait": 3601}}, "at '/speaker/connectionWait': maximum"),
         ({"speaker": {"balance": True, "netAdmin": False}}, "speaker.balance: needs speaker.netAdmin"),
         ({"prometheus": {"prometheusRule": {"staleConfig": {"on": 1}}}}, "additional properties 'on' not"),
         ({"speaker": {"readinessProbe": {"port": 1}}}, "speaker.readinessProbe.port: must be the same"),
@@ -430,10 +436,20 @@ def test_the_chart_refuses_wrong_values(values: dict[str, Any], complaint: str, 
 
 
 @pytest.mark.parametrize(
-    ("values", "has_net_admin"), [({}, True), ({"balance": True}, True), ({"netAdmin": False}, False)]
+    ("values", "settings", "has_net_admin"),
+    [
+        ({}, (True, 5, False), True),
+        ({"balance": True, "connectionWait": 0}, (True, 0, True), True),
+        ({"keepConnections": False}, (False, 5, False), True),
+        ({"netAdmin": False}, (True, 5, False), False),
+    ],
 )
-def test_only_one_value_drops_net_admin(values: dict[str, Any], has_net_admin: bool, tmp_path: Path) -> None:
+def test_the_values_for_connections(
+    values: dict[str, Any], settings: tuple[bool, int, bool], has_net_admin: bool, tmp_path: Path
+) -> None:
     (speaker,) = pods(helm.render({"speaker": values}, tmp_path))["speaker"]["containers"]
+    parsed = speaker_settings.parse(speaker["args"], read_environment(speaker))
+    assert (parsed.keep_connections, parsed.connection_wait, parsed.balance) == settings
     assert ("NET_ADMIN" in speaker["securityContext"]["capabilities"]["add"]) is has_net_admin
 
 

@@ -35,6 +35,9 @@
 {{- if .frr.enabled }}
 {{- $wrong = append $wrong "speaker.frr.enabled: set `false`, because Crier has its own BGP; to use FRR's daemons, install manifests/components/frr instead of this chart" }}
 {{- end }}
+{{- if and .balance (not .keepConnections) }}
+{{- $wrong = append $wrong "speaker.balance: needs speaker.keepConnections, because a connection must stay with the node that got it" }}
+{{- end }}
 {{- if and .balance (not .netAdmin) }}
 {{- $wrong = append $wrong "speaker.balance: needs speaker.netAdmin, because rules of nftables spread the connections" }}
 {{- end }}

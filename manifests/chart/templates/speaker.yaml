@@ -64,6 +64,10 @@ spec:
             {{- if $values.metallbElection }}
             - --metallb-election
             {{- end }}
+            {{- if not $values.keepConnections }}
+            - --keep-connections=false
+            {{- end }}
+            - --connection-wait={{ int64 $values.connectionWait }}
             {{- if $values.balance }}
             - --balance
             {{- end }}
