@@ -33,13 +33,15 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from tests.waiting import wait_until
+
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.bgp_peers.contenders import CONTENDERS, SOURCE, Contender
 from lab import run_directory
 from lab.errors import LabError
 from lab.router import Bird as LabBird
-from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, eventually, rig
+from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, rig
 from tests.routed.stage import AllProcesses, Stage
 
 BIRD: Final = "10.9.0.4"
@@ -145,12 +147,12 @@ def status(pid: int, name: str) -> int:
 def speaking(kind: type[Contender], lan: Rig, host: str, control: Control) -> Iterator[Contender]:
     speaker = kind(lan, host, BIRD)
     try:
-        eventually(control.established, within=180)  # some speakers start slowly
+        wait_until(control.established, patience=180)  # some speakers start slowly
         time.sleep(0.3)  # until the speaker has sent its End-of-RIB
         yield speaker
     finally:
         speaker.stop()
-        eventually(lambda: not control.established() and control.imported() == 0, within=30)
+        wait_until(lambda: not control.established() and control.imported() == 0)
 
 
 def one_run(lan: Rig, host: str, control: Control, kind: type[Contender], count: int, row: Row) -> None:
@@ -235,10 +237,10 @@ def speaker_memory() -> None:
             stage.make(
                 "BGPPeer", name, **stage.towards(router, bfdProfile="fast", enableGracefulRestart=True)
             )
-        eventually(
+        wait_until(
             lambda: [stage.session(node, name).get("bfd") for name in routers] == ["Up"] * len(routers)
         )
-        eventually(lambda: all(stage.session(node, name)["state"] == "Established" for name in routers))
+        wait_until(lambda: all(stage.session(node, name)["state"] == "Established" for name in routers))
         time.sleep(SETTLE)
         now = pss(stage, node)
         print("\nmemory of a speaker, PSS in MB: without a peer, and with 4, BGP and BFD up")
@@ -340,20 +342,20 @@ def one_crash_after_another(
         return (node, "up") in ((peer["peer"], peer["status"]) for peer in router.ask("show bfd peers"))
 
     for _ in range(count):
-        eventually(lambda: SERVED in lan.routes(router.host), within=60)
-        eventually(watched, within=60)
+        wait_until(lambda: SERVED in lan.routes(router.host))
+        wait_until(watched)
         time.sleep(0.6 + os.urandom(1)[0] / 2560)  # until both ends send at full speed, at a random phase
         began = time.time()
         for process in processes:
             process.send_signal(signal.SIGSTOP)
-        took.append(eventually(partial(monitor.lost, SERVED, began), within=30))
+        took.append(wait_until(partial(monitor.lost, SERVED, began)))
         missed.append(reports.down(node, began))
         for process in processes:
             process.send_signal(signal.SIGCONT)
     for process in processes:
         process.kill()
         process.wait()
-    eventually(lambda: SERVED not in lan.routes(router.host), within=120)
+    wait_until(lambda: SERVED not in lan.routes(router.host), patience=120)
     print(f"  {name:24}{delays(took)}; load {os.getloadavg()[0]:.1f}", flush=True)
     print(f"  {'  until bgpd knows':24}{delays(missed)}")
     after = [whole - part for whole, part in zip(took, missed, strict=True)]

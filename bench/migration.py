@@ -77,7 +77,9 @@ async def measure(version: str, runs: int, logs: Path | None) -> dict[str, Total
     theirs, ours = metallb.programs(print, version), our_programs()
     services = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
     results: dict[str, Totals] = defaultdict(Totals)
-    async with open_stage(ClusterSettings(3, services, programs=theirs, kube=kube_programs(print))) as stage:
+    async with open_stage(
+        ClusterSettings(3, services, programs=theirs, kube=kube_programs(print)), quiet=False
+    ) as stage:
         addresses = stage.cluster.kubelet.addresses()
         await stage.owners()
         for run in range(1, runs + 1):

@@ -32,12 +32,14 @@ from typing import Final
 
 import trio
 
+from tests.waiting import wait_until
+
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab import run_directory
 from lab.prober import ProbedVip, Prober
 from lab.services import LabService, ServicePort
-from tests.routed.stage import BACKEND, PORT, UDP_BACKEND, UDP_PORT, AllProcesses, Stage, eventually
+from tests.routed.stage import BACKEND, PORT, UDP_BACKEND, UDP_PORT, AllProcesses, Stage
 
 ADDRESSES: Final = tuple(f"198.51.100.{number}" for number in range(1, 5))
 SERVICE: Final = LabService(
@@ -87,8 +89,8 @@ class Bench:
         self.all_there()
 
     def all_there(self) -> None:
-        eventually(self._fib, lambda found: found == {self.stage.addresses}, within=60)
-        eventually(self._watched, within=60)
+        wait_until(self._fib, lambda found: found == {self.stage.addresses})
+        wait_until(self._watched)
 
     def _watched(self) -> bool:
         return all(self.stage.session(node, "frr").get("bfd") == "Up" for node in self.stage.lan.nodes)
@@ -105,7 +107,7 @@ class Bench:
             seen = trio.run(self._prober.state).values()
             return all(vip.good_since is not None and now - vip.good_since > CALM for vip in seen)
 
-        eventually(good, within=60)
+        wait_until(good)
 
     def _serving(self) -> dict[str, str]:
         """Return the node that answers each address."""
@@ -130,7 +132,7 @@ class Bench:
 
     def without(self) -> None:
         others = self.stage.addresses - self.stage.at(self.victim)
-        eventually(self._fib, lambda found: found == {others}, within=120)
+        wait_until(self._fib, lambda found: found == {others}, patience=120)
 
     def expect(self) -> None:
         for name, process in self.stage.processes.all.items():

@@ -45,6 +45,8 @@ REQUEST_INTERVAL: Final = 0.05
 REQUEST_DEADLINE: Final = 1.0
 ASK_INTERVAL: Final = 0.02
 ASK_DEADLINE: Final = 0.1
+QUIET: Final = 10
+"""A quiet client sends this many times fewer probes and requests."""
 LATE: Final = 0.02
 """Delays of the client or of a backend are recorded if they are longer than this many seconds.
 
@@ -173,14 +175,14 @@ class Client:
 
     # -- the loop
 
-    def run(self) -> None:
+    def run(self, slowdown: int = 1) -> None:
         self._listen()
         start = time.monotonic()
         # The intervals start at different times, so that the handlers do not delay each other.
         ticks: list[tuple[float, float, Handler]] = [
-            (start, PROBE_INTERVAL, self._probe),
+            (start, PROBE_INTERVAL * slowdown, self._probe),
             (start + 0.0015, ASK_INTERVAL, self._ask),
-            (start + 0.0035, REQUEST_INTERVAL, self._request),
+            (start + 0.0035, REQUEST_INTERVAL * slowdown, self._request),
         ]
         due = [first for first, _, _ in ticks]
         while not self._ended:
@@ -375,11 +377,12 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument(
         "--mac", action="append", default=[], metavar="MAC=NODE", help="the hardware address of a node"
     )
+    parser.add_argument("--quiet", action="store_true", help="fewer probes, which spares the processor")
     options = parser.parse_args(argv)
     use_realtime_priority()
     client = Client(options.target, dict(pair.split("=", 1) for pair in options.mac))
     gc.freeze()
-    client.run()
+    client.run(QUIET if options.quiet else 1)
     return 0
 
 

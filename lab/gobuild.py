@@ -48,9 +48,12 @@ def find_go(purpose: str) -> str:
 def run_go(go: str, *arguments: str, cwd: Path, **environment: str) -> str:
     """Run Go with low priority, and return its output.  Raises LabError with the end of its error output."""
     nice = ["nice", "-n", "10"] if shutil.which("nice") else []
+    # No debugging information and fewer garbage collections make a build faster, and the program no slower.
+    flags = f"{os.environ.get('GOFLAGS', '')} -trimpath -gcflags=all=-dwarf=false -ldflags=-w"
+    ours = {"GOWORK": "off", "GOFLAGS": flags.strip(), "GOGC": "400", "GOMEMLIMIT": "1500MiB"}
     try:
         done = subprocess.run(
-            [*nice, go, *arguments], cwd=cwd, env={**os.environ, "GOWORK": "off", **environment},
+            [*nice, go, *arguments], cwd=cwd, env={**os.environ, **ours, **environment},
             capture_output=True, text=True, check=False, timeout=BUILD_TIMEOUT,
         )  # fmt: skip
     except subprocess.TimeoutExpired:

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 import trio
 
+from lab.client import QUIET
+from lab.connections import COUNT
 from lab.errors import LabError
 from lab.lan import Host, Lan
 from lab.probes import Segment, Summary
@@ -85,11 +87,21 @@ class MeasuringDelays:
 
 class Prober:
     def __init__(
-        self, processes: Processes, lan: Lan, vips: tuple[ProbedVip, ...], *, flows: int = 1
+        self,
+        processes: Processes,
+        lan: Lan,
+        vips: tuple[ProbedVip, ...],
+        *,
+        flows: int = 1,
+        quiet: bool = False,
     ) -> None:
-        """Start the client.  `flows`: the number of source ports of its UDP probes to each VIP."""
+        """Start the client.
+
+        `flows`: the number of source ports of its UDP probes to each VIP.  `quiet`: a tenth of the probes,
+        requests and connections, for tests that measure no outage.
+        """
         self.vips = vips
-        command = [sys.executable, "-m", "lab.client"]
+        command = [sys.executable, "-m", "lab.client", *(["--quiet"] if quiet else [])]
         for vip in vips:
             target = {
                 "address": vip.address,
@@ -103,14 +115,14 @@ class Prober:
         self.process = processes.start(
             "client", command, namespace=lan.client.netns, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
-        self.connections = self._start_connections(processes, lan)
+        self.connections = self._start_connections(processes, lan, COUNT // QUIET if quiet else COUNT)
         self._lock = trio.Lock()
 
-    def _start_connections(self, processes: Processes, lan: Lan) -> LabProcess | None:
+    def _start_connections(self, processes: Processes, lan: Lan, count: int) -> LabProcess | None:
         targets = [f"--target={vip.address}={port}" for vip in self.vips if (port := vip.service.port("TCP"))]
         if not targets:
             return None
-        command = [sys.executable, "-m", "lab.connections", *targets]
+        command = [sys.executable, "-m", "lab.connections", f"--count={count}", *targets]
         return processes.start(
             "connections", command, namespace=lan.client.netns, stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )

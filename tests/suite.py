@@ -23,13 +23,14 @@ WRAPPERS: Final = frozenset(["ip", "nsenter", "setpriv", "unshare", "nice", "chr
 TOGETHER: Final = {
     "tests/routed/": "routed",
     "tests/cli/test_docs.py": "cli",
-    "tests/cli/test_manifest.py": "cli",
     "tests/cli/test_output.py": "cli",
     "tests/cli/test_verbs.py": "cli",
     "tests/cli/test_verify.py": "cli",
     "tests/lab/test_api_": "contract",
     "tests/lab/test_kube_crds.py": "kube",
     "tests/lab/test_kube_roles.py": "kube",
+    "tests/manifests/test_pod_failover.py": "policies",
+    "tests/manifests/test_tokens.py": "policies",
     "tests/image/": "image",
 }
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
@@ -134,11 +135,11 @@ def _without_skip(config: pytest.Config, report: Any) -> Any:
 
 @pytest.hookimpl(wrapper=True, trylast=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
-    """Collect garbage after a system test, so that a socket which it left open fails no later test."""
+    """Collect garbage after a test with processes, so that one that it has left fails no later test."""
     try:
         return (yield)
     finally:
-        if item.get_closest_marker("system"):
+        if item.get_closest_marker("system") or item.get_closest_marker("netns"):
             gc.collect()
 
 

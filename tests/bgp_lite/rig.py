@@ -1,6 +1,7 @@
 """Runs the routers FRR, BIRD and GoBGP for tests, in network namespaces that a bridge connects.
 
-At the end of the `with` block, all processes and network namespaces are removed.
+At the end of the `with` block, all processes and network namespaces are removed.  They belong to a run of the
+lab, so the next run removes them if this process is killed.
 """
 
 from __future__ import annotations
@@ -14,7 +15,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -22,6 +22,9 @@ from pathlib import Path
 from typing import IO, Any
 
 import pytest
+
+from lab import run_directory
+from tests.waiting import wait_until
 
 _numbers = itertools.count()
 FRR_DAEMONS = Path(os.environ.get("FRR_DIR", "/usr/lib/frr"))
@@ -40,37 +43,25 @@ def ip(*words: str) -> None:
     subprocess.run(["ip", *words], check=True, capture_output=True)
 
 
-def eventually(what: Callable[[], Any], *, within: float = 30.0) -> Any:
-    """Wait until `what()` returns a true value, and return it.  Fail after `within` seconds."""
-    until = time.monotonic() + within
-    while True:
-        value = what()
-        if value:
-            return value
-        assert time.monotonic() < until, f"not within {within} s; last seen: {value!r}"
-        time.sleep(0.02)
-
-
 class Rig:
     """A network of hosts.  Host `n` has the addresses 10.9.0.n and fd09::n on eth0."""
 
     def __init__(self, stack: ExitStack, workdir: Path) -> None:
         self._stack, self.workdir = stack, workdir
-        self._id = f"bgpt{os.getpid()}x{next(_numbers)}"
-        self.switch = f"{self._id}sw"
+        self._run = stack.enter_context(run_directory.create())
+        self.switch = self._run.netns("sw")
         self._add(self.switch)
         ip("-n", self.switch, "link", "add", "br0", "type", "bridge")
         ip("-n", self.switch, "link", "set", "br0", "up")
 
     def _add(self, name: str) -> None:
         ip("netns", "add", name)
-        self._stack.callback(subprocess.run, ["ip", "netns", "del", name], check=False, capture_output=True)
         for knob in ("net.ipv6.conf.all.accept_dad=0", "net.ipv6.conf.default.accept_dad=0"):
             subprocess.run(["ip", "netns", "exec", name, "sysctl", "-qw", knob], check=True)
         ip("-n", name, "link", "set", "lo", "up")
 
     def host(self, number: int) -> str:
-        name = f"{self._id}h{number}"
+        name = self._run.netns(f"h{number}")
         self._add(name)
         port = f"v{number}"
         ip("link", "add", port, "netns", self.switch, "type", "veth", "peer", "name", "eth0", "netns", name)
@@ -161,7 +152,7 @@ class Bird:
             self.host, ["bird", "-f", "-c", str(config), "-s", str(self.control)], stderr=subprocess.DEVNULL
         )
         self.log = rig.workdir / f"bird{number}.log"
-        eventually(self.control.exists)
+        wait_until(self.control.exists)
 
     def ask(self, command: str) -> str:
         """Send a command to BIRD's control socket and return the answer."""
@@ -212,7 +203,7 @@ class FrrDaemons:
         quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
         command = [str(FRR_DAEMONS / daemon), "-N", self.host, *options]
         self.processes[daemon] = self._rig.spawn(self.host, command, **quiet)
-        eventually((self.run_dir / f"{daemon}.vty").exists)
+        wait_until((self.run_dir / f"{daemon}.vty").exists)
 
 
 class Frr(FrrDaemons):
@@ -332,7 +323,7 @@ class Announcer:
         return [e["new"] for e in self.events if e["event"] == "state" and e["peer"].startswith(peer)]
 
     def wait_up(self, count: int = 1) -> None:
-        eventually(lambda: self.states().count("ESTABLISHED") >= count, within=30)
+        wait_until(lambda: self.states().count("ESTABLISHED") >= count)
 
     def whys(self) -> str:
         """Return the reasons in all events so far, one on each line."""
@@ -354,7 +345,7 @@ class FibMonitor:
         with self._output.open("wb") as file:
             self.process = rig.spawn(host, ["ip", "monitor", "route"], stdout=file)
         # The monitor is ready when it has seen this change.
-        eventually(self._sees)
+        wait_until(self._sees)
 
     def _sees(self) -> bool:
         for what in ("replace", "del"):

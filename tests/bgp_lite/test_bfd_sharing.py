@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.bgp_lite.rig import Frr, Rig, eventually, ip, rig
+from tests.bgp_lite.rig import Frr, Rig, ip, rig
+from tests.waiting import eventually, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -29,7 +30,7 @@ class Bfd:
 
     def __init__(self, lan: Rig, host: str, *peers: str) -> None:
         self.output = lan.workdir / f"bfd-{host}-{peers[0]}.json"
-        command = [sys.executable, "-m", "bgp_lite", "bfd", "--json"]
+        command = [sys.executable, "-m", "bgp_lite", "bfd", "--json", "--multiplier", "100"]
         command += [word for peer in peers for word in ("--peer", peer)]
         with self.output.open("wb") as file:
             self.process = lan.spawn(host, command, stdout=file)
@@ -46,13 +47,16 @@ class Bfd:
         return [event for event in events if event["event"] == name]
 
 
-def frr(lan: Rig, number: int, *peers: str) -> Frr:
+def frr(lan: Rig, number: int, *peers: str, multiplier: int = 100) -> Frr:
+    """Start a router.  By default, its BFD sessions survive 30 s without packets, so no pause ends them."""
     lines = "".join(
-        f" neighbor {peer} remote-as external\n neighbor {peer} timers connect 1\n neighbor {peer} bfd\n"
+        f" neighbor {peer} remote-as external\n neighbor {peer} timers connect 1\n"
+        f" neighbor {peer} bfd\n neighbor {peer} bfd profile patient\n"
         f" address-family ipv4 unicast\n  neighbor {peer} activate\n exit-address-family\n"
         for peer in peers
     )
-    return Frr(lan, number, asn=65000 + number, peers=lines)
+    profile = f"exit\nbfd\n profile patient\n  detect-multiplier {multiplier}\n"
+    return Frr(lan, number, asn=65000 + number, peers=lines + profile)
 
 
 def bfd_of(router: Frr, peer: str) -> dict[str, object]:
@@ -60,26 +64,37 @@ def bfd_of(router: Frr, peer: str) -> dict[str, object]:
     return next((session for session in shown if session["peer"] == peer), {})
 
 
-def downs(router: Frr) -> int:
-    return sum(session["session-down"] for session in router.ask("show bfd peers counters") or [])
+def count(router: Frr, counter: str) -> int:
+    return sum(session[counter] for session in router.ask("show bfd peers counters") or [])
 
 
 def test_the_nodes_own_frr_keeps_its_packets(lan: Rig) -> None:
     router, other = frr(lan, ROUTER, "10.9.0.2"), frr(lan, OTHER, "10.9.0.2")
     node = frr(lan, NODE, "10.9.0.1")
-    eventually(lambda: bfd_of(node, "10.9.0.1").get("status") == "up")
-    before = downs(node), downs(router)
+    # When BGP connects, FRR replaces its BFD session by one with a local address.  The router counts that as
+    # a failure, so only this second session must stay up.
+    for attempt in eventually():
+        with attempt:
+            assert node.neighbor("10.9.0.1").get("bgpState") == "Established"
+            assert router.neighbor("10.9.0.2").get("bgpState") == "Established"
+            here, there = bfd_of(node, "10.9.0.1"), bfd_of(router, "10.9.0.2")
+            assert (here.get("status"), there.get("status")) == ("up", "up")
+            assert (here.get("local"), there.get("local")) == ("10.9.0.2", "10.9.0.1")
+            assert (here["remote-id"], here["remote-detect-multiplier"]) == (there["id"], 100)
+    before = count(node, "session-down"), count(router, "session-down")
     ours = Bfd(lan, node.host, "10.9.0.3")
-    eventually(lambda: ours.states() == {"10.9.0.3": "UP"})
-    eventually(lambda: bfd_of(other, "10.9.0.2").get("status") == "up")
+    wait_until(lambda: ours.states() == {"10.9.0.3": "UP"})
+    wait_until(lambda: bfd_of(other, "10.9.0.2").get("status") == "up")
     # A session with the router of the node's own FRR would end that one, so it does not start.
     twice = Bfd(lan, node.host, "10.9.0.1")
-    eventually(lambda: "another program on this host" in twice.whys())
+    wait_until(lambda: "another program on this host" in twice.whys())
     assert twice.states() == {}
-    assert (downs(node), downs(router)) == before
+    received = count(node, "control-packet-input")
+    wait_until(lambda: count(node, "control-packet-input") > received + 3)
+    assert (count(node, "session-down"), count(router, "session-down")) == before
     assert ours.states() == {"10.9.0.3": "UP"}
     node.do("configure terminal", "no router bgp 65002")  # its BFD session ends, too
-    eventually(lambda: twice.states() == {"10.9.0.1": "UP"})
+    wait_until(lambda: twice.states() == {"10.9.0.1": "UP"})
 
 
 def test_a_numbered_peer_beside_an_unnumbered_one(lan: Rig) -> None:
@@ -92,27 +107,27 @@ def test_a_numbered_peer_beside_an_unnumbered_one(lan: Rig) -> None:
         addresses = [each["local"] for each in shown["addr_info"] if each["scope"] == "link"]
         return f"{addresses[0]}%eth0" if addresses else ""
 
-    eventually(lambda: all(map(link_local, hosts)))
+    wait_until(lambda: all(map(link_local, hosts)))
     ends = [
         Bfd(lan, hosts[me], f"fd09::{other}", link_local(other))
         for me, other in ((ROUTER, NODE), (NODE, ROUTER))
     ]
     for end in ends:
-        eventually(lambda end=end: list(end.states().values()) == ["UP", "UP"])  # type: ignore[misc]
+        wait_until(lambda end=end: list(end.states().values()) == ["UP", "UP"])  # type: ignore[misc]
 
 
 def test_a_session_follows_this_hosts_address(lan: Rig) -> None:
     """The node gets another address, for which the router has a session, too."""
-    other = frr(lan, OTHER, "10.9.0.2", "10.9.0.22")
+    other = frr(lan, OTHER, "10.9.0.2", "10.9.0.22", multiplier=3)
     node = lan.host(NODE)
     ours = Bfd(lan, node, "10.9.0.3")
-    eventually(lambda: ours.states() == {"10.9.0.3": "UP"})
+    wait_until(lambda: ours.states() == {"10.9.0.3": "UP"})
     ip("-n", node, "addr", "del", "10.9.0.2/24", "dev", "eth0")
     ip("-n", node, "addr", "add", "10.9.0.22/24", "dev", "eth0")
-    eventually(lambda: bfd_of(other, "10.9.0.22").get("status") == "up")
+    wait_until(lambda: bfd_of(other, "10.9.0.22").get("status") == "up")
 
 
 def test_the_reason_is_named_if_the_peer_does_not_answer(lan: Rig) -> None:
     lan.host(OTHER)
     ours = Bfd(lan, lan.host(NODE), "10.9.0.3")
-    eventually(lambda: "10.9.0.3 rejects UDP port 3784. Likely cause: BFD does not run there" in ours.whys())
+    wait_until(lambda: "10.9.0.3 rejects UDP port 3784. Likely cause: BFD does not run there" in ours.whys())

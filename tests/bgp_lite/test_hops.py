@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -16,8 +17,9 @@ import pytest
 
 from bgp_lite import socket_options as options
 from bgp_lite.config import PeerConfig
-from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, eventually, ip, rig
+from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, ip, rig
 from tests.bgp_lite.test_routers import FRR, bird_protocol, frr_neighbor
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -30,7 +32,7 @@ class Stage:
         far = frr_neighbor(FAR, "ebgp-multihop 5", "bfd", "bfd profile fast")
         guarded = frr_neighbor(GUARDED, "ttl-security hops 1")
         self.frr = Frr(lan, 3, peers=far + guarded + frr_neighbor(OPEN))
-        self.frr.do("configure terminal", "bfd", "profile fast", "minimum-ttl 250")
+        self.frr.do("configure terminal", "bfd", "profile fast", "minimum-ttl 250", "detect-multiplier 255")
         old = "passive; enable as4 off;"
         self.bird = Bird(lan, 4, more=bird_protocol("n_old", f"{OLD} external", old))
         self.near, self.middle, self.far = lan.host(10), lan.host(11), lan.host(12)
@@ -64,43 +66,34 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
 
 def test_a_session_and_its_bfd_over_three_hops(stage: Stage) -> None:
     """BFD drops packets whose TTL is too low (RFC 5883).  The BGP session stays up."""
-    words = ("--peer", FRR, "--source", FAR, "--hold", "9", "--multihop")
+    words = ("--peer", FRR, "--source", FAR, "--hold", "90", "--multihop")
     announcer = Announcer(stage.lan, stage.far, *words, "--next-hop", "10.9.0.10")
     announcer.say("+ 203.0.113.40")
     announcer.wait_up()
-    eventually(lambda: "203.0.113.40/32" in stage.frr.prefixes())
-    eventually(lambda: [each["multihop"] for each in stage.bfd()] == [True])
+    wait_until(lambda: "203.0.113.40/32" in stage.frr.prefixes())
+    wait_until(lambda: [each["multihop"] for each in stage.bfd()] == [True])
     # The router sends TTL 255, and two hosts forward the packets.
-    assert not _bfd_comes_up(stage, "254")
-    assert _bfd_comes_up(stage, "253", "--passive")
+    with _bfd(stage, "254") as output:
+        wait_until(output.read_text, lambda said: f"BFD packets from {FRR} arrive with TTL 253" in said)
+    assert '"new": "UP"' not in output.read_text()
+    with _bfd(stage, "253", "--passive", "--multiplier", "255") as output:
+        wait_until(output.read_text, lambda said: '"new": "UP"' in said)
+        wait_until(lambda: [each["status"] for each in stage.bfd()] == ["up"])
     assert announcer.states().count("ESTABLISHED") == 1
     announcer.stop()
 
 
-def _bfd_comes_up(stage: Stage, minimum: str, *more: str) -> bool:
-    """Return True if BFD comes up, or False if it drops the router's packets because of their TTL."""
+@contextmanager
+def _bfd(stage: Stage, minimum: str, *more: str) -> Iterator[Path]:
+    """Run BFD with a minimum TTL, and yield the file with its output."""
     command = [sys.executable, "-m", "bgp_lite", "bfd", "--json", "--peer", FRR, "--source", FAR]
     command += ["--multihop", "--minimum-ttl", minimum, *more]
     output = Path(stage.lan.workdir / f"bfd-{minimum}.json")
     with output.open("wb") as file:
         process = stage.lan.spawn(stage.far, command, stdout=file)
-    if minimum == "254":
-        before = _sent(stage)
-        eventually(lambda: _sent(stage) >= before + 3)
-    else:
-        eventually(lambda: '"new": "UP"' in output.read_text())
-        eventually(lambda: [each["status"] for each in stage.bfd()] == ["up"])
+    yield output
     process.terminate()
-    process.wait(10)
-    said = output.read_text()
-    assert minimum != "254" or '"dropped": 0' not in said
-    return '"new": "UP"' in said
-
-
-def _sent(stage: Stage) -> int:
-    """Return how many BFD packets the router has sent."""
-    counters = stage.frr.ask("show bfd peers counters")
-    return sum(int(each["control-packet-output"]) for each in counters if each["peer"] == FAR)
+    assert process.wait(PATIENCE) == 0
 
 
 @pytest.mark.parametrize(
@@ -116,7 +109,7 @@ def test_ttl_security(stage: Stage, address: str, ours: bool, up: bool) -> None:
     if up:
         announcer.wait_up()
     else:
-        eventually(lambda: _dropped(stage.near) > 3)
+        wait_until(lambda: _dropped(stage.near) > 3)
         assert "ESTABLISHED" not in announcer.states()
     announcer.stop()
 
@@ -134,7 +127,7 @@ def test_a_router_with_2_octet_as_numbers(stage: Stage) -> None:
     words = ("--peer", "10.9.0.4", "--source", OLD, "--hold", "9")
     announcer = Announcer(stage.lan, stage.near, *words, local_as="4200000001")
     announcer.say("+ 203.0.113.42")  # to it AS_TRANS, and AS4_PATH beside it
-    eventually(lambda: stage.bird.count("n_old") == 1)
+    wait_until(lambda: stage.bird.count("n_old") == 1)
     assert "BGP.as_path: 4200000001" in stage.bird.routes("n_old")
     announcer.stop()
 

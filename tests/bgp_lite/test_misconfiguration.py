@@ -7,8 +7,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.bgp_lite.rig import Announcer, Bird, Frr, Gobgp, Rig, eventually, ip, rig
+from tests.bgp_lite.rig import Announcer, Bird, Frr, Gobgp, Rig, ip, rig
 from tests.bgp_lite.test_routers import BIRD, FRR, GOBGP, bird_protocol, frr_neighbor
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -102,5 +103,5 @@ def test_a_mistake_is_explained(stage: Stage, host: int, routers: tuple[str, ...
     def explained() -> set[str]:
         return {event["peer"] for event in announcer.events if why in event.get("why", "")}
 
-    eventually(lambda: explained() == set(routers), within=60)
+    wait_until(lambda: explained() == set(routers))
     announcer.stop()

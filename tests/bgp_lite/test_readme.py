@@ -16,8 +16,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.bgp_lite.rig import eventually, ip, need
+from lab import run_directory
+from tests.bgp_lite.rig import ip, need
 from tests.docs.blocks import FENCE
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -25,7 +27,6 @@ README = Path(__file__).parents[2] / "bgp_lite" / "README.md"
 BLOCKS = [match.groupdict() for match in FENCE.finditer(README.read_text(encoding="utf-8"))]
 RUN = [block for block in BLOCKS if (block["mark"] or "").startswith("run: ")]
 PYTHON = os.environ.get("LIBRARY_PYTHON", sys.executable)
-PATIENCE = 60
 
 
 class Stage:
@@ -33,7 +34,8 @@ class Stage:
 
     def __init__(self, place: Path) -> None:
         self._place = place
-        self._name = f"readme{os.getpid()}"
+        self._run = run_directory.create()
+        self._name = self._run.netns("readme")
         ip("netns", "add", self._name)
         ip("-n", self._name, "link", "set", "lo", "up")
         (config,) = (block["body"] for block in BLOCKS if "router id" in block["body"])
@@ -42,7 +44,7 @@ class Stage:
             self.start("exec bird -f -c bird.conf -s bird.sock"),
             self.start("exec python -m http.server --bind 127.0.0.1 8080"),
         ]
-        eventually((place / "bird.sock").exists, within=PATIENCE)
+        wait_until((place / "bird.sock").exists)
 
     def start(self, script: str) -> subprocess.Popen[str]:
         path = f"{Path(PYTHON).parent}:{os.environ['PATH']}:/usr/sbin"
@@ -65,7 +67,7 @@ class Stage:
         for process in self._processes:
             os.killpg(process.pid, signal.SIGKILL)
             process.communicate()
-        ip("netns", "del", self._name)
+        self._run.remove()
 
 
 @pytest.fixture(scope="module")
@@ -81,13 +83,13 @@ def run_until_announced(stage: Stage, script: str, stop: signal.Signals) -> str:
     wanted = set(re.findall(r"192\.0\.2\.\d+", script))
     process = stage.start(script)
     try:
-        eventually(lambda: stage.routes() == wanted or process.poll() is not None, within=PATIENCE)
+        wait_until(lambda: stage.routes() == wanted or process.poll() is not None)
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, stop)
         output = process.communicate(timeout=PATIENCE)[0]
     assert process.returncode != 1, output
-    eventually(lambda: not stage.routes(), within=PATIENCE)
+    wait_until(lambda: not stage.routes())
     return output
 
 

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.bgp_lite.rig import Announcer, Frr, Rig, eventually, ip, rig
+from tests.bgp_lite.rig import Announcer, Frr, Rig, ip, rig
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -40,16 +41,16 @@ def test_the_next_hop_follows_the_prefix_of_the_lan(lan: Rig) -> None:
         line = next((x for x in lan.routes(router.host, six=True).splitlines() if "2001:db8::9" in x), "")
         return f"via {hop} " in line if hop else not line
 
-    eventually(lambda: via("fd09::2"))
+    wait_until(lambda: via("fd09::2"))
     for host, number in ((router.host, 1), (us, 2)):
         address(host, "add", f"fd10::{number}/64")
         address(host, "del", f"fd09::{number}/64")
-    eventually(lambda: via("fd10::2"))
+    wait_until(lambda: via("fd10::2"))
     address(us, "del", "fd10::2/64")
-    eventually(lambda: via(""))
-    eventually(lambda: "IPv6 unicast routes are not sent" in announcer.whys())
+    wait_until(lambda: via(""))
+    wait_until(lambda: "IPv6 unicast routes are not sent" in announcer.whys())
     address(us, "add", "fd10::3/64")
-    eventually(lambda: via("fd10::3"))
+    wait_until(lambda: via("fd10::3"))
     assert announcer.states().count("ESTABLISHED") == 1
     assert "203.0.113.9/32" in router.prefixes()
 
@@ -59,8 +60,8 @@ def test_a_session_whose_own_address_is_gone_starts_again(lan: Rig) -> None:
     router, us = Frr(lan, 1, peers=PEERS), lan.host(2)
     announcer = Announcer(lan, us, "--peer", "10.9.0.1")
     announcer.say("+ 203.0.113.9")
-    eventually(lambda: "via 10.9.0.2 " in lan.routes(router.host))
+    wait_until(lambda: "via 10.9.0.2 " in lan.routes(router.host))
     address(us, "del", "10.9.0.2/24")
     address(us, "add", "10.9.0.22/24")
-    eventually(lambda: "this host has lost its address 10.9.0.2" in announcer.whys())
-    eventually(lambda: "via 10.9.0.22 " in lan.routes(router.host))
+    wait_until(lambda: "this host has lost its address 10.9.0.2" in announcer.whys())
+    wait_until(lambda: "via 10.9.0.22 " in lan.routes(router.host))

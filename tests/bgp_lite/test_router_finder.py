@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
 
+from lab import run_directory
 from tests.bgp_lite.rig import ip
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
@@ -34,16 +34,14 @@ anyio.run(main, backend=sys.argv[1])
 @pytest.fixture
 def link() -> Iterator[str]:
     """A network namespace with a cable between its interfaces `left` and `right`."""
-    name = f"finder{os.getpid()}"
-    ip("netns", "add", name)
-    try:
+    with run_directory.create() as run:
+        name = run.netns("finder")
+        ip("netns", "add", name)
         addresses = (("left", "02:00:00:00:00:01"), ("right", "02:00:00:00:00:02"))
         ip("-n", name, "link", "add", "left", "type", "veth", "peer", "name", "right")
         for interface, mac in addresses:
             ip("-n", name, "link", "set", interface, "address", mac, "up")
         yield name
-    finally:
-        ip("netns", "del", name)
 
 
 @pytest.mark.parametrize("backend", ["trio", "asyncio"])

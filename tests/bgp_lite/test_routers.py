@@ -21,7 +21,8 @@ from pathlib import Path
 import pytest
 
 from tests.bgp_lite import crowd
-from tests.bgp_lite.rig import Announcer, Bird, FibMonitor, Frr, Gobgp, Rig, eventually, rig
+from tests.bgp_lite.rig import Announcer, Bird, FibMonitor, Frr, Gobgp, Rig, rig
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -135,7 +136,7 @@ class Routers:
     def has(self, name: str, net: str, how: str, *, six: bool = False) -> None:
         """Wait until the kernel of a router has this route, or fail with the routes that it has."""
         try:
-            eventually(lambda: how in self.line(name, net, six=six))
+            wait_until(lambda: how in self.line(name, net, six=six))
         except AssertionError:
             pytest.fail(f"{name} does not reach {net} {how}:\n{self.fib(name, six=six)}")
 
@@ -179,21 +180,21 @@ def test_ebgp_with_three_routers(routers: Routers, started: ExitStack) -> None:
         "+ 203.0.113.9 community=65001:7 community=large:65001:1:2", "+ 2001:db8::9", "+ 198.51.1.0/24"
     )
     four, six = {"203.0.113.9/32", "198.51.1.0/24"}, {"2001:db8::9/128"}
-    eventually(lambda: all(r.prefixes() >= four and r.prefixes("ipv6") >= six for r in (frr, gobgp)))
-    eventually(lambda: bird.count("n_ebgp") == 3)
+    wait_until(lambda: all(r.prefixes() >= four and r.prefixes("ipv6") >= six for r in (frr, gobgp)))
+    wait_until(lambda: bird.count("n_ebgp") == 3)
     assert "(65001,7)" in bird.routes("n_ebgp")
     assert "(65001, 1, 2)" in bird.routes("n_ebgp")
     for router in ("frr", "bird"):
         routers.has(router, "203.0.113.9", "via 10.9.0.20")
         routers.has(router, "2001:db8::9", "via fd09::20", six=True)
     announcer.say("- 203.0.113.9")
-    eventually(lambda: "203.0.113.9/32" not in frr.prefixes() | gobgp.prefixes())
-    eventually(lambda: bird.count("n_ebgp") == 2)
+    wait_until(lambda: "203.0.113.9/32" not in frr.prefixes() | gobgp.prefixes())
+    wait_until(lambda: bird.count("n_ebgp") == 2)
     announcer.stop()
     assert announcer.process.returncode == 0
-    eventually(lambda: frr.neighbor(address(EBGP)).get("lastShutdownDescription") == "announcer stopped")
-    eventually(lambda: 'Administrative shutdown: "announcer stopped"' in bird.log.read_text())
-    eventually(lambda: "198.51.1.0/24" not in gobgp.prefixes())
+    wait_until(lambda: frr.neighbor(address(EBGP)).get("lastShutdownDescription") == "announcer stopped")
+    wait_until(lambda: 'Administrative shutdown: "announcer stopped"' in bird.log.read_text())
+    wait_until(lambda: "198.51.1.0/24" not in gobgp.prefixes())
 
 
 def test_ibgp_over_ipv6_with_three_routers(routers: Routers, started: ExitStack) -> None:
@@ -205,9 +206,9 @@ def test_ibgp_over_ipv6_with_three_routers(routers: Routers, started: ExitStack)
     words = [*to("fd09::3", "fd09::4", "fd09::5", source=address(IBGP, 6)), "--bfd", "350x3"]
     announcer = announce(started, routers, IBGP, *words, peer_as="internal", local_as="65000")
     announcer.say("+ 203.0.113.21 local-pref=150", "+ 2001:db8::21")
-    eventually(lambda: all("203.0.113.21/32" in each.prefixes() for each in (frr, gobgp)))
-    eventually(lambda: all("2001:db8::21/128" in each.prefixes("ipv6") for each in (frr, gobgp)))
-    eventually(lambda: bird.count("n_ibgp") == 2)
+    wait_until(lambda: all("203.0.113.21/32" in each.prefixes() for each in (frr, gobgp)))
+    wait_until(lambda: all("2001:db8::21/128" in each.prefixes("ipv6") for each in (frr, gobgp)))
+    wait_until(lambda: bird.count("n_ibgp") == 2)
     assert "BGP.local_pref: 150" in bird.routes("n_ibgp")
     assert "BGP.local_pref: 100" in bird.routes("n_ibgp"), (
         "what routers use among themselves when nothing is set"
@@ -216,7 +217,7 @@ def test_ibgp_over_ipv6_with_three_routers(routers: Routers, started: ExitStack)
         routers.has(router, "203.0.113.21", "via inet6 fd09::21")
         routers.has(router, "2001:db8::21", "via fd09::21", six=True)
     watched = {"fd09::3", "fd09::4"}
-    eventually(lambda: {e["peer"] for e in announcer.events if e.get("new") == "UP"} == watched)
+    wait_until(lambda: {e["peer"] for e in announcer.events if e.get("new") == "UP"} == watched)
     announcer.stop()
 
 
@@ -236,11 +237,11 @@ def test_md5(routers: Routers, started: ExitStack, right: bool) -> None:
         # FRR is not configured for IPv6 next hops of IPv4 routes, so it gets the IPv4 address of the
         # interface.
         six.say("+ 203.0.113.22")
-        eventually(lambda: "via 10.9.0.22" in routers.line("frr", "203.0.113.22"))
-        eventually(lambda: "via inet6 fd09::22" in routers.line("bird", "203.0.113.22"))
+        wait_until(lambda: "via 10.9.0.22" in routers.line("frr", "203.0.113.22"))
+        wait_until(lambda: "via inet6 fd09::22" in routers.line("bird", "203.0.113.22"))
     else:
         why = "the router has another password for this neighbor, or none"
-        eventually(lambda: min(four.whys().count(why), six.whys().count(why)) >= 3)
+        wait_until(lambda: min(four.whys().count(why), six.whys().count(why)) >= 3)
         assert "ESTABLISHED" not in four.states() + six.states()
         assert SECRET not in four.output.read_text()
 
@@ -251,15 +252,15 @@ def test_two_thousand_withdrawals_at_once_and_a_route_refresh(routers: Routers, 
     many = [f"10.64.{n // 256}.{n % 256}" for n in range(2000)]
     wanted = {f"{each}/32" for each in many}
     announcer.say("+ 203.0.113.23", *(f"+ {prefix}" for prefix in many))
-    eventually(
+    wait_until(
         lambda: frr.prefixes() >= wanted and gobgp.prefixes() >= wanted and bird.count("n_short") == 2001
     )
     announcer.say(*(f"- {prefix}" for prefix in many))
-    eventually(lambda: not (frr.prefixes() | gobgp.prefixes()) & wanted and bird.count("n_short") == 1)
+    wait_until(lambda: not (frr.prefixes() | gobgp.prefixes()) & wanted and bird.count("n_short") == 1)
     assert announcer.states().count("ESTABLISHED") == 3, "no session was reset"
     before = frr.neighbor(address(SHORT))["messageStats"]["updatesRecv"]
     frr.do(f"clear bgp ipv4 unicast {address(SHORT)} soft in")
-    eventually(lambda: frr.neighbor(address(SHORT))["messageStats"]["updatesRecv"] > before)
+    wait_until(lambda: frr.neighbor(address(SHORT))["messageStats"]["updatesRecv"] > before)
     bird.ask("reload in n_short")
     subprocess.run(
         ["ip", "netns", "exec", gobgp.host, "gobgp", "neighbor", address(SHORT), "softresetin"], check=True
@@ -280,7 +281,7 @@ def test_the_session_with_a_frozen_router_ends_after_the_hold_time(
     process = routers.frr.processes["bgpd"] if name == "frr" else getattr(routers, name).process
     process.send_signal(signal.SIGSTOP)
     try:
-        eventually(lambda: HOLD_EXPIRED in announcer.whys())
+        wait_until(lambda: HOLD_EXPIRED in announcer.whys())
         assert "ACTIVE" in announcer.states()
         stopped = next(e["t"] for e in announcer.events if e.get("why", "").startswith(HOLD_EXPIRED))
         up = max(e["t"] for e in announcer.events if e.get("new") == "ESTABLISHED" and e["t"] < stopped)
@@ -292,7 +293,7 @@ def test_the_session_with_a_frozen_router_ends_after_the_hold_time(
 def test_a_router_with_another_as_number_is_refused(routers: Routers, started: ExitStack) -> None:
     words = to(FRR, BIRD, GOBGP, source=address(OTHER))
     announcer = announce(started, routers, OTHER, *words, peer_as="internal")
-    eventually(lambda: announcer.whys().count("the router is AS 65000, expected internal") >= 3)
+    wait_until(lambda: announcer.whys().count("the router is AS 65000, expected internal") >= 3)
     assert "ESTABLISHED" not in announcer.states()
 
 
@@ -301,8 +302,8 @@ def bfd_up(routers: Routers, host: int, *, frr: bool = True) -> None:
         peers = routers.frr.ask("show bfd peers") or []
         return [each["status"] for each in peers if each["peer"] == address(host)]
 
-    eventually(lambda: not frr or status() == ["up"])
-    eventually(lambda: any(
+    wait_until(lambda: not frr or status() == ["up"])
+    wait_until(lambda: any(
         address(host) in each and "Up" in each for each in routers.bird.ask("show bfd sessions").splitlines()
     ))  # fmt: skip
 
@@ -327,6 +328,7 @@ def bfd_process(started: ExitStack, routers: Routers, host: int, *peers: str) ->
     started.callback(end)
 
 
+@pytest.mark.alone
 def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, started: ExitStack) -> None:
     """After kill -9 and a new start, the routes in the routers' kernels are unchanged.  BFD keeps running."""
     frr, bird, gobgp = routers.frr, routers.bird, routers.gobgp
@@ -337,8 +339,8 @@ def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, starte
     first.say(*routes)
     bfd_up(routers, GRACE)
     for name, net in itertools.product(("frr", "bird"), ("203.0.113.29", "203.0.113.30")):
-        eventually(lambda name=name, net=net: routers.line(name, net))  # type: ignore[misc]
-    eventually(lambda: "203.0.113.29/32" in gobgp.prefixes())
+        wait_until(lambda name=name, net=net: routers.line(name, net))  # type: ignore[misc]
+    wait_until(lambda: "203.0.113.29/32" in gobgp.prefixes())
     monitors = [FibMonitor(routers.lan, router.host) for router in (frr, bird)]
     first.process.kill()
     first.process.wait(5)
@@ -346,16 +348,17 @@ def test_a_crash_with_graceful_restart_changes_no_route(routers: Routers, starte
     second = announce(started, routers, GRACE, *words, "--restart")
     second.say(*routes)
     second.wait_up(3)
-    eventually(lambda: frr.neighbor(address(GRACE)).get("bgpState") == "Established")
-    eventually(lambda: bird.count("n_grace") == 3)
+    wait_until(lambda: frr.neighbor(address(GRACE)).get("bgpState") == "Established")
+    wait_until(lambda: bird.count("n_grace") == 3)
     assert "203.0.113.29/32" in gobgp.prefixes()
     # The monitors work: they see this withdrawal, and no change of the other routes.
     second.say("- 203.0.113.30")
-    eventually(lambda: all(monitor.changes("203.0.113.30") for monitor in monitors))
+    wait_until(lambda: all(monitor.changes("203.0.113.30") for monitor in monitors))
     for net in ("203.0.113.29 ", "2001:db8::29 "):
         assert [monitor.changes(net) for monitor in monitors] == [[], []]
 
 
+@pytest.mark.alone
 def test_a_blocked_announcer_does_not_affect_bfd_in_another_process(
     routers: Routers, started: ExitStack
 ) -> None:
@@ -396,26 +399,26 @@ def test_bfd_removes_the_failed_one_of_two_paths(routers: Routers, started: Exit
         """Return the last BFD state of each router."""
         return {e["peer"]: e["new"] for e in first.events if e["event"] == "bfd"}
 
-    eventually(both)
+    wait_until(both)
     bfd_up(routers, ECMP)
     allowed = subprocess.run(["chrt", "-f", "1", "true"], capture_output=True, check=False).returncode == 0
     urgent = os.sched_getscheduler(first.process.pid) == os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
     assert urgent == allowed, "with BFD on board it is not to wait for a processor"
-    eventually(lambda: watched() == {FRR: "UP", BIRD: "UP"})
+    wait_until(lambda: watched() == {FRR: "UP", BIRD: "UP"})
     states = first.states()
     for command, state in (("shutdown", "DOWN"), ("no shutdown", "UP")):
         routers.frr.do("configure terminal", "bfd", "profile fast", command)
-        eventually(lambda state=state: watched()[FRR] == state)  # type: ignore[misc]
+        wait_until(lambda state=state: watched()[FRR] == state)  # type: ignore[misc]
     assert first.states() == states, "the router ended BFD on purpose: its path is as good as before"
     bfd_up(routers, ECMP)
     first.process.send_signal(signal.SIGSTOP)  # no FIN, no NOTIFICATION, and 90 s of hold time
-    eventually(lambda: address(OTHER) in routers.line("frr", "203.0.113.25") and not both())
-    eventually(lambda: routers.bird.count("n_ecmp") == 0)
+    wait_until(lambda: address(OTHER) in routers.line("frr", "203.0.113.25") and not both())
+    wait_until(lambda: routers.bird.count("n_ecmp") == 0)
     assert routers.frr.neighbor(address(ECMP))["lastNotificationReason"] == "Cease/BFD Down"
     first.process.send_signal(signal.SIGCONT)
-    eventually(lambda: routers.bird.count("n_ecmp") == 1)
-    eventually(both)
-    eventually(lambda: watched() == {FRR: "UP", BIRD: "UP"})
+    wait_until(lambda: routers.bird.count("n_ecmp") == 1)
+    wait_until(both)
+    wait_until(lambda: watched() == {FRR: "UP", BIRD: "UP"})
 
 
 @pytest.mark.parametrize("router_id", ["1.1.1.1", "99.9.9.9"])
@@ -424,11 +427,11 @@ def test_routers_that_connect_to_us(routers: Routers, started: ExitStack, router
     words = to(FRR, BIRD, source=address(LISTENS))
     announcer = announce(started, routers, LISTENS, *words, "--listen", "179", "--router-id", router_id)
     announcer.say("+ 203.0.113.26")
-    eventually(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
+    wait_until(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
     routers.frr.do(f"clear bgp {address(LISTENS)}")
     routers.bird.ask("restart n_listens")
     announcer.wait_up(4)
-    eventually(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
+    wait_until(lambda: routers.bird.count("n_listens") == 1 and "203.0.113.26/32" in routers.frr.prefixes())
     announcer.stop()
 
 
@@ -437,7 +440,7 @@ def test_a_passive_announcer(routers: Routers, started: ExitStack) -> None:
     announcer = announce(started, routers, LISTENS, *words, "--listen", "179", "--passive")
     announcer.say("+ 203.0.113.27")
     announcer.wait_up(2)
-    eventually(lambda: "203.0.113.27/32" in routers.frr.prefixes())
+    wait_until(lambda: "203.0.113.27/32" in routers.frr.prefixes())
     assert "CONNECT" not in announcer.states()
 
 
@@ -450,12 +453,12 @@ def test_unnumbered(routers: Routers, started: ExitStack, name: str) -> None:
     words = ("--interface", "eth1", "--router-id", "10.255.0.1", "--bfd", "50x3", "--hold", "9")
     announcer = announce(started, routers, UNNUMBERED, *words, peer_as="external")
     announcer.say("+ 203.0.113.28", "+ 2001:db8::28")
-    eventually(lambda: "via inet6 fe80::" in routers.line(name, "203.0.113.28"))
-    eventually(lambda: "dev eth1" in routers.line(name, "2001:db8::28", six=True))
-    eventually(lambda: any(e["event"] == "bfd" and e["new"] == "UP" for e in announcer.events))
+    wait_until(lambda: "via inet6 fe80::" in routers.line(name, "203.0.113.28"))
+    wait_until(lambda: "dev eth1" in routers.line(name, "2001:db8::28", six=True))
+    wait_until(lambda: any(e["event"] == "bfd" and e["new"] == "UP" for e in announcer.events))
     announcer.stop()
     subprocess.run(["ip", "-n", us, "link", "del", "eth1"], check=True)
-    eventually(lambda: not routers.line(name, "203.0.113.28"))
+    wait_until(lambda: not routers.line(name, "203.0.113.28"))
 
 
 @pytest.mark.parametrize("name", ["frr", "bird"])
@@ -474,7 +477,7 @@ def test_a_range_of_neighbors_with_twenty_speakers(routers: Routers, started: Ex
 
     started.callback(end)
     wanted = {crowd.prefix(number) for number in range(crowd.COUNT)}
-    eventually(lambda: all(routers.line(name, net) for net in wanted))
+    wait_until(lambda: all(routers.line(name, net) for net in wanted))
 
 
 def test_graceful_shutdown_comes_before_the_withdrawal(routers: Routers, started: ExitStack) -> None:
@@ -482,16 +485,16 @@ def test_graceful_shutdown_comes_before_the_withdrawal(routers: Routers, started
     announcer = announce(started, routers, OTHER, *words, "--graceful-shutdown", "20")
     announcer.say("+ 203.0.113.31")
     announcer.wait_up(3)
-    eventually(lambda: routers.bird.count("n_other") == 1)
+    wait_until(lambda: routers.bird.count("n_other") == 1)
     announcer.process.send_signal(signal.SIGTERM)
-    eventually(lambda: "(65535,0)" in routers.bird.routes("n_other"))
-    shown = eventually(lambda: routers.frr.ask("show bgp ipv4 unicast 203.0.113.31/32"))
+    wait_until(lambda: "(65535,0)" in routers.bird.routes("n_other"))
+    shown = wait_until(lambda: routers.frr.ask("show bgp ipv4 unicast 203.0.113.31/32"))
     assert "graceful-shutdown" in json.dumps(shown)
     assert routers.line("bird", "203.0.113.31"), "it is still there for whoever has no other way"
     announcer.process.send_signal(signal.SIGTERM)
     assert announcer.process.wait(15) == 0, "a second signal ends the wait, and not the withdrawal"
-    eventually(lambda: routers.frr.neighbor(address(OTHER))["lastShutdownDescription"] == "announcer stopped")
-    eventually(lambda: routers.bird.count("n_other") == 0)
+    wait_until(lambda: routers.frr.neighbor(address(OTHER))["lastShutdownDescription"] == "announcer stopped")
+    wait_until(lambda: routers.bird.count("n_other") == 0)
 
 
 def test_a_session_uses_its_device(routers: Routers, started: ExitStack) -> None:
@@ -504,7 +507,7 @@ def test_a_session_uses_its_device(routers: Routers, started: ExitStack) -> None
     lost = announce(started, routers, OTHER, *words, "--device", "vrf0", "--connect-time", "1")
     found = announce(started, routers, OTHER, *words, "--device", "eth0")
     found.wait_up()
-    eventually(lambda: "cannot connect" in lost.whys() or "no answer" in lost.whys())
+    wait_until(lambda: "cannot connect" in lost.whys() or "no answer" in lost.whys())
     assert "ESTABLISHED" not in lost.states()
     subprocess.run(["ip", "-n", us, "link", "del", "vrf0"], check=True)
 
@@ -543,5 +546,5 @@ def test_bird_ends_with_the_wanted_routes_after_random_changes(routers: Routers,
         return set(re.findall(r"10\.\d+\.\d+\.0/24", bird.ask("show route protocol n_other")))
 
     bird.process.send_signal(signal.SIGCONT)
-    eventually(lambda: routes() == wanted)
+    wait_until(lambda: routes() == wanted)
     assert "malformed" not in bird.log.read_text().lower()

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.bgp_lite.rig import Announcer, Frr, Rig, eventually, rig
+from tests.bgp_lite.rig import Announcer, Frr, Rig, rig
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 
@@ -32,10 +33,10 @@ def test_bfd_is_named_as_the_reason(lan: Rig) -> None:
     router, us = lan.host(1), lan.host(2)
     lan.spawn(router, [sys.executable, "-c", CLOSES])
     announcer = Announcer(lan, us, "--peer", "10.9.0.1")
-    eventually(lambda: "it has no neighbor 10.9.0.2" in announcer.whys())
+    wait_until(lambda: "it has no neighbor 10.9.0.2" in announcer.whys())
     command = [sys.executable, "-m", "bgp_lite", "bfd", "--peer", "10.9.0.2"]
     lan.spawn(router, command, stdout=subprocess.DEVNULL)
-    eventually(lambda: "Likely cause: it opens no BGP session until BFD is up" in announcer.whys())
+    wait_until(lambda: "Likely cause: it opens no BGP session until BFD is up" in announcer.whys())
 
 
 def test_bfd_with_an_unnumbered_peer_comes_before_the_session(lan: Rig) -> None:
@@ -47,10 +48,10 @@ def test_bfd_with_an_unnumbered_peer_comes_before_the_session(lan: Rig) -> None:
         return next((str(each["local"]) for each in shown["addr_info"] if each["scope"] == "link"), "")
 
     router, us = Frr(lan, 1, peers=""), lan.host(2)
-    ours, theirs = eventually(lambda: link_local(us)), eventually(lambda: link_local(router.host))
+    ours, theirs = wait_until(lambda: link_local(us)), wait_until(lambda: link_local(router.host))
     router.do("configure terminal", "interface eth0", "no ipv6 nd suppress-ra", "ipv6 nd ra-interval 5")
     router.do("configure terminal", "bfd", f"peer {ours} local-address {theirs} interface eth0")
     words = ("--interface", "eth0", "--router-id", "10.9.0.2", "--bfd", "350x3")
     announcer = Announcer(lan, us, *words, peer_as="external")
-    eventually(lambda: any(each["event"] == "bfd" and each["new"] == "UP" for each in announcer.events))
+    wait_until(lambda: any(each["event"] == "bfd" and each["new"] == "UP" for each in announcer.events))
     assert "ESTABLISHED" not in announcer.states()

@@ -50,7 +50,7 @@ class Stage:
     _kube: Any = None
 
 
-@pytest.fixture(scope="session", params=KINDS)
+@pytest.fixture(scope="package", params=KINDS)
 def stage(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
     with ExitStack() as stack:
         directory = tmp_path_factory.mktemp("stage")

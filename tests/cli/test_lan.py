@@ -18,12 +18,12 @@ import pytest
 import trio
 
 from crier.cli.main import main
-from tests.e2e.test_wire import Lab, lost_nothing, open_lab
+from tests.e2e.test_wire import Lab, lost_nothing, open_lab, until_moved
+from tests.waiting import eventually
 
-pytestmark = pytest.mark.system
+pytestmark = [pytest.mark.system, pytest.mark.alone]
 CRIER: Final = Path(sys.executable).parent / "crier"
-PATIENCE: Final = 180.0
-ROUNDS: Final = 3
+COMMAND_SECONDS: Final = 180.0
 BROWSER: Final = (
     "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
     "--disable-background-networking", "--disable-component-update", "--disable-sync", "--hide-scrollbars",
@@ -33,7 +33,7 @@ PAGE: Final = "http://127.0.0.1:17472/"
 
 
 async def run(*command: str, **environment: str) -> subprocess.CompletedProcess[bytes]:
-    with trio.fail_after(PATIENCE):
+    with trio.fail_after(COMMAND_SECONDS):
         return await trio.run_process(
             command, capture_stdout=True, capture_stderr=True, check=False, env={**os.environ, **environment}
         )
@@ -59,25 +59,21 @@ async def crier(lab: Lab, *arguments: str, status: int | None = 0) -> dict[str, 
 
 async def test_crier_shows_the_real_owners_and_a_drain_loses_no_packet() -> None:
     """All steps use one LAN, because building it takes longer than the steps."""
-    async with open_lab(services="web,voice,web6", patience=600) as lab:
+    async with open_lab(services="web,voice,web6", quiet=False) as lab:
         owners = {address: vip.owners[0] for address, vip in (await lab.director.steady()).vips.items()}
         victim = next(iter(owners.values()))
-        for attempt in range(1, ROUNDS + 1):
-            try:
+        async for attempt in eventually():
+            with attempt:
                 await _check_healthy(lab, owners)
-                break
-            except AssertionError:  # a fault fails each time, an overloaded machine only sometimes
-                if attempt == ROUNDS:
-                    raise
-        lost = [await _drain_and_undrain(lab, victim)]
-        # a fault in the drain loses probes each time, an overloaded machine only sometimes
-        while sum(lost[-1].values()) and len(lost) < ROUNDS:
-            lost.append(await _drain_and_undrain(lab, victim))
-        assert sum(lost[-1].values()) == 0, f"{victim} was drained of owned own among {owners}: {lost}"
+        assert await _drain_and_undrain(lab, victim) == {}, f"{victim} was drained, the owners were {owners}"
         lab.cluster.power_off(victim)
-        found = await _wait_for_take_over(lab, victim)
-        assert {node["name"] for node in found["nodes"] if not node["responding"]} == {victim}
-        assert any(victim in problem["text"] for problem in found["problems"])
+        async for attempt in eventually():
+            with attempt:
+                # the exit status is 6 until gossip declares the node dead, then 1
+                found = await crier(lab, "status", status=None)
+                assert victim not in {vip["owner"] for vip in found["vips"]}
+                assert {node["name"] for node in found["nodes"] if not node["responding"]} == {victim}
+                assert any(victim in problem["text"] for problem in found["problems"])
         await _check_page(lab, victim)
 
 
@@ -123,12 +119,7 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     expected = {address: shift["after"] for shift in simulated["shifts"] for address in shift["addresses"]}
     for move in drained["moved"]:
         assert move["after"] == expected[move["addresses"][0]] != victim
-    with trio.fail_after(PATIENCE):  # the client's state covers the last half second
-        while True:
-            during = [vip.owners for vip in (await lab.prober.state()).values()]
-            if all(len(nodes) == 1 and victim not in nodes for nodes in during):
-                break
-            await trio.sleep(0.1)
+    await until_moved(lab, victim)
     again = await crier(lab, "drain", victim)
     assert (again["complete"], again["moved"]) == (True, [])
 
@@ -148,25 +139,16 @@ async def _drain_and_undrain(lab: Lab, victim: str) -> dict[str, int]:
     }
 
 
-async def _wait_for_take_over(lab: Lab, victim: str) -> dict[str, Any]:
-    with trio.fail_after(PATIENCE):
-        while True:
-            # the exit status is 6 until gossip declares the node dead, then 1
-            found = await crier(lab, "status", status=None)
-            if victim not in {vip["owner"] for vip in found["vips"]}:
-                return found
-
-
 async def _check_page(lab: Lab, victim: str) -> None:
     directory = lab.cluster.run.directory
     enter = lab.cluster.lan.enter("control-plane").split()
     browser = [*enter, *BROWSER, f"--user-data-dir={directory}/browser"]
-    text = ""
-    with trio.fail_after(PATIENCE):
-        while victim not in text:  # on a busy machine, the first answers may take too long
+    async for attempt in eventually():  # on a busy machine, the first answers may take too long
+        with attempt:
             # a virtual clock, so that the page has reloaded twice
             dump = await run(*browser, "--virtual-time-budget=7000", "--dump-dom", PAGE)
             text = dump.stdout.decode()
+            assert victim in text
     for address in await lab.prober.state():
         assert address in text
     assert 'role="alert"' not in text, "it could renew itself"

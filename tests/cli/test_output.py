@@ -17,6 +17,8 @@ from crier.cli._output import CannotWrite, Output, Styled, Table
 from tests.cli.conftest import Stage
 from tests.cli.test_verbs import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier
 
+EMBEDDED = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
+"""The kind of API server does not matter for pipes and control characters."""
 HOSTILE = "[/x] [bold]loud[/bold] \x1b]0;title\x07 \x1b[2J \x9b1A \r\n\u202e"
 
 
@@ -84,6 +86,7 @@ def hostile(stage: Stage) -> Iterator[Stage]:
 
 
 @pytest.mark.system
+@EMBEDDED
 @pytest.mark.parametrize("verb", CLUSTER_VERBS)
 def test_no_verb_lets_hostile_text_through(hostile: Stage, verb: str, tmp_path: Path) -> None:
     arguments = {**ARGUMENTS, "why": ["waits"], "support-bundle": ["--output", str(tmp_path / "bundle")]}
@@ -106,6 +109,7 @@ def run_shell(script: str, stage: Stage) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.system
+@EMBEDDED
 @pytest.mark.parametrize(
     "arguments", ["status", "status --json", "doctor", "events", "why web", "status --help", "--help"]
 )
@@ -117,6 +121,7 @@ def test_a_reader_that_stops_causes_no_error(stage: Stage, arguments: str) -> No
 
 
 @pytest.mark.system
+@EMBEDDED
 def test_streams_that_are_closed_or_full(stage: Stage) -> None:
     done = run_shell("crier status >&-; echo $?", stage)
     assert (done.stdout, done.stderr) == (f"{Exit.WRONG.value}\n", "")

@@ -6,21 +6,19 @@ import json
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from crier.cli._command import DEFAULT_NAMESPACE
+from tests.waiting import wait_until
 
 IMAGE: Final = os.environ.get("IMAGE", "registry.example.org/crier:0.2.0")
 """The image that the nodes have or can pull."""
 PATIENCE: Final = 180.0
+"""Seconds for a step on a real cluster, which may have to pull an image."""
 SYSTEM: Final = ("--namespace", DEFAULT_NAMESPACE)
 CONTROLLER: Final = "component=controller"
 KUBELET_IS_LATE: Final = "cache: timed out waiting for the condition"
-
-T = TypeVar("T")
 
 
 def kubectl(*arguments: str, stdin: str | None = None) -> str:
@@ -39,15 +37,6 @@ def read(*arguments: str) -> dict[str, Any]:
 
 def apply(document: dict[str, Any]) -> None:
     kubectl("apply", "--filename=-", stdin=json.dumps(document))
-
-
-def until(look: Callable[[], T], patience: float = PATIENCE) -> T:
-    """Call `look` until its result is true, and return it."""
-    deadline = time.monotonic() + patience
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"still {found!r} after {patience:g} s"
-        time.sleep(0.2)
-    return found
 
 
 def crier(*arguments: str) -> dict[str, Any]:
@@ -109,7 +98,7 @@ def run_on_node(node: str, program: str) -> None:
         "containers": [container],
     }
     apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
-    until(lambda: _phase(name) in ("Succeeded", "Failed"))
+    wait_until(lambda: _phase(name) in ("Succeeded", "Failed"), patience=PATIENCE)
     assert _phase(name) == "Succeeded", kubectl("logs", name)
     kubectl("delete", "pod", name, "--wait")
 

@@ -14,8 +14,9 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import cluster
-from tests.cluster.cluster import CONTROLLER, IMAGE, SYSTEM, address_of, create_service, kubectl, read, until
+from tests.cluster.cluster import CONTROLLER, IMAGE, SYSTEM, address_of, create_service, kubectl, read
 from tests.docs.blocks import BLOCKS, Shell
+from tests.waiting import wait_until
 
 if not os.environ.get("CRIER_TEST_CLUSTER") or not os.environ.get("KUBECONFIG"):
     pytest.skip("only `make test-cluster` runs them, on the cluster of KUBECONFIG", allow_module_level=True)
@@ -58,7 +59,7 @@ def test_the_readme_installs_crier(shell: Shell) -> None:
         if block.document == "README.md" and block.mode == "kube":
             shell(block.body, KUBECONFIG)
     run_installation(shell, WAIT)
-    assert until(lambda: address_of("web")).startswith("192.0.2.")
+    assert wait_until(lambda: address_of("web"), patience=cluster.PATIENCE).startswith("192.0.2.")
 
 
 @without_warnings
@@ -84,7 +85,7 @@ def test_the_controller_survives(fault: str, seconds: float) -> None:
     name = f"after-{fault}"
     create_service(name)
     began = time.monotonic()
-    until(lambda: address_of(name))
+    wait_until(lambda: address_of(name), patience=cluster.PATIENCE)
     assert time.monotonic() - began < DELAY
     assert cluster.restarts() == before
 
@@ -113,7 +114,7 @@ def test_an_update_keeps_all_addresses(shell: Shell) -> None:
 def test_the_uninstallation_leaves_the_services_their_addresses(shell: Shell) -> None:
     before = address_of("web")
     run_installation(shell, "kubectl -n metallb-system delete")
-    until(lambda: "metallb-system" not in kubectl("get", "namespaces"))
+    wait_until(lambda: "metallb-system" not in kubectl("get", "namespaces"), patience=cluster.PATIENCE)
     assert address_of("web") == before != ""
 
 

@@ -61,7 +61,7 @@ def surface() -> set[str]:
     return {
         *commands(), *settings(), *routes(), *metrics(), *names_in_modules(), *custom_resources(),
         *schema("chart", json.loads((ROOT / "manifests/chart/values.schema.json").read_text("utf-8"))),
-        *documents(), *libraries(),
+        *documents(), *libraries(), *verify_modules(),
     }  # fmt: skip
 
 
@@ -117,6 +117,19 @@ def options(program: str, parser: argparse.ArgumentParser) -> Iterator[str]:
             yield from (f"{program} {flag} {value}" for value in values)
             if action.required and (action.option_strings or action.nargs not in ("?", "*")):
                 yield f"needs {program}: {flag}"
+
+
+def verify_modules() -> Iterator[str]:
+    """Yield the modules that `crier verify` runs in the cluster's image, which may be of another version."""
+    from crier.cli._verify import backend, client, reports
+
+    program = f"python -m {client.__name__}"
+    yield from options(program, parser_of(client.main))
+    yield from fields(f"{program}:", reports.Report)
+    with patch("sys.argv", ["program", "8080"]), patch("signal.signal"), patch("trio.run") as run:
+        runpy.run_path(backend.__file__, run_name="__main__")
+    yield f"python -m {backend.__name__} 8080 listens at port {run.call_args.args[-1]}"
+    yield f"python -m {backend.__name__} greets with {backend.GREETING!r}"
 
 
 def settings() -> Iterator[str]:

@@ -16,10 +16,11 @@ from typing import Any
 from lab import run_directory
 from lab.cluster import Cluster
 from lab.run_directory import Run, start_time
+from tests.waiting import PATIENCE, eventually
 
 CRIER = Path(sys.executable).parent / "crier"
-PATIENCE = 300.0
-"""Seconds after which a test fails.  On an idle machine, a demo takes a tenth of this time."""
+DEMO_SECONDS = 300.0
+"""Limit for a whole demo.  On an idle machine, it takes a fifth of this time."""
 
 
 @contextmanager
@@ -45,7 +46,7 @@ def run_demo(directory: Path, *arguments: str) -> dict[str, Any]:
     """Run the demo to its end, and return its report.  The demo must succeed and leave nothing."""
     with demo(directory, *arguments) as process:
         run = run_of(process)
-        said, _ = process.communicate(timeout=PATIENCE)
+        said, _ = process.communicate(timeout=DEMO_SECONDS)
         assert process.returncode == 0, said
         assert left_of(run) == []
     document: dict[str, Any] = json.loads((directory / "report.json").read_text(encoding="utf-8"))
@@ -53,11 +54,11 @@ def run_demo(directory: Path, *arguments: str) -> dict[str, Any]:
     return document
 
 
-def wait_for(process: subprocess.Popen[str], text: str) -> None:
+def read_until(process: subprocess.Popen[str], text: str) -> None:
     """Read the output until it contains `text`."""
     assert process.stdout is not None
     output = ""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + DEMO_SECONDS
     with selectors.DefaultSelector() as selector:
         selector.register(process.stdout, selectors.EVENT_READ)
         while text not in output:
@@ -71,14 +72,14 @@ def wait_for(process: subprocess.Popen[str], text: str) -> None:
 
 def run_of(process: subprocess.Popen[str]) -> Run:
     """Wait until a demo has created its run directory, and return it."""
-    deadline = time.monotonic() + PATIENCE
-    while time.monotonic() < deadline and process.poll() is None:
-        for run in run_directory.all_runs():
-            owner = run.owner()
-            if owner is not None and owner.pid == process.pid:
-                return run
-        time.sleep(0.02)
-    raise AssertionError("the demo never made a run")
+    for attempt in eventually():
+        with attempt:
+            runs = [
+                run for run in run_directory.all_runs() if (who := run.owner()) and who.pid == process.pid
+            ]
+            assert runs or process.poll() is not None
+    assert runs, f"the demo has ended without a run: {process.communicate()[0]}"
+    return runs[0]
 
 
 def left_of(run: Run, processes: Mapping[int, int] | None = None) -> list[str]:

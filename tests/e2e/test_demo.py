@@ -13,7 +13,7 @@ import pytest
 
 from lab import run_directory
 from lab.report import SCENARIOS
-from tests.e2e.lab import CRIER, PATIENCE, demo, left_of, run_demo, run_of, sweep, vips, wait_for
+from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
 
 pytestmark = pytest.mark.system
 
@@ -100,10 +100,10 @@ def test_behind_a_router(tmp_path: Path, router: str, services: str, name: str) 
 def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill") as process:
         run = run_of(process)
-        wait_for(process, moment)
+        read_until(process, moment)
         processes = run.processes()
         process.send_signal(signal.SIGINT)
-        process.communicate(timeout=PATIENCE)
+        process.communicate(timeout=DEMO_SECONDS)
         assert process.returncode == 130
         assert left_of(run, processes) == []
 
@@ -111,7 +111,7 @@ def test_an_interrupted_demo_leaves_nothing(tmp_path: Path, moment: str) -> None
 def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill") as process:
         run = run_of(process)
-        wait_for(process, "steady")
+        read_until(process, "steady")
         processes = run.processes()
         assert len(processes) > 8, "the API, the controller, the client, and three on each node"
         before = left_of(run, processes)
@@ -122,7 +122,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
             run_directory.BASE
         ):  # so that the lab of another test does not remove the remains
             process.kill()
-            process.communicate(timeout=PATIENCE)
+            process.communicate(timeout=DEMO_SECONDS)
             assert len(run.namespaces()) == 5, "the killed demo could not remove them"
         sweep()
         assert left_of(run, processes) == []
@@ -131,7 +131,7 @@ def test_a_killed_demo_is_cleaned_up_by_the_next(tmp_path: Path) -> None:
 def test_a_kept_lan_works_until_it_is_removed(tmp_path: Path) -> None:
     with demo(tmp_path, "--nodes", "2", "--scenario", "kill", "--services", "web", "--keep") as process:
         run = run_of(process)
-        said, _ = process.communicate(timeout=PATIENCE)
+        said, _ = process.communicate(timeout=DEMO_SECONDS)
         assert process.returncode == 0, said
         run_id = re.findall(r"crier demo --remove ([0-9a-f]{6})", said)[-1]
         try:
@@ -148,4 +148,4 @@ def test_a_kept_lan_works_until_it_is_removed(tmp_path: Path) -> None:
 
 
 def _output(*command: str | Path) -> str:
-    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=PATIENCE).stdout
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=DEMO_SECONDS).stdout

@@ -9,11 +9,10 @@ import trio
 
 from lab import netns
 from speaker.settings import DEFAULT_GOSSIP_PORT
-from tests.e2e.test_wire import Lab, open_lab
+from tests.e2e.test_wire import Lab, open_lab, until_moved
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.system
-
-PATIENCE = 60
 
 
 async def owners(lab: Lab) -> dict[str, tuple[str, ...]]:
@@ -22,22 +21,10 @@ async def owners(lab: Lab) -> dict[str, tuple[str, ...]]:
 
 async def until_owned(lab: Lab, wanted: dict[str, tuple[str, ...]]) -> None:
     """Wait until exactly these nodes answer.  On a busy machine, a node may be late."""
-    with trio.fail_after(PATIENCE):
-        while True:
+    async for attempt in eventually():
+        with attempt:
             current = await owners(lab)
-            if {address: current[address] for address in wanted} == wanted:
-                return
-            await trio.sleep(0.05)
-
-
-async def until_moved(lab: Lab, away_from: str) -> None:
-    """Wait until other nodes serve all VIPs of this node."""
-    with trio.fail_after(PATIENCE):
-        while True:
-            vips = (await lab.prober.state()).values()
-            if all(len(v.owners) == 1 and v.owners[0] != away_from and v.good_since for v in vips):
-                return
-            await trio.sleep(0.05)
+            assert {address: current[address] for address in wanted} == wanted
 
 
 def deafen(lab: Lab, node: str, to: str) -> None:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import pytest
 import trio
 
 from lab.kubelet import SYSTEM, speaker_pod
 from lab.services import NAMESPACE
-from tests.e2e.test_placement import PATIENCE, STATUSES, open_cluster
+from tests.e2e.test_placement import STATUSES, open_cluster
+from tests.waiting import until
 
 pytestmark = pytest.mark.system
 
@@ -25,20 +24,13 @@ async def test_a_taint_moves_the_vips_until_it_is_gone() -> None:
             """Return the nodes in the status of the only Service."""
             return {item.get("status", {}).get("node", "") for item in api.request("GET", STATUSES)["items"]}
 
-        async def until(condition: Callable[[], bool], why: str) -> None:
-            with trio.move_on_after(PATIENCE):
-                while not condition():  # noqa: ASYNC110 - no event to wait for
-                    await trio.sleep(0.1)
-                return
-            pytest.fail(f"never happened: {why}; the status names {owners()}")
-
         service = f"/api/v1/namespaces/{NAMESPACE}/services/web"
 
         def placed_on() -> str:
             return str(api.request("GET", service)["metadata"].get("annotations", {}).get(NODE, ""))
 
         # the first speaker may have the VIP until the others run
-        await until(lambda: owners() == {placed_on()} != {""}, "the node on which it is placed announces it")
+        await until(lambda: owners() == {placed_on()} != {""})
         first = placed_on()
 
         api.merge(f"/api/v1/nodes/{first}", {"spec": {"taints": [BLOCK]}})
@@ -46,9 +38,9 @@ async def test_a_taint_moves_the_vips_until_it_is_gone() -> None:
         assert owners() == {first}, "the speaker runs on"
         api.delete(f"/api/v1/namespaces/{SYSTEM}/pods/{speaker_pod(first)}")
         await cluster.stop_speaker(first)
-        await until(lambda: len(owners() - {"", first}) == 1, "another node has it")
+        await until(lambda: len(owners() - {"", first}) == 1)
 
         api.merge(f"/api/v1/nodes/{first}", {"spec": {"taints": None}})
         cluster.kubelet.run_pod(speaker_pod(first), "speaker", cluster.lan.nodes[first])
         cluster.start_speaker(first)
-        await until(lambda: owners() == {first}, "it returns")
+        await until(owners, lambda found: found == {first})

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-import trio
 
 from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings
 from lab.kubelet import SYSTEM
 from lab.services import NAMESPACE, parse_services
 from tests.e2e.lab import remove_cluster
+from tests.waiting import until
 
 pytestmark = pytest.mark.system
 
-PATIENCE = 120.0
 STATUSES = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/servicel2statuses"
 
 
@@ -26,8 +25,7 @@ async def open_cluster(nodes: int) -> AsyncIterator[Cluster]:
     run = run_directory.create()
     cluster = Cluster(run, ClusterSettings(nodes, parse_services("web")))
     try:
-        with trio.fail_after(PATIENCE):
-            await cluster.start(lambda _: None)
+        await cluster.start(lambda _: None)
         yield cluster
     finally:
         remove_cluster(cluster)
@@ -58,22 +56,15 @@ async def test_new_vips_are_spread_evenly_and_do_not_move_twice() -> None:
             statuses = [item.get("status", {}) for item in api.request("GET", STATUSES)["items"]]
             return {status["serviceName"]: status["node"] for status in statuses if "node" in status}
 
-        async def wait(condition: Callable[[], bool]) -> None:
-            with trio.fail_after(PATIENCE):
-                while True:
-                    if condition():
-                        return
-                    await trio.sleep(0.1)
-
         for number in range(30):
             create_service(cluster, f"one-{number}", "IPv4")
-            await wait(lambda: f"one-{number}" in owners())  # noqa: B023
+            await until(lambda: f"one-{number}" in owners())  # noqa: B023
         spread = Counter(owners().values())
         assert len(spread) == 5
         assert all(5 <= count <= 7 for count in spread.values()), spread
         for number in range(30):
             create_service(cluster, f"all-{number}", "IPv6")
-        await wait(lambda: len(owners()) == 61)
+        await until(lambda: len(owners()) == 61)
         spread = Counter(owners().values())
         assert all(11 <= count <= 13 for count in spread.values()), spread
         starts: Counter[str] = Counter()

@@ -11,8 +11,8 @@ import trio
 from lab import netns
 from lab.cluster import API_PORT
 from lab.process import descendants
-from tests.e2e.test_hold import PATIENCE
 from tests.e2e.test_wire import Lab, open_lab
+from tests.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.system
 
@@ -84,6 +84,4 @@ async def test_only_a_dead_node_loses_its_pods() -> None:
 
         assert not has_acted(lab)
         cluster.power_off("node-1")
-        with trio.fail_after(PATIENCE):
-            while not has_acted(lab):  # noqa: ASYNC110 - there is no event to wait for
-                await trio.sleep(0.05)
+        await until(lambda: has_acted(lab))

@@ -19,10 +19,10 @@ from lab import netns, run_directory
 from lab.lan import Lan
 from lab.process import Processes
 from lab.standalone import VIP4, VIP6, StandaloneSpeakers, accepts
+from tests.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
-PATIENCE = 60
 CHECK = "--check=http://127.0.0.1:8080/"
 NODES = ("node-1", "node-2", "node-3")
 MAX_MEMORY = 45 * 1024
@@ -61,12 +61,14 @@ class Machines:
         return [node for node, pid in self._anchors.items() if accepts(pid, vip)]
 
     async def until(self, condition: Callable[[], bool], why: str) -> None:
-        with trio.move_on_after(PATIENCE):
-            while not condition():  # noqa: ASYNC110 - no event to wait for
-                await trio.sleep(0.02)
-            return
-        logs = "\n".join(self.processes.all[f"speaker-{node}"].tail(30) for node in NODES)
-        pytest.fail(f"never happened: {why}; the VIP is at {self.holders()}\n{logs}")
+        """Wait for a condition.  A failure shows the logs."""
+        async for attempt in eventually():
+            with attempt:
+                assert condition(), f"never happened: {why}; the VIP is at {self.holders()}\n{self.logs()}"
+
+    def logs(self) -> str:
+        speakers = (process for name, process in self.processes.all.items() if name.startswith("speaker"))
+        return "\n".join(speaker.tail(30) for speaker in speakers)
 
     async def until_held(self, *nodes: str) -> str:
         """Wait until exactly one machine has the VIP, and it is one of `nodes`.  Return its name."""

@@ -23,10 +23,10 @@ from lab.kubelet import SYSTEM
 from lab.lan import Lan
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.system
 
-PATIENCE: Final = 60
 PORT: Final = 80
 NETWORKS: Final = {
     "a": (IPv4Network("172.30.0.0/24"), IPv6Network("fd00:c71e:7::/64")),
@@ -135,12 +135,14 @@ class Lab:
 
     async def until(self, condition: Callable[[], Any], why: str) -> None:
         """Wait until the condition is true.  It may block for a short time."""
-        with trio.move_on_after(PATIENCE):
-            while not await trio.to_thread.run_sync(condition):  # noqa: ASYNC110 - no event to wait for
-                await trio.sleep(0.1)
-            return
-        logs = "\n".join(self.cluster.speaker(name).tail(5) for name in self.lan.nodes)
-        pytest.fail(f"never happened: {why}; {await self.places()}\n{logs}")
+        async for attempt in eventually():
+            with attempt:
+                assert await trio.to_thread.run_sync(condition), "\n".join(
+                    [
+                        f"never happened: {why}",
+                        *(self.cluster.speaker(name).tail(5) for name in self.lan.nodes),
+                    ]
+                )
 
     def create(self, kind: str, name: str, spec: dict[str, Any]) -> None:
         api, manifest = "metallb.io/v1beta1", {"metadata": {"name": name, "namespace": SYSTEM}, "spec": spec}
@@ -184,12 +186,11 @@ class Lab:
         for address in self.services:
             for client in ("client", "client-b"):
                 await self.until(lambda: self.reaches(client, address), f"{client} reaches {address}")  # noqa: B023
-        found: dict[str, set[tuple[str, str]]] | None = None
-        with trio.move_on_after(PATIENCE):
-            while found is None or any(len(places) != 1 for places in found.values()):
-                await trio.sleep(0.2)
+        async for attempt in eventually():
+            with attempt:
                 found = await self.places()
-        assert found is not None, "the speakers do not agree"
+                assert found is not None, "the speakers do not agree"
+                assert all(len(places) == 1 for places in found.values()), found
         return {address: place for address, (place,) in found.items()}
 
     def reaches(self, client: str, address: str) -> bool:

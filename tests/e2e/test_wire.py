@@ -7,11 +7,12 @@ import os
 import random
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import TypeAlias
 
 import pytest
 import trio
@@ -35,6 +36,7 @@ from lab.scenarios import Director
 from lab.services import NAMESPACE, parse_services
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.lab import remove_cluster
+from tests.waiting import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.system
 
@@ -44,7 +46,8 @@ CLAIMS = "arp[14:4] = arp[24:4] or (icmp6 and dst host ff02::1 and ip6[40] = 136
 
 It leaves out the client's ARP queries.
 """
-PATIENCE = 60
+
+Shared: TypeAlias = Callable[[], AbstractAsyncContextManager["Lab"]]
 
 
 @dataclass(slots=True)
@@ -52,6 +55,9 @@ class Lab:
     cluster: Cluster
     prober: Prober
     director: Director
+
+    def address(self, service: str) -> str:
+        return next(vip.address for vip in self.prober.vips if vip.service.name == service)
 
     def capture(self, host: Host, name: str, expression: str, *, count: int = 0) -> Capture:
         """Capture the packets of a host, until the capture is stopped or has `count` packets."""
@@ -69,7 +75,7 @@ class Capture:
     file: Path
 
     async def ready(self) -> None:
-        await _until(lambda: "listening" in self.process.tail())
+        await until(lambda: "listening" in self.process.tail())
 
     async def end(self) -> list[Packet]:
         """Wait until the capture has as many packets as requested, and return them."""
@@ -81,50 +87,55 @@ class Capture:
         return list(rdpcap(str(self.file)))
 
 
-async def _until(condition: Callable[[], bool]) -> None:
-    with trio.fail_after(PATIENCE):
-        while True:
-            if condition():
-                return
-            await trio.sleep(0.05)
-
-
-@asynccontextmanager
-async def open_lab(
-    *,
-    services: str,
-    gossip_port: int | None = None,
-    nodes: int = 3,
-    patience: float = 300.0,
-    pod_failover: bool = False,
-) -> AsyncIterator[Lab]:
-    """Run a cluster of `nodes` nodes, and yield it when it is steady.  Fail after `patience` seconds."""
-    run = run_directory.create()
-    settings = ClusterSettings(nodes, parse_services(services), gossip_port, pod_failover=pod_failover)
-    cluster = Cluster(run, settings)
-    output: list[str] = []
+@contextmanager
+def _cluster(settings: ClusterSettings) -> Iterator[Cluster]:
+    cluster = Cluster(run_directory.create(), settings)
     try:
-        async with trio.open_nursery() as nursery:
-            with trio.fail_after(patience):
-                await cluster.start(output.append)
-                addresses = await cluster.addresses()
-                vips = tuple(ProbedVip(s, a) for s in cluster.settings.services for a in addresses[s.name])
-                prober = Prober(cluster.processes, cluster.lan, vips)
-                observer = Observer(cluster, prober, vips, time.monotonic())
-                nursery.start_soon(observer.run)
-                director = Director(
-                    cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
-                    say=output.append, nursery=nursery,
-                )  # fmt: skip
-                await director.steady()
-                yield Lab(cluster, prober, director)
-            nursery.cancel_scope.cancel()
+        yield cluster
     finally:
         remove_cluster(cluster)
 
 
-async def test_gossip_is_encrypted_as_in_metallb() -> None:
-    async with open_lab(services="web", gossip_port=GOSSIP_PORT) as lab:
+async def _start(cluster: Cluster, quiet: bool) -> Prober:
+    await cluster.start(lambda _: None)
+    addresses = await cluster.addresses()
+    vips = tuple(ProbedVip(s, a) for s in cluster.settings.services for a in addresses[s.name])
+    return Prober(cluster.processes, cluster.lan, vips, quiet=quiet)
+
+
+@asynccontextmanager
+async def _steady(cluster: Cluster, prober: Prober) -> AsyncIterator[Lab]:
+    async with trio.open_nursery() as nursery:
+        observer = Observer(cluster, prober, prober.vips, time.monotonic())
+        nursery.start_soon(observer.run)
+        director = Director(
+            cluster, prober, observer, rng=random.Random(1), started_at=time.monotonic(),
+            say=lambda _: None, nursery=nursery,
+        )  # fmt: skip
+        await director.steady()
+        yield Lab(cluster, prober, director)
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def open_lab(
+    *, services: str, nodes: int = 3, pod_failover: bool = False, quiet: bool = True
+) -> AsyncIterator[Lab]:
+    """Run a cluster, and yield it when it is steady.  A test that counts lost probes must not be `quiet`."""
+    with _cluster(ClusterSettings(nodes, parse_services(services), pod_failover=pod_failover)) as cluster:
+        async with _steady(cluster, await _start(cluster, quiet)) as lab:
+            yield lab
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[Shared]:
+    """A function that opens the one lab of this file.  Each test leaves it with all nodes and speakers."""
+    with _cluster(ClusterSettings(3, parse_services("web,voice,web6"), GOSSIP_PORT)) as cluster:
+        yield partial(_steady, cluster, trio.run(_start, cluster, False))
+
+
+async def test_gossip_is_encrypted_as_in_metallb(shared: Shared) -> None:
+    async with shared() as lab:
         node = lab.cluster.lan.nodes["node-1"]
         ports = f"udp port {GOSSIP_PORT} or udp port {DEFAULT_GOSSIP_PORT}"
         packets = await lab.capture(node, "gossip", ports, count=50).end()
@@ -144,17 +155,19 @@ async def test_gossip_is_encrypted_as_in_metallb() -> None:
     assert kinds
 
 
-async def test_the_new_owner_announces_itself_to_all_hosts() -> None:
-    async with open_lab(services="web,web6") as lab:
+async def test_the_new_owner_announces_itself_to_all_hosts(shared: Shared) -> None:
+    async with shared() as lab:
         capture = lab.capture(lab.cluster.lan.client, "failover", CLAIMS)
         await capture.ready()
         macs = {host.name: host.mac for host in lab.cluster.lan.nodes.values()}
-        for address in await lab.prober.state():
+        for address in map(lab.address, ("web", "web6")):
             killed = await _owner(lab, address)
             lab.cluster.power_off(killed)
             successor = await _owner(lab, address, other_than=killed)
             # tcpdump writes a packet a moment after it was sent, and speakers repeat announcements
-            await _until(lambda: (address, macs[successor]) in _announced(capture.packets()))  # noqa: B023
+            await until(lambda: (address, macs[successor]) in _announced(capture.packets()))  # noqa: B023
+            await lab.cluster.power_on(killed)
+            await lab.director.steady()
 
 
 def _announced(packets: Iterable[Packet]) -> set[tuple[str, str]]:
@@ -182,22 +195,28 @@ def _announced(packets: Iterable[Packet]) -> set[tuple[str, str]]:
 
 async def _owner(lab: Lab, address: str, *, other_than: str = "") -> str:
     """Wait until exactly one node, except `other_than`, answers for a VIP, and return it."""
-    with trio.fail_after(PATIENCE):
-        while True:
+    async for attempt in eventually():
+        with attempt:
             nodes = (await lab.prober.state())[address].owners
-            if len(nodes) == 1 and other_than not in nodes:
-                return nodes[0]
-            await trio.sleep(0.05)
+            assert len(nodes) == 1
+            assert other_than not in nodes
+    return nodes[0]
+
+
+async def until_moved(lab: Lab, away_from: str) -> None:
+    """Wait until other nodes serve all VIPs of this node."""
+    async for attempt in eventually():
+        with attempt:
+            for vip in (await lab.prober.state()).values():
+                assert len(vip.owners) == 1
+                assert vip.owners[0] != away_from
+                assert vip.good_since
 
 
 async def _planners(lab: Lab) -> dict[str, int]:
-    pids = {}
-    with trio.fail_after(PATIENCE):
-        while missing := [node for node in lab.cluster.lan.nodes if node not in pids]:
-            status = await lab.cluster.status(missing[0])
-            if status is not None:
-                pids[missing[0]] = int(status["controlplane"]["pid"])
-    return pids
+    nodes = lab.cluster.lan.nodes
+    statuses = {node: await until(partial(lab.cluster.status, node)) for node in nodes}
+    return {node: int(status["controlplane"]["pid"]) for node, status in statuses.items()}
 
 
 def lost_nothing(record: VipRecord, late: MeasuringDelays) -> bool:
@@ -205,8 +224,8 @@ def lost_nothing(record: VipRecord, late: MeasuringDelays) -> bool:
     return record.probes.lost == 0 or max(late.client, late.backend) > PROBE_DEADLINE / 2
 
 
-async def test_without_planners_nothing_moves_and_a_failover_still_happens() -> None:
-    async with open_lab(services="web,voice,web6") as lab:
+async def test_without_planners_nothing_moves_and_a_failover_still_happens(shared: Shared) -> None:
+    async with shared() as lab:
         snapshot: Snapshot = await lab.director.steady()
         owners = {address: vip.owners for address, vip in snapshot.vips.items()}
         at = time.monotonic()
@@ -216,12 +235,7 @@ async def test_without_planners_nothing_moves_and_a_failover_still_happens() -> 
         victim = next(iter(owners.values()))[0]
         lab.cluster.lan.cut(victim, silent=True)
         cut_at = time.monotonic()
-        with trio.fail_after(PATIENCE):
-            while True:
-                vips = await lab.prober.state()
-                if all(len(v.owners) == 1 and v.owners[0] != victim and v.good_since for v in vips.values()):
-                    break
-                await trio.sleep(0.05)
+        await until_moved(lab, victim)
         records, late = await lab.prober.result(cut_at, time.monotonic())
         for address, record in records.items():
             if owners[address] != (victim,):
@@ -235,8 +249,8 @@ async def test_without_planners_nothing_moves_and_a_failover_still_happens() -> 
         assert all(record.probes.recovered for record in restored.values())
 
 
-async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client() -> None:
-    async with open_lab(services="web,web6") as lab:
+async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client(shared: Shared) -> None:
+    async with shared() as lab:
         before = (await lab.director.steady()).vips
         first = await _planners(lab)
         at = time.monotonic()
@@ -252,30 +266,33 @@ async def test_a_controlplane_killed_in_quiet_times_is_not_noticed_by_the_client
             assert lost_nothing(record, late)
 
 
-async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_living_node() -> None:
-    async with open_lab(services="web") as lab:
-        ((address, before),) = (await lab.director.steady()).vips.items()
-        victim, api = before.owners[0], lab.cluster.kubelet.api
+def _events(lab: Lab, reason: str) -> list[tuple[str, int]]:
+    """Return the message and the count of each Event of the Service `web` that has this reason."""
+    items = lab.cluster.kubelet.api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/events")["items"]
+    ours = [each for each in items if (each["involvedObject"]["name"], each["reason"]) == ("web", reason)]
+    return [(each["message"], each["count"]) for each in ours]
 
-        def events() -> dict[str, str]:
-            """Return the newest message of the Service's events by reason."""
-            items = api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/events")["items"]
-            return {event["reason"]: event["message"] for event in items}
+
+async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_living_node(
+    shared: Shared,
+) -> None:
+    async with shared() as lab:
+        address, api = lab.address("web"), lab.cluster.kubelet.api
+        victim = await _owner(lab, address)
 
         def nodes() -> list[str]:
-            """Return the node in each ServiceL2Status."""
+            """Return the node in each ServiceL2Status of the Service."""
             path = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/servicel2statuses"
-            items = api.request("GET", path)["items"]
-            return [item["status"]["node"] for item in items if "node" in item.get("status", {})]
+            statuses = [item.get("status", {}) for item in api.request("GET", path)["items"]]
+            return [status["node"] for status in statuses if status.get("serviceName") == "web"]
 
+        await until(nodes, lambda found: found == [victim])
+        await lab.prober.connected()
+        before = _events(lab, "speakerAway")
         at = time.monotonic()
         lab.cluster.kill_speaker(victim)
         await lab.cluster.speaker(victim).wait(PATIENCE)
-        with trio.fail_after(PATIENCE):
-            while True:
-                if "speakerAway" in await trio.to_thread.run_sync(events):
-                    break
-                await trio.sleep(0.1)
+        await until(lambda: _events(lab, "speakerAway") != before)
         await trio.sleep(1.0)  # the client gets answers again
         records, late = await lab.prober.result(at, time.monotonic())
         assert lost_nothing(records[address], late)
@@ -289,12 +306,11 @@ async def test_after_sigkill_another_speaker_answers_with_the_address_of_the_liv
         assert await _owner(lab, address) == victim
 
 
-async def test_a_vip_that_a_node_has_itself_is_not_announced() -> None:
+async def test_a_vip_that_a_node_has_itself_is_not_announced(shared: Shared) -> None:
     """Otherwise two hosts answer: the speaker of the owner, and the kernel of that node."""
-    async with open_lab(services="web") as lab:
-        ((address, vip),) = (await lab.director.steady()).vips.items()
-        cluster, api = lab.cluster, lab.cluster.kubelet.api
-        node = next(name for name in cluster.lan.nodes if name not in vip.owners)
+    async with shared() as lab:
+        cluster, address = lab.cluster, lab.address("web")
+        node = min(cluster.lan.nodes.keys() - {await _owner(lab, address)})
 
         async def configure(action: str) -> None:
             host = cluster.lan.host(node)
@@ -302,25 +318,17 @@ async def test_a_vip_that_a_node_has_itself_is_not_announced() -> None:
             await trio.run_process(command)
 
         async def until_announced(expected: bool) -> None:
-            waiting = set(cluster.lan.nodes)
-            with trio.fail_after(PATIENCE):
-                while True:
-                    statuses = {name: await cluster.status(name) for name in waiting}
-                    waiting -= {name for name, it in statuses.items() if it and bool(it["vips"]) is expected}
-                    if not waiting:
-                        return
-                    await trio.sleep(0.05)
+            async for attempt in eventually():
+                with attempt:
+                    for name in cluster.lan.nodes:
+                        status = await cluster.status(name)
+                        assert status is not None
+                        assert (address in [vip["address"] for vip in status["vips"]]) is expected
 
         await configure("add")
         await until_announced(False)
-        events = partial(api.request, "GET", f"/api/v1/namespaces/{NAMESPACE}/events")
-        messages: list[str] = []
-        with trio.fail_after(PATIENCE):  # recorded after all data planes have the plan
-            while not messages:
-                found = (await trio.to_thread.run_sync(events))["items"]
-                messages = [each["message"] for each in found if each["reason"] == "addressUsedByNode"]
-                await trio.sleep(0.05)
-        assert f"{address} is an address of node {node} (interface eth0)" in messages[0]
+        (message, _), *_ = await until(lambda: _events(lab, "addressUsedByNode"))
+        assert f"{address} is an address of node {node} (interface eth0)" in message
         await configure("delete")
         await until_announced(True)
         await lab.director.steady()

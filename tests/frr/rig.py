@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 
 from bgp_lite.attributes import Path as RoutePath
 from bgp_lite.prefix import Prefix, parse_prefix
@@ -86,14 +84,3 @@ def apply(
 
 def session(routers: FrrBackend, name: str = "tor") -> SessionView:
     return next(view for view in routers.sessions() if view.peer == name)
-
-
-async def until(what: Callable[[], Any], within: float = 30.0) -> Any:
-    """Wait until `what` returns a true value, and return this value.  Does not block trio."""
-    ends = time.monotonic() + within
-    while True:
-        value = await trio.to_thread.run_sync(what)
-        if value:
-            return value
-        assert time.monotonic() < ends, f"not within {within} s; last seen: {value!r}"
-        await trio.sleep(0.02)

@@ -14,7 +14,8 @@ from bgp_lite.attributes import Path as RoutePath
 from crier.kube.model.bfdprofile import BfdProfile
 from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from tests.bgp_lite.rig import Bird, Frr, Rig, ip, rig
-from tests.frr.rig import Speaker, apply, paths, peer, session, until
+from tests.frr.rig import Speaker, apply, paths, peer, session
+from tests.waiting import until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

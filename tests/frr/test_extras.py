@@ -23,7 +23,8 @@ from speaker.controlplane.bgp.frr.extras import (
 )
 from speaker.controlplane.bgp.frr.render import render
 from tests.bgp_lite.rig import Bird, Frr, rig
-from tests.frr.rig import Speaker, apply, paths, peer, session, until
+from tests.frr.rig import Speaker, apply, paths, peer, session
+from tests.waiting import until
 
 ROUTER, FAMILY = "router bgp 65001", "address-family ipv4 unicast"
 BASE = render(

@@ -27,10 +27,11 @@ from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.k8s import FrrK8sBackend
 from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CONFIGURATIONS, FRR_NODE_STATES
-from tests.frr.rig import NODE, paths, peer, until
+from tests.frr.rig import NODE, paths, peer
 from tests.shared_api import at_rest
 from tests.speaker.controlplane import lab
 from tests.virtual.api import open_embedded
+from tests.waiting import until
 
 SPACE = "metallb-system"
 NAME = "metallb-node-2"
@@ -138,7 +139,7 @@ class Cluster(lab.Cluster):
 
     async def wait_for_neighbors(self, *addresses: str) -> None:
         """Wait until the FRRConfiguration has these neighbors."""
-        await lab.until(self.neighbors, lambda found: found == list(addresses))
+        await until(self.neighbors, lambda found: found == list(addresses))
 
     async def say(self, name: str, **status: str) -> None:
         labels = {document.NODE_LABEL: "node-2"}

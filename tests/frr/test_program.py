@@ -16,7 +16,8 @@ from crier.kube.resources import Resource
 from speaker.controlplane.bgp.frr.k8sdocument import FRR_CONFIGURATIONS
 from tests.bgp_lite.rig import Bird, rig
 from tests.frr import rig as frr
-from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running, until
+from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
+from tests.waiting import PATIENCE, until
 
 CRDS = Resource(
     "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", namespaced=False
@@ -40,7 +41,7 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
     with rig(tmp_path) as lan:
         bird, us = Bird(lan, 1), frr.Speaker(lan)
         async with running(cluster, "--bgp-type=frr", f"--frr-run-dir={us.run_dir}") as speaker:
-            await frr.until(lambda: bird.count() == 1)
+            await until(lambda: bird.count() == 1)
             routes = bird.routes()
             assert "10.20.30.1/32" in routes
             assert "BGP.community: (65001,7)" in routes
@@ -54,11 +55,11 @@ async def test_a_service_reaches_the_router_by_frr(cluster: Cluster, tmp_path: P
             lines = {"extras": "ip prefix-list theirs seq 5 permit 10.0.0.0/8\n"}
             await cluster.make(resources.CONFIG_MAPS, "other", SPACE, data={"extras": "nonsense"})
             await cluster.make(resources.CONFIG_MAPS, "bgpextras", SPACE, data=lines)
-            await frr.until(lambda: "theirs seq 5 permit 10.0.0.0/8" in us.show("show running-config"))
+            await until(lambda: "theirs seq 5 permit 10.0.0.0/8" in us.show("show running-config"))
             await cluster.api.delete(resources.CONFIG_MAPS, "bgpextras", namespace=SPACE)
-            await frr.until(lambda: "theirs" not in us.show("show running-config"))
+            await until(lambda: "theirs" not in us.show("show running-config"))
             await cluster.api.delete(resources.SERVICES, "web", namespace="default")
-            await frr.until(lambda: bird.count() == 0)
+            await until(lambda: bird.count() == 0)
 
 
 async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
@@ -79,6 +80,6 @@ async def test_a_service_reaches_frr_k8s(cluster: Cluster) -> None:
         ]
         status = json.loads((await speaker.fetch("/status"))[1])
         assert "FRR-K8s has not reported" in json.dumps(status)
-        with trio.fail_after(10):
+        with trio.fail_after(PATIENCE):
             await cluster.api.delete(resources.BGP_PEERS, "tor", namespace=SPACE)
             await until(prefixes, lambda found: found == [])

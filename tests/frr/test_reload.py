@@ -11,7 +11,8 @@ import pytest
 import trio
 
 from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
-from tests.frr.rig import apply, paths, peer, session, until
+from tests.frr.rig import apply, paths, peer, session
+from tests.waiting import PATIENCE, until
 
 PASSWORD = b"geheim"
 
@@ -36,7 +37,7 @@ async def test_the_reloader(frr: FrrPaths, nursery: trio.Nursery) -> None:
         routers = FrrBackend(frr, debounce=0.01)
         nursery.start_soon(routers.run)
         apply(routers, [peer(password=PASSWORD)], paths("203.0.113.9/32"))
-        with trio.fail_after(10):
+        with trio.fail_after(PATIENCE):
             await anext(hangups)
         await wait_for_error(routers, "is configured by")
         text = frr.config_file.read_text()
@@ -44,7 +45,7 @@ async def test_the_reloader(frr: FrrPaths, nursery: trio.Nursery) -> None:
         assert "network 203.0.113.9/32" in text
         assert stat.S_IMODE(frr.config_file.stat().st_mode) == 0o600
         apply(routers, [peer(password=PASSWORD)], paths("203.0.113.10/32"))
-        with trio.fail_after(10):
+        with trio.fail_after(PATIENCE):
             await anext(hangups)
         text = frr.config_file.read_text()
         assert "network 203.0.113.10/32" in text
@@ -86,7 +87,7 @@ async def test_the_lines_of_the_file_are_known_when_the_sockets_appear(
         routers = FrrBackend(frr, extra_lines=lambda: "ip prefix-list mine permit 192.0.2.0/24\n")
         nursery.start_soon(routers.run)
         apply(routers, [peer()], {})
-        with trio.fail_after(10):
+        with trio.fail_after(PATIENCE):
             await anext(hangups)
         await wait_for_error(routers, "is configured by")
         assert [line.text for line in routers._extras._sent] == ["ip prefix-list mine permit 192.0.2.0/24"]

@@ -12,9 +12,11 @@ import urllib.request
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from tests.places import free_port
+import pytest
 
-PATIENCE = 60.0
+from tests.places import free_port
+from tests.waiting import PATIENCE, eventually
+
 NOT_YET = 503
 SCRAPES = 16
 STEP = 60
@@ -60,16 +62,14 @@ def samples(pages: Mapping[str, str], moment: int) -> Iterable[str]:
 def ask(port: int, expression: str, moment: int) -> int:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     query = urllib.parse.urlencode({"query": expression, "time": moment})
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            with opener.open(f"http://127.0.0.1:{port}/api/v1/query?{query}", timeout=PATIENCE) as answer:
-                return len(json.load(answer)["data"]["result"])
-        except urllib.error.HTTPError as refused:
-            with refused:
-                if refused.code != NOT_YET:
+    for attempt in eventually(urllib.error.URLError):
+        with attempt:
+            try:
+                with opener.open(f"http://127.0.0.1:{port}/api/v1/query?{query}", timeout=PATIENCE) as answer:
+                    found = json.load(answer)["data"]["result"]
+            except urllib.error.HTTPError as refused:
+                with refused:
+                    if refused.code != NOT_YET:
+                        pytest.fail(f"{expression}: {refused}")
                     raise
-        except urllib.error.URLError:
-            pass
-        assert time.monotonic() < deadline, "Prometheus does not start"
-        time.sleep(0.05)
+    return len(found)

@@ -24,7 +24,8 @@ from tests.image.prometheus import answers
 from tests.image.runc import RuncWorkloads, download_profile, remove_cgroups
 from tests.manifests.render import kustomize
 from tests.manifests.test_metrics import CONTROLLER, RULES, SPEAKER, expressions, promtool
-from tests.migration.stage import PATIENCE, Stage, open_stage
+from tests.migration.stage import Stage, open_stage
+from tests.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
@@ -121,22 +122,19 @@ async def settled_pages(stage: Stage, owner: str) -> dict[str, str]:
     """
     lan = stage.cluster.lan
     hosts = {"controller": lan.control_plane, **lan.nodes}
-    with trio.fail_after(PATIENCE):
-        while True:
+    async for attempt in eventually():
+        with attempt:
             pages = {name: await trio.to_thread.run_sync(page, host.netns) for name, host in hosts.items()}
-            if "metallb_layer2_requests_received{" in pages[owner]:
-                return pages
-            await trio.sleep(0.5)
+            assert "metallb_layer2_requests_received{" in pages[owner]
+    return pages
 
 
 async def until_joined(stage: Stage, node: str) -> None:
     """Wait until the speaker reports both nodes as reachable."""
-    with trio.fail_after(PATIENCE):
-        while True:
+    async for attempt in eventually():
+        with attempt:
             status: dict[str, Any] = await stage.cluster.status(node) or {"members": ()}
-            if sorted(member["name"] for member in status["members"]) == ["node-1", "node-2"]:
-                return
-            await trio.sleep(0.1)
+            assert sorted(member["name"] for member in status["members"]) == ["node-1", "node-2"]
 
 
 async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:

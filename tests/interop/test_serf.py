@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import pytest
-import trio
 
 from tests.interop.cluster import (
     CRASH_SECONDS,
@@ -25,6 +24,7 @@ from tests.interop.cluster import (
 from tests.interop.peer import PeerError
 from tests.interop.serf import Serf, open_serf
 from tests.interop.stage import Programs, Scene, Stage, scenes
+from tests.waiting import until
 
 STAY_SECONDS: Final = float(os.environ.get("CRIER_SERF_SECONDS", "15"))
 """Duration of the test in seconds."""
@@ -91,9 +91,7 @@ def received(events: list[dict[str, Any]], text: bytes) -> bool:
 
 
 async def until_listed(serf: Serf, name: str, status: str) -> None:
-    with trio.fail_after(MESSAGE_SECONDS):
-        while (await serf.members()).get(name) != status:  # noqa: ASYNC110 (its command line tells no events)
-            await trio.sleep(0.1)
+    await until(serf.members, lambda found: found.get(name) == status)
 
 
 @scenes(among_agents, wire=(PLAIN, Wire("aes256", secret_key=KEY_256)))

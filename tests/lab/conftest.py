@@ -6,12 +6,11 @@ import itertools
 import json
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from kubernetes import client, config
@@ -19,6 +18,7 @@ from kubernetes import client, config
 from lab.api import start_api_process
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import Accounts, install, install_crds
+from tests.waiting import PATIENCE
 
 KINDS = ("embedded", "kube")
 """The API servers: `embedded`, and `kube` for the real one."""
@@ -26,10 +26,6 @@ KINDS = ("embedded", "kube")
 _new_client: Any = config.new_client_from_config  # the package has no types here
 
 _serial = itertools.count(1)
-
-T = TypeVar("T")
-PATIENCE = 60.0
-"""Seconds after which a test fails.  On an idle machine it waits for milliseconds only."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,18 +39,6 @@ class Answer:
     @property
     def json(self) -> Any:
         return json.loads(self.text)
-
-
-def eventually(look: Callable[[], T], right: Callable[[T], object] = bool) -> T:
-    """Call `look` until `right` accepts its result, and return the result.
-
-    A real API server finishes some work only after its answer.
-    """
-    deadline = time.monotonic() + PATIENCE
-    while not right(found := look()):
-        assert time.monotonic() < deadline, f"still {found!r}"
-        time.sleep(0.02)
-    return found
 
 
 @dataclass(slots=True)
@@ -138,7 +122,7 @@ def _starter(kind: str, request: pytest.FixtureRequest) -> AbstractContextManage
     return _embedded() if kind == "embedded" else _kube(request.getfixturevalue("kube_programs"))
 
 
-@pytest.fixture(scope="session", params=KINDS)
+@pytest.fixture(scope="package", params=KINDS)
 def api_server(request: pytest.FixtureRequest) -> Iterator[ApiServer]:
     """Yield the API server that all contract tests share.  Each test has its own Kubernetes namespace."""
     with _starter(request.param, request) as server:
@@ -159,20 +143,20 @@ def namespace(api_server: ApiServer) -> Iterator[str]:
 # The other tests use a second server, which has all our manifests.
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def kube(kube_programs: KubePrograms) -> Iterator[Kube]:
     """Yield a real API server with an audit log, which `Kube.requests` reads."""
     with start_kube(kube_programs, audit=True) as kube:
         yield kube
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def accounts(kube: Kube) -> Accounts:
     """Create the service accounts of manifests/base, and return their kubeconfigs."""
     return install(kube)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def system(kube: Kube, accounts: Accounts) -> Iterator[ApiServer]:
     """Yield the server of the fixture `kube`, with the permissions of an administrator."""
     assert accounts.speaker.exists()

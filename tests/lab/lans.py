@@ -5,8 +5,7 @@ from __future__ import annotations
 import socket
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -14,9 +13,8 @@ from lab import netns, run_directory
 from lab.lan import Host, Lan
 from lab.process import Processes
 from lab.run_directory import Run
+from tests.waiting import PATIENCE, wait_until
 
-PATIENCE = 60.0
-"""Seconds after which a test fails.  On a busy machine, some steps take long."""
 ECHO_PATIENCE = "30"
 
 
@@ -29,14 +27,6 @@ def open_lan(base: Path, nodes: int = 2, *, fabric: bool = False) -> Iterator[tu
         yield lan, run, processes
     for process in processes.all.values():
         process.popen.wait(timeout=PATIENCE)
-
-
-def eventually(condition: Callable[[], bool], what: str) -> None:
-    """Poll until the condition holds; fail after `PATIENCE`."""
-    deadline = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < deadline, f"it did not happen: {what}"
-        time.sleep(0.02)
 
 
 def inside(host: Host, *argv: str) -> subprocess.CompletedProcess[str]:
@@ -62,7 +52,7 @@ def start_backend(processes: Processes, host: Host, ports: Sequence[str]) -> Non
         namespace=host.netns,
     )
     backend = processes.all[f"backend-{host.name}"]
-    eventually(lambda: "serving" in backend.tail(), f"the backend on {host.name}")
+    wait_until(lambda: "serving" in backend.tail())
 
 
 def ask_udp(

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.lab.conftest import ApiServer, eventually
+from tests.lab.conftest import ApiServer
+from tests.waiting import wait_until
 
 MERGE = "application/merge-patch+json"
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
@@ -48,15 +49,15 @@ def create_widgets(api_server: ApiServer) -> None:
             (condition["type"], condition["status"]) for condition in conditions
         ]
 
-    eventually(established)
-    eventually(lambda: api_server.call("GET", COLLECTION).status == 200)
+    wait_until(established)
+    wait_until(lambda: api_server.call("GET", COLLECTION).status == 200)
 
 
 def delete_widgets(api_server: ApiServer) -> None:
     crd = CRDS + "/widgets.lab.example.com"
     assert api_server.call("DELETE", crd).status == 200
-    eventually(lambda: api_server.call("GET", crd).status == 404)
-    eventually(lambda: api_server.call("GET", "/apis/lab.example.com/v1").status == 404)
+    wait_until(lambda: api_server.call("GET", crd).status == 404)
+    wait_until(lambda: api_server.call("GET", "/apis/lab.example.com/v1").status == 404)
 
 
 @pytest.fixture
@@ -103,12 +104,12 @@ def test_a_crd_takes_its_objects_along(api_server: ApiServer, widgets: str) -> N
         "POST", widgets, {"metadata": {"name": "w"}, "apiVersion": "lab.example.com/v1", "kind": "Widget"}
     )
     delete_widgets(api_server)
-    eventually(lambda: api_server.call("GET", widgets).status == 404)
+    wait_until(lambda: api_server.call("GET", widgets).status == 404)
 
     def groups() -> set[str]:
         return {group["name"] for group in api_server.call("GET", "/apis").json["groups"]}
 
-    eventually(groups, lambda names: "lab.example.com" not in names)
+    wait_until(groups, lambda names: "lab.example.com" not in names)
     create_widgets(api_server)
     assert api_server.call("GET", widgets).json["items"] == []
 

@@ -14,13 +14,14 @@ from pathlib import Path
 
 import pytest
 
+from lab import run_directory
 from lab.api import start_api_process
 from lab.api.listen import ListenError, parse_endpoint
 from lab.api.process import ApiStartError
+from tests.waiting import PATIENCE
 
 COMMAND = (sys.executable, "-m", "lab.api")
 MAPS = "/api/v1/namespaces/default/configmaps"
-PATIENCE = 60.0
 
 
 def get(url: str, path: str, **headers: str) -> tuple[int, bytes]:
@@ -131,14 +132,12 @@ def test_endpoints() -> None:
 
 @pytest.fixture
 def netns() -> Iterator[Path]:
-    name = f"crierapi{os.getpid()}"
-    subprocess.run(["ip", "netns", "add", name], check=True)
-    try:
+    with run_directory.create() as run:
+        name = run.netns("api")
+        subprocess.run(["ip", "netns", "add", name], check=True)
         subprocess.run(["ip", "-n", name, "link", "set", "lo", "up"], check=True)
         subprocess.run(["ip", "-n", name, "address", "add", "192.0.2.1/32", "dev", "lo"], check=True)
         yield Path("/run/netns") / name
-    finally:
-        subprocess.run(["ip", "netns", "delete", name], check=True)
 
 
 @pytest.mark.netns

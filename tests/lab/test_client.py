@@ -22,10 +22,11 @@ from lab.client import ProbeTarget, decode_answer
 from lab.connections import COUNT
 from lab.datapath import Backend, Front, render
 from lab.lan import Host
-from lab.prober import ConnectionCounts, ProbedVip, Prober, VipView
+from lab.prober import ConnectionCounts, ProbedVip, Prober
 from lab.probes import Attempt, AttemptLog, Segment, Summary, count_moves, summarize
 from lab.services import CATALOGUE
-from tests.lab.lans import PATIENCE, inside, open_lan, start_backend
+from tests.lab.lans import inside, open_lan, start_backend
+from tests.waiting import PATIENCE, eventually
 
 VIP4 = IPv4Address("172.30.0.200")
 VIP6 = IPv6Address("fd00:c71e:7::200")
@@ -260,13 +261,12 @@ def _serve_locally(hosts: Iterable[Host]) -> None:
         netns.nft(host.netns, render(fronts))
 
 
-async def _until(prober: Prober, address: str, *owners: str, green: bool = True) -> VipView:
-    with trio.fail_after(PATIENCE):
-        while True:
+async def _owned_by(prober: Prober, address: str, *owners: str, green: bool = True) -> None:
+    async for attempt in eventually():
+        with attempt:
             state = (await prober.state())[address]
-            if state.owners == owners and (state.good_since is not None or not green):
-                return state
-            await trio.sleep(0.02)
+            assert state.owners == owners
+            assert state.good_since is not None or not green
 
 
 @pytest.mark.netns
@@ -281,8 +281,8 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         for vip in (VIP4, VIP6):
             _own(one, vip)
         prober = Prober(processes, lan, vips)
-        await _until(prober, str(VIP6), "node-1")
-        await _until(prober, str(VIP4), "node-1")
+        await _owned_by(prober, str(VIP6), "node-1")
+        await _owned_by(prober, str(VIP4), "node-1")
         with trio.fail_after(PATIENCE):
             await prober.connected()
         steady_at = time.monotonic()
@@ -290,13 +290,13 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         for vip in (VIP4, VIP6):
             _own(two, vip)
         for both in vips:
-            await _until(prober, both.address, "node-2", green=False)
+            await _owned_by(prober, both.address, "node-2", green=False)
         # The queries changed no neighbour cache: the client still sends to the node that is gone.
         before = (await prober.state())[str(VIP4)]
         assert before.good_since is None
         assert one.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
         inside(two, "arping", "-c", "1", "-U", "-I", "eth0", "-S", str(VIP4), str(VIP4))
-        await _until(prober, str(VIP4), "node-2")
+        await _owned_by(prober, str(VIP4), "node-2")
         assert two.mac in inside(lan.client, "ip", "neigh", "show", str(VIP4)).stdout
         records, late = await prober.result(steady_at, 1e12)
         record = records[str(VIP4)]
@@ -318,7 +318,7 @@ async def test_the_client_measures_a_failover(tmp_path: Path) -> None:
         assert moved[:2] == [(), ("node-2",)]
         assert set(moved) == {(), ("node-2",)}, "a busy backend may be passed over once more"
         lan.heal("node-1")
-        await _until(prober, str(VIP6), "node-1", "node-2", green=False)
+        await _owned_by(prober, str(VIP6), "node-1", "node-2", green=False)
         assert prober.connections is not None
         for process in (prober.process, prober.connections):
             assert process.popen.stdin is not None

@@ -25,7 +25,8 @@ from lab.rest import Rest, RestError
 from lab.run_directory import Run
 from lab.services import CATALOGUE
 from lab.view import open_view
-from tests.lab.lans import PATIENCE, eventually, open_lan
+from tests.lab.lans import open_lan
+from tests.waiting import PATIENCE, wait_until
 
 
 @pytest.mark.netns
@@ -74,10 +75,10 @@ async def test_descendants_of_a_program_die_with_it(tmp_path: Path) -> None:
         host = network.nodes["node-1"]
         script = "setsid sleep 300 & exec sleep 300"  # a descendant that even left the process group
         process = processes.start("parent", ["sh", "-c", script], namespace=host.netns)
-        eventually(lambda: len(list(netns.members(host.netns))) == 2, "both")
+        wait_until(lambda: len(list(netns.members(host.netns))) == 2)
         process.kill_tree()
         await process.wait(PATIENCE)
-        eventually(lambda: not list(netns.members(host.netns)), "the end of both")
+        wait_until(lambda: not list(netns.members(host.netns)))
         process.kill_tree()  # the process has ended: nothing happens
 
 

@@ -13,7 +13,8 @@ from lab.comparison.keepalived import VIP, Keepalived, render
 from lab.errors import LabError, NotPossible
 from lab.lan import plan_hosts
 from lab.run_directory import Run
-from tests.lab.lans import PATIENCE, eventually, pings
+from tests.lab.lans import pings
+from tests.waiting import PATIENCE, wait_until
 
 
 def test_the_default_configuration_leaves_the_timing_to_keepalived() -> None:
@@ -55,9 +56,9 @@ async def test_the_address_moves_when_its_owner_loses_power(tmp_path: Path) -> N
         await peer.start(lambda text: None)
         assert await peer.addresses() == {keepalived.SERVICE.name: [str(VIP)]}
         client = peer.lan.client
-        eventually(lambda: pings(client, VIP), "a node has the address")
+        wait_until(lambda: pings(client, VIP))
         peer.power_off("node-1")
-        eventually(lambda: pings(client, VIP), "the other has it")
+        wait_until(lambda: pings(client, VIP))
         assert not peer.processes.unexpected_deaths()
     except LabError as problem:
         pytest.fail(str(problem))

@@ -11,13 +11,12 @@ import json
 import signal
 import ssl
 import urllib.request
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
 import pytest
-import trio
 
 from lab.kube import Kube
 from lab.kube.audit import FORBIDDEN, full_name, requests
@@ -25,10 +24,10 @@ from lab.kube.install import SYSTEM, Accounts
 from lab.rest import Object, Rest
 from speaker.controlplane.bgp.passwords import PasswordSecrets
 from speaker.ipc.messages import NodeAddresses
-from tests.allocator.test_main import PATIENCE, Program, program
+from tests.allocator.test_main import Program, program
 from tests.places import free_port
 from tests.speaker.controlplane.lab import NODES, RealCluster, Speaker, running
-from tests.waiting import until
+from tests.waiting import PATIENCE, until
 
 CONTROLLER: Final = f"{SYSTEM}:controller"
 SPEAKER: Final = f"{SYSTEM}:speaker"
@@ -87,15 +86,6 @@ def ips(rest: Rest, name: str) -> list[str]:
     return [entry["ip"] for entry in manifest["status"]["loadBalancer"].get("ingress", ())]
 
 
-async def eventually(look: Callable[[], Any], right: Callable[[Any], object] = bool) -> Any:
-    """Call `look` until `right` accepts its result, and return the result."""
-
-    async def ask() -> Any:
-        return await trio.to_thread.run_sync(look)
-
-    return await until(ask, right)
-
-
 # ------------------------------------------------------------------------------------- the controller
 
 
@@ -112,24 +102,24 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
     services = "/api/v1/namespaces/default/services"
     with controller(furnished) as running:
         rest.create(services, service("four"))
-        assert await eventually(lambda: ips(rest, "four")) == ["203.0.113.0"]
+        assert await until(lambda: ips(rest, "four")) == ["203.0.113.0"]
         rest.create(services, service("both", ipFamilyPolicy="RequireDualStack"))
-        assert await eventually(lambda: ips(rest, "both")) == ["203.0.113.1", "2001:db8::"]
+        assert await until(lambda: ips(rest, "both")) == ["203.0.113.1", "2001:db8::"]
         four = rest.get(f"{services}/four") or {}
         assert four["metadata"]["annotations"]["metallb.io/ip-allocated-from-pool"] == "one"
         assert four["status"]["loadBalancer"]["ingress"] == [{"ip": "203.0.113.0", "ipMode": "VIP"}]
 
         counters = {"assignedIPv4": 2, "assignedIPv6": 1, "availableIPv4": 2, "availableIPv6": 3}
         pool = f"{METALLB}/ipaddresspools/one"
-        await eventually(lambda: (rest.get(pool) or {}).get("status"), lambda found: found == counters)
+        await until(lambda: (rest.get(pool) or {}).get("status"), lambda found: found == counters)
 
         state = f"{METALLB}/configurationstates/controller"
-        found = await eventually(
+        found = await until(
             lambda: rest.get(state), lambda found: (found or {}).get("status", {}).get("result") == "Valid"
         )
         assert [owner["name"] for owner in found["metadata"]["ownerReferences"]] == ["controller-0"]
 
-        secret = await eventually(lambda: rest.get(f"/api/v1/namespaces/{SYSTEM}/secrets/memberlist"))
+        secret = await until(lambda: rest.get(f"/api/v1/namespaces/{SYSTEM}/secrets/memberlist"))
         (owner,) = secret["metadata"]["ownerReferences"]
         assert (owner["kind"], owner["name"]) == ("Deployment", "controller")
 
@@ -137,14 +127,14 @@ async def test_the_controller_gives_addresses_and_reports(kube: Kube, furnished:
             events = rest.request("GET", "/api/v1/namespaces/default/events")["items"]
             return [event["message"] for event in events if event["reason"] == "IPAllocated"]
 
-        await eventually(told, lambda found: 'Assigned IP ["203.0.113.0"]' in found)
+        await until(told, lambda found: 'Assigned IP ["203.0.113.0"]' in found)
 
         def document() -> Any:
             # controllers wait for speakers that do not exist here, so the wait is cut off
             with suppress(http.client.RemoteDisconnected):
                 return json.loads(running.ask("/page.json"))
 
-        page = await eventually(document)
+        page = await until(document)
         assert [vip["services"][0] for vip in page["vips"]] == [
             "default/four",
             "default/both",
@@ -166,11 +156,11 @@ async def test_a_restart_of_the_controller_writes_no_service(kube: Kube, furnish
 
     with controller(furnished):
         rest.create(services, service("kept"))
-        await eventually(lambda: ips(rest, "kept"))
+        await until(lambda: ips(rest, "kept"))
     before = versions()
     with controller(furnished):
         rest.create(services, service("marker"))  # all earlier changes are processed before this one
-        await eventually(lambda: ips(rest, "marker"))
+        await until(lambda: ips(rest, "marker"))
         after = versions()
     assert {name: after[name] for name in before} == before
     for name in ("kept", "marker"):
@@ -211,7 +201,7 @@ async def test_only_accounts_with_the_right_may_read_the_metrics(kube: Kube, fur
     port = free_port()
     with controller(furnished, f"--port={port}"):
         allowed, stranger = (kube.token(SYSTEM, name) for name in ("scraper", "stranger"))
-        assert await eventually(lambda: scrape(allowed)) == 200
+        assert await until(lambda: scrape(allowed)) == 200
         assert scrape(stranger) == 403
         assert scrape("nonsense") == 401
     assert refusals(kube) == []
@@ -240,7 +230,7 @@ async def test_speakers_may_read_exactly_the_secrets_that_peers_refer_to(
     with controller(furnished):
         assert readable() == []
         rest.create(peers, peer)
-        await eventually(readable, lambda names: names == ["tor"])
+        await until(readable, lambda names: names == ["tor"])
         async with control_planes(kube) as speakers:
             for (
                 speaker
@@ -248,7 +238,7 @@ async def test_speakers_may_read_exactly_the_secrets_that_peers_refer_to(
                 passwords = speaker.program.watches.passwords
                 await until(partial(has_read, passwords, b"tor"))
         rest.delete(f"{peers}/tor")
-        await eventually(readable, lambda names: names == [])
+        await until(readable, lambda names: names == [])
     assert refusals(kube) == []
 
 
@@ -325,28 +315,28 @@ async def test_control_planes_order_report_and_clean_up(kube: Kube) -> None:
         (vip,) = [v for v in speakers[0].dataplane.desired_state.vips if v.address == "203.0.113.3"]
         assert sorted(vip.candidates) == sorted(NODES)
         owner = vip.candidates[0]
-        await eventually(statuses, lambda result: result == [(owner, [f"speaker-{owner}"])])
-        await eventually(partial(speaker_states, rest), lambda result: result == ["Valid", "Valid"])
+        await until(statuses, lambda result: result == [(owner, [f"speaker-{owner}"])])
+        await until(partial(speaker_states, rest), lambda result: result == ["Valid", "Valid"])
         leases = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
         for node in NODES:
-            lease = await eventually(partial(rest.get, f"{leases}/speaker-{node}"))
+            lease = await until(partial(rest.get, f"{leases}/speaker-{node}"))
             assert lease["metadata"]["annotations"]["crier.dev/node-subnets"] == ""
             assert [owner["kind"] for owner in lease["metadata"]["ownerReferences"]] == ["Node"]
         message = f'announcing from node "{owner}" with protocol "layer2"'
-        await eventually(partial(announcements, rest), lambda result: message in result)
+        await until(partial(announcements, rest), lambda result: message in result)
 
         # the owner is gone: the next node takes over, and writes its own status
         heir = next(node for node in NODES if node != owner)
         for speaker in speakers:
             speaker.dataplane.reachable.discard(owner)
             await speaker.dataplane.confirm_state()
-        await eventually(statuses, lambda result: result == [(heir, [f"speaker-{heir}"])])
+        await until(statuses, lambda result: result == [(heir, [f"speaker-{heir}"])])
 
         rest.delete("/api/v1/namespaces/default/services/web")
         for speaker in speakers:
             await until(partial(lacks, speaker, "203.0.113.3"))
             await speaker.dataplane.confirm_state()
-        await eventually(statuses, lambda result: result == [])
+        await until(statuses, lambda result: result == [])
     rest.delete("/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/web-1")
     assert refusals(kube) == []
 

@@ -16,7 +16,7 @@ from lab.process import descendants
 from lab.rest import RestError
 from lab.run_directory import start_time
 from tests.e2e.lab import run_demo
-from tests.lab.conftest import PATIENCE, eventually
+from tests.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.system
 
@@ -56,7 +56,7 @@ def test_it_ends_with_its_parent(number: signal.Signals) -> None:
             assert len(processes) == 2
             parent.send_signal(number)
             assert parent.wait(PATIENCE) == (-number if number == signal.SIGKILL else 0)
-        eventually(
+        wait_until(
             lambda: [pid for pid, started in processes.items() if start_time(pid) == started],
             lambda left: not left,
         )

@@ -14,7 +14,8 @@ from lab import netns
 from lab.errors import LabError
 from lab.lan import FABRIC4, FABRIC6, MAX_NODES, MIN_NODES, NETWORK4, NETWORK6, plan_hosts, render_faults
 from lab.run_directory import Run
-from tests.lab.lans import PATIENCE, eventually, inside, open_lan, pings, reaches
+from tests.lab.lans import inside, open_lan, pings, reaches
+from tests.waiting import PATIENCE, wait_until
 
 
 def _links() -> set[str]:
@@ -100,9 +101,9 @@ def test_a_cut_port_takes_the_carrier_and_a_silent_one_does_not(tmp_path: Path) 
 
         lan.cut("node-1")
         assert not pings(lan.client, node.ipv4)
-        eventually(lambda: carrier() in ("DOWN", "LOWERLAYERDOWN"), "loss of the carrier")
+        wait_until(lambda: carrier() in ("DOWN", "LOWERLAYERDOWN"))
         lan.heal("node-1")
-        eventually(lambda: pings(lan.client, node.ipv4), "the healed link")
+        wait_until(lambda: pings(lan.client, node.ipv4))
         lan.cut("node-1", silent=True)
         assert not pings(lan.client, node.ipv4)
         assert carrier() == "UP"
@@ -135,13 +136,13 @@ def test_a_node_keeps_only_its_addresses_over_a_power_off(tmp_path: Path) -> Non
         node = lan.nodes["node-1"]
         sleeper = processes.start("sleeper", ["sleep", "60"], namespace=node.netns)
         netns.nft(node.netns, "table ip something {}\n")
-        eventually(lambda: sleeper.pid in set(netns.members(node.netns)), "the process in its namespace")
+        wait_until(lambda: sleeper.pid in set(netns.members(node.netns)))
         lan.power_off("node-1")
         assert sleeper.popen.wait(timeout=PATIENCE) == -signal.SIGKILL
         assert not lan.is_on("node-1")
         assert not pings(lan.client, node.ipv4)
         lan.power_on("node-1")
-        eventually(lambda: pings(lan.client, node.ipv4), "the node after its boot")
+        wait_until(lambda: pings(lan.client, node.ipv4))
         assert node.mac in inside(node, "ip", "link", "show", "dev", "eth0").stdout
         assert inside(node, "nft", "list", "ruleset").stdout == ""
 
@@ -151,15 +152,15 @@ def test_frozen_processes_stand_still_and_go_on(tmp_path: Path) -> None:
     with open_lan(tmp_path) as (lan, _, processes):
         node = lan.nodes["node-1"]
         process = processes.start("sleeper", ["sleep", "60"], namespace=node.netns)
-        eventually(lambda: process.pid in set(netns.members(node.netns)), "the process in its namespace")
+        wait_until(lambda: process.pid in set(netns.members(node.netns)))
 
         def state() -> str:
             return Path(f"/proc/{process.pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0]
 
         assert lan.freeze("node-1") == 1
-        eventually(lambda: state() == "T", "the stop")
+        wait_until(lambda: state() == "T")
         assert lan.thaw("node-1") == 1
-        eventually(lambda: state() == "S", "the continuation")
+        wait_until(lambda: state() == "S")
 
 
 @pytest.mark.netns
@@ -198,8 +199,8 @@ def test_a_cut_leaves_the_fabric_and_a_power_off_does_not(tmp_path: Path) -> Non
             assert reaches(other, node.internal4)
             assert reaches(lan.control_plane, node.internal6)
             lan.heal(node.name)
-            eventually(lambda: pings(lan.client, node.ipv4), "the healed link")
+            wait_until(lambda: pings(lan.client, node.ipv4))
         lan.power_off(node.name)
         assert not pings(other, node.internal4)
         lan.power_on(node.name)
-        eventually(lambda: pings(other, node.internal4), "the node after its boot")
+        wait_until(lambda: pings(other, node.internal4))

@@ -13,7 +13,7 @@ import pytest
 from lab import netns, run_directory
 from lab.errors import LabError
 from lab.run_directory import Owner, Run, start_time
-from tests.lab.lans import PATIENCE, eventually
+from tests.waiting import PATIENCE, wait_until
 
 OWNER = """
 import sys, time
@@ -55,11 +55,11 @@ def test_the_next_run_removes_what_a_killed_run_left(tmp_path: Path, tie: str) -
     try:
         assert len(dead.namespaces()) == 5
         # The kernel ends the programs with their parent only after each has started.
-        eventually(lambda: all(_command(pid) == "sleep" for pid in pids), "the programs themselves")
+        wait_until(lambda: all(_command(pid) == "sleep" for pid in pids))
         process.kill()
         process.wait(timeout=PATIENCE)
         if tie == "tied":
-            eventually(lambda: not any(map(start_time, pids)), "the death of its processes")
+            wait_until(lambda: not any(map(start_time, pids)))
         else:
             assert all(map(start_time, pids)), "these outlive it, which is what has to be cleaned up"
         after = run_directory.create(tmp_path)
@@ -143,7 +143,7 @@ def test_a_run_that_was_never_born_is_removed_when_its_maker_is_dead(tmp_path: P
 
 def test_a_zombie_and_a_missing_process_have_no_start_time(tmp_path: Path) -> None:
     process = subprocess.Popen(["true"])
-    eventually(lambda: start_time(process.pid) is None, "the end of `true`")
+    wait_until(lambda: start_time(process.pid) is None)
     process.wait(timeout=PATIENCE)
     assert start_time(process.pid) is None
     assert start_time(os.getpid()) is not None

@@ -26,7 +26,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import Object
 from tests.allocator.test_pod_failover import Leads
-from tests.lab.conftest import eventually
+from tests.waiting import wait_until
 
 NODE = "node-1"
 
@@ -116,7 +116,7 @@ def wait_for_policy(api: Api) -> None:
             return True
         return False
 
-    eventually(is_refused)
+    wait_until(is_refused)
 
 
 def test_the_controller_makes_pods_unready_and_ready_again(accounts: Accounts, web: Object) -> None:
@@ -207,7 +207,7 @@ def test_a_speaker_reports_only_for_its_own_node(accounts: Accounts) -> None:
             return True
         return False
 
-    eventually(is_refused)
+    wait_until(is_refused)
     assert report(accounts.speaker, NODE).down == {"node-9": 1e9 + 0.5}
     assert report(accounts.speaker, NODE).speaker == NODE
     lease = {"metadata": {"name": "crier-controller"}, "spec": {"holderIdentity": "mallory"}}
@@ -244,9 +244,9 @@ async def test_the_controller_has_all_permissions_that_it_needs(accounts: Accoun
             lease = report_document(name, f"uid-{name}", {NODE: now}, now)
             await trio.to_thread.run_sync(rest.create, LEASES.path(SYSTEM), lease)
         condition = await trio.to_thread.run_sync(
-            eventually, look, lambda condition: condition["status"] == "False"
+            wait_until, look, lambda condition: condition["status"] == "False"
         )
-        events = await trio.to_thread.run_sync(eventually, look_for_events)
+        events = await trio.to_thread.run_sync(wait_until, look_for_events)
         nursery.cancel_scope.cancel()
     assert condition["reason"] == REASON
     assert [event["involvedObject"]["name"] for event in events] == [NODE]

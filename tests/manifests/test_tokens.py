@@ -27,7 +27,7 @@ from crier.kube.resources import (
 from crier.kube.transport import Transport
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
-from tests.lab.conftest import eventually
+from tests.waiting import wait_until
 
 OWN, OTHER = "node-1", "node-2"
 
@@ -59,7 +59,7 @@ def stolen(kube_programs: KubePrograms) -> Iterator[Stolen]:
             config = kube.kubeconfig_of(SYSTEM, account, pod=f"{account}-0")
             apis.append(Api(Transport(from_kubeconfig(str(config)))))
         found = Stolen(kube, *apis)
-        eventually(lambda: is_refused(lambda: publish(found.speaker, OTHER)))  # the policy takes a moment
+        wait_until(lambda: is_refused(lambda: publish(found.speaker, OTHER)))  # the policy takes a moment
         yield found
         for api in apis:
             api.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import time
 from collections.abc import AsyncIterator
@@ -15,8 +16,8 @@ from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
 from lab.observe import Snapshot, decode_status, find_client_problem
 from lab.prober import ProbedVip, Prober, VipRecord
+from tests.waiting import PATIENCE, eventually
 
-PATIENCE = 60.0
 HOLD = 0.5
 """Seconds without a problem after which the cluster counts as steady."""
 SETTLE = 0.3
@@ -36,43 +37,34 @@ class Stage:
         Return these owners.
         """
         names = frozenset(self.cluster.lan.nodes) if live is None else live
-        deadline = time.monotonic() + PATIENCE
-        well_since: float | None = None
-        while True:
-            begun_at = time.monotonic()
-            states = await self.prober.state()
-            wrong = find_client_problem(Snapshot(begun_at, {}, states), names)
-            if wrong is not None:
-                well_since = None
-            elif well_since is None:
-                well_since = begun_at
-            elif begun_at - well_since >= HOLD:
-                return {address: state.owners[0] for address, state in states.items()}
-            if time.monotonic() > deadline:
-                raise LabError(f"after {PATIENCE:g} s {wrong}\n{logs(self.cluster)}")
-            await trio.sleep(0.05)
+        well_since = math.inf
+        async for attempt in eventually():
+            with attempt:
+                begun_at = time.monotonic()
+                states = await self.prober.state()
+                wrong = find_client_problem(Snapshot(begun_at, {}, states), names)
+                well_since = min(well_since, begun_at) if wrong is None else math.inf
+                assert begun_at - well_since >= HOLD, f"{wrong or 'not steady'}\n{logs(self.cluster)}"
+        return {address: state.owners[0] for address, state in states.items()}
 
     async def owners_become(self, wanted: dict[str, str]) -> None:
         """Wait until the VIPs have these owners."""
-        deadline = time.monotonic() + PATIENCE
-        while (found := await self.owners()) != wanted:
-            if time.monotonic() > deadline:
-                raise LabError(f"{found} answer, not {wanted}\n{logs(self.cluster)}")
+        async for attempt in eventually():
+            with attempt:
+                found = await self.owners()
+                assert found == wanted, f"{found} answer, not {wanted}\n{logs(self.cluster)}"
 
     async def start_speaker(self, node: str) -> None:
         """Start a speaker, and wait until it and all other speakers know each other by gossip."""
         speakers = {name: self.cluster.speaker(name) for name in self.cluster.lan.nodes}
         begins = {name: speaker.log.stat().st_size for name, speaker in speakers.items()}
         self.cluster.start_speaker(node)
-        deadline = time.monotonic() + PATIENCE
         unfound = {pair for other in speakers.keys() - {node} for pair in ((node, other), (other, node))}
-        while unfound:
-            for who in {who for who, _ in unfound}:
-                members = await self._found_by(who, begins[who])
-                unfound -= {(who, name) for name in members}
-            if time.monotonic() > deadline:
-                raise LabError(f"not found by gossip: {unfound}\n{logs(self.cluster)}")
-            await trio.sleep(0.05)
+        async for attempt in eventually():
+            with attempt:
+                for who in {who for who, _ in unfound}:
+                    unfound -= {(who, name) for name in await self._found_by(who, begins[who])}
+                assert not unfound, f"not found by gossip: {unfound}\n{logs(self.cluster)}"
 
     async def _found_by(self, who: str, begins: int) -> set[str]:
         """Return the members that a speaker has found.
@@ -103,7 +95,7 @@ def logs(cluster: Cluster) -> str:
 
 
 @asynccontextmanager
-async def open_stage(settings: ClusterSettings) -> AsyncIterator[Stage]:
+async def open_stage(settings: ClusterSettings, *, quiet: bool = True) -> AsyncIterator[Stage]:
     """Start a cluster, and yield it when all Services have addresses.  Remove it at the end."""
     run = run_directory.create()
     cluster = None
@@ -119,7 +111,7 @@ async def open_stage(settings: ClusterSettings) -> AsyncIterator[Stage]:
             for service in settings.services
             for address in addresses[service.name]
         )
-        yield Stage(cluster, Prober(cluster.processes, cluster.lan, vips), vips)
+        yield Stage(cluster, Prober(cluster.processes, cluster.lan, vips, quiet=quiet), vips)
     finally:
         if cluster is not None:
             for process in cluster.processes.all.values():

@@ -19,7 +19,8 @@ from lab.kube import KubePrograms
 from lab.kubelet import Kubelet
 from lab.rest import Rest
 from lab.services import CATALOGUE, NAMESPACE
-from tests.migration.stage import PATIENCE, Stage, open_stage
+from tests.migration.stage import Stage, open_stage
+from tests.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
@@ -90,16 +91,13 @@ async def change_controller(stage: Stage, programs: Programs, addresses: dict[st
     spec = {"type": "LoadBalancer", "ports": [{"port": 80}], "clusterIP": "10.96.77.77"}
     await trio.to_thread.run_sync(api.create, path, {"metadata": {"name": name}, "spec": spec})
 
-    def given() -> list[str]:
-        deadline = time.monotonic() + PATIENCE
-        while time.monotonic() < deadline:
-            balancer = (api.get(f"{path}/{name}") or {}).get("status", {}).get("loadBalancer", {})
-            if ingress := balancer.get("ingress"):
-                return [entry["ip"] for entry in ingress]
-            time.sleep(0.1)
-        pytest.fail("the new controller gives no address")
-
-    new = await trio.to_thread.run_sync(given)
+    async for attempt in eventually(KeyError):
+        with attempt:
+            new = [
+                entry["ip"]
+                for entry in api.request("GET", f"{path}/{name}")["status"]["loadBalancer"]["ingress"]
+            ]
+            assert new
     assert new[0] not in {address for those in addresses.values() for address in those}
     assert cluster.kubelet.addresses() == addresses
     await trio.to_thread.run_sync(api.delete, f"{path}/{name}")

@@ -1,33 +1,55 @@
 """Updates a cluster from each earlier version to this one, node by node, and back.
 
 While versions mix, all VIPs move between nodes of both versions, and a node of each fails and returns.  After
-each change, one node answers for each VIP.
+each change, one node answers for each VIP.  A VIP that need not move has no second owner at any time, and
+keeps its connections.
 """
 
 from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from operator import eq, ne
 from pathlib import Path
 
 import pytest
 import trio
 
 from lab.cluster import ClusterSettings, Programs, our_programs
-from lab.services import CATALOGUE
+from lab.services import CATALOGUE, NAMESPACE
 from tests.migration import releases
 from tests.migration.stage import Stage, logs, open_stage
 from tests.migration.test_migration import change_controller, label
+from tests.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
 OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
 """Matches the traceback of an exception in this version, not in an earlier one."""
-FOLLOWS = 5.0
-"""Seconds after a move in which the controller writes the new node into the Service.  Then nothing moves any
-more."""
+NODE = "crier.dev/node"
+OLDEST = releases.RELEASES[0]
+"""This version moves the VIPs of a speaker that ends, and its controller writes no node into a Service."""
 SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
+
+
+async def settle(stage: Stage, controller_writes: bool) -> dict[str, str]:
+    """Wait until each Service names the node that answers for it, and return these nodes by address.
+
+    Then nothing moves any more.
+    """
+    api = stage.cluster.kubelet.api
+    async for attempt in eventually():
+        with attempt:
+            owners = await stage.owners()
+            for vip in stage.vips if controller_writes else ():
+                service = api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/services/{vip.service.name}")
+                assert service["metadata"].get("annotations", {}).get(NODE) == owners[vip.address]
+    with trio.fail_after(PATIENCE):
+        await stage.prober.connected()
+    return owners
 
 
 async def gather(stage: Stage, target: str) -> None:
@@ -51,42 +73,46 @@ async def fail(stage: Stage, node: str, programs: Programs) -> None:
     await stage.owners()
 
 
-@pytest.mark.parametrize("version", releases.RELEASES)
-async def test_there_and_back(version: str, tmp_path: Path, progress: Callable[[str], None]) -> None:
+@pytest.mark.parametrize(
+    "version",
+    [*(pytest.param(old, marks=pytest.mark.long) for old in releases.RELEASES[:-1]), releases.RELEASES[-1]],
+)
+async def test_there_and_back(version: str, tmp_path: Path) -> None:
     old, new = releases.programs(version, tmp_path), our_programs()
     async with open_stage(ClusterSettings(3, SERVICES, programs=old)) as stage:
         cluster, nodes = stage.cluster, tuple(stage.cluster.lan.nodes)
         addresses = cluster.kubelet.addresses()
-        await stage.owners()
+        follows = version != OLDEST
 
-        async def report(what: str, since: float) -> None:
-            await trio.sleep(FOLLOWS)
-            await stage.owners()
-            records = (await stage.records(since)).values()
-            progress(
-                f"{version}, {what}: two nodes answered for {max(r.asks.shared for r in records):.1f} s, "
-                f"{sum(r.probes.lost for r in records)} probes lost, "
-                f"{sum(r.connections.reset for r in records)} connections reset"
-            )
+        @asynccontextmanager
+        async def step(what: str, stays: Callable[[str], bool]) -> AsyncIterator[None]:
+            """Check that a change disturbs no VIP whose owner `stays` accepts."""
+            owners, since = await settle(stage, follows), time.monotonic()
+            yield
+            await settle(stage, follows)
+            for address, record in (await stage.records(since)).items():
+                where = f"{what}: {address} at {owners[address]}: {record}"
+                assert record.probes.recovered, where
+                if stays(owners[address]):
+                    assert record.asks.answerers == (owners[address],), f"another node answered; {where}"
+                    assert record.connections.reset == 0, where
             assert cluster.kubelet.addresses() == addresses
 
         for before, after, name in ((old, new, "new"), (new, old, "old")):
             for node in nodes:
-                since = time.monotonic()
-                await cluster.stop_speaker(node)
-                cluster.programs = after
-                await stage.start_speaker(node)
-                await report(f"{node} is {name}", since)
+                async with step(f"{node} is {name}", partial(ne, node if version == OLDEST else None)):
+                    await cluster.stop_speaker(node)
+                    cluster.programs = after
+                    await stage.start_speaker(node)
                 if node == nodes[0]:
                     for target in (nodes[0], nodes[1], nodes[0], nodes[2]):
-                        since = time.monotonic()
-                        await gather(stage, target)
-                        await report(f"VIPs moved to {target}", since)
+                        async with step(f"VIPs moved to {target}", partial(eq, target)):
+                            await gather(stage, target)
                     for failing, programs in ((nodes[0], after), (nodes[1], before)):
-                        since = time.monotonic()
-                        await fail(stage, failing, programs)
-                        await report(f"{failing} failed and returned", since)
-            await change_controller(stage, after, addresses)
+                        async with step(f"{failing} failed and returned", lambda _: False):
+                            await fail(stage, failing, programs)
+            async with step(f"the controller is {name}", lambda _: True):
+                await change_controller(stage, after, addresses)
         for process in cluster.processes.all.values():
             failed = OUR_TRACEBACK.search(process.log.read_text(encoding="utf-8", errors="replace"))
             assert failed is None, logs(cluster)

@@ -12,10 +12,9 @@ import json
 import os
 import signal
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from crier.inspect.pod_client import VIEWER
 from lab import netns, run_directory
@@ -26,8 +25,7 @@ from lab.lan import Lan
 from lab.process import LabProcess, Processes, entry_point
 from lab.rest import Rest
 from lab.router import BFD, KINDS, NODES_ASN, NUMBER, Bird, Frr, Neighbour, Router
-
-T = TypeVar("T")
+from tests.waiting import PATIENCE, wait_until
 
 SPACE = "metallb-system"
 METALLB = f"/apis/metallb.io/v1beta1/namespaces/{SPACE}"
@@ -36,18 +34,6 @@ NODES_AS, FRR_AS = NODES_ASN, KINDS["frr"].asn
 POOL4, POOL6 = "198.51.100.0/24", "fd00:c71e:8::/64"
 PORT, BACKEND = 80, 8080
 UDP_PORT, UDP_BACKEND = 8000, 9080
-PATIENCE = 60.0
-
-
-def eventually(look: Callable[[], T], right: Callable[[T], object] = bool, *, within: float = PATIENCE) -> T:
-    """Call `look` until `right` accepts its result, and return it.  Fails after a time-out."""
-    deadline = time.monotonic() + within
-    while True:
-        found = look()
-        if right(found):
-            return found
-        assert time.monotonic() < deadline, f"not within {within:g} s; last seen: {found!r}"
-        time.sleep(0.02)
 
 
 class AllProcesses(Processes):
@@ -359,11 +345,11 @@ class Stage:
         """Wait until the sessions of these nodes with these routers are up."""
         wanted = self.addresses if nodes is None else self.at(*nodes)
         for router in routers or self.routers:
-            eventually(router.established, lambda found: found == wanted)
+            wait_until(router.established, lambda found: found == wanted)
 
     def hops(self, router: Router, prefix: str, wanted: frozenset[str]) -> None:
         """Wait until a prefix has these next hops in the router's kernel."""
-        eventually(lambda: router.fib().get(prefix, frozenset()), lambda found: found == wanted)
+        wait_until(lambda: router.fib().get(prefix, frozenset()), lambda found: found == wanted)
 
     def served_by(self, address: str, times: int, port: int = PORT) -> list[str]:
         """Send `times` requests.  Return for each the node that answered it, or ""."""
@@ -374,7 +360,7 @@ class Stage:
 
         A route may reach the routers before the node's data path has programmed the port.
         """
-        return set(eventually(lambda: self.served_by(address, times, port), lambda nodes: "" not in nodes))
+        return set(wait_until(lambda: self.served_by(address, times, port), lambda nodes: "" not in nodes))
 
     def controlplane(self, node: str) -> int:
         """Return the process id of a speaker's control plane."""

@@ -14,7 +14,8 @@ import pytest
 from crier.cli._command import Exit
 from crier.cli.main import main
 from lab.router import Router
-from tests.routed.stage import METALLB, NODES_AS, Stage, eventually
+from tests.routed.stage import METALLB, NODES_AS, Stage
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
@@ -28,7 +29,7 @@ def everywhere(stage: Stage, *peers: str) -> dict[str, list[str]]:
 
 def marked(router: Router, prefix: str, *wanted: str) -> None:
     """Wait until all paths to the prefix have exactly these communities."""
-    eventually(lambda: communities(router, prefix), lambda found: found == {frozenset(wanted)})
+    wait_until(lambda: communities(router, prefix), lambda found: found == {frozenset(wanted)})
 
 
 def communities(router: Router, prefix: str) -> set[frozenset[str]]:
@@ -49,13 +50,13 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     for router in stage.routers:
         stage.hops(router, WEB, stage.addresses)
     assert stage.serving(WEB, 60) == set(stage.lan.nodes)
-    statuses = eventually(
+    statuses = wait_until(
         lambda: [each.get("status", {}) for each in stage.listed("ServiceBGPStatus")],
         lambda found: len(found) == 3 and all(each.get("peers") for each in found),
     )
     assert {each["node"] for each in statuses} == set(stage.lan.nodes)
     assert {tuple(each["peers"]) for each in statuses} == {("bird", "frr")}
-    routes = eventually(lambda: stage.events("Service", "web"), lambda found: len(found) == 3)
+    routes = wait_until(lambda: stage.events("Service", "web"), lambda found: len(found) == 3)
     expected = {f'announcing from node "{node}" with protocol "bgp"' for node in stage.lan.nodes}
     assert {message for reason, message in routes if reason == "nodeAssigned"} == expected
     for peer in ("172.30.0.120:179", "172.30.0.121:179"):
@@ -71,7 +72,7 @@ def test_every_node_is_a_next_hop_and_serves(stage: Stage) -> None:
     stage.rest.delete("/api/v1/namespaces/default/services/web")
     for router in stage.routers:
         stage.hops(router, WEB, frozenset())
-    eventually(lambda: stage.listed("ServiceBGPStatus"), lambda found: not found)
+    wait_until(lambda: stage.listed("ServiceBGPStatus"), lambda found: not found)
     assert stage.metric("node-1", "metallb_speaker_announced", 'protocol="bgp"') is None
 
 
@@ -88,7 +89,7 @@ def test_local_policy_is_announced_where_its_endpoints_are(stage: Stage) -> None
     stage.endpoints("web", [])
     for router in stage.routers:
         stage.hops(router, WEB, frozenset())
-    eventually(lambda: objection(stage, "node-1", "default/web"), lambda text: "no endpoint" in text)
+    wait_until(lambda: objection(stage, "node-1", "default/web"), lambda text: "no endpoint" in text)
 
 
 def test_network_unavailable_and_the_exclude_label_take_a_node_away(stage: Stage) -> None:
@@ -214,7 +215,7 @@ def test_both_families_over_one_session(stage: Stage) -> None:
     stage.service("web", WEB, WEB6)
     stage.hops(stage.frr, WEB, stage.addresses)
     wide = frozenset(str(host.ipv6) for host in stage.lan.nodes.values())
-    eventually(
+    wait_until(
         lambda: {route.next_hop for route in stage.frr.known(f"{WEB6}/128")}, lambda found: found == wide
     )
     stage.hops(stage.bird, WEB, stage.addresses)
@@ -240,11 +241,11 @@ def test_a_session_over_ipv6_with_one_family_and_with_both(stage: Stage) -> None
         )
         stage.make("BGPAdvertisement", "ad", communities=["1:2"])
         stage.service("web", WEB, WEB6)
-        eventually(
+        wait_until(
             lambda: {route.next_hop for route in stage.frr.known(f"{WEB6}/128")},
             lambda found: found == {str(here.ipv6)},
         )
-        eventually(lambda: stage.session("node-1", "six").get("bfd"), lambda found: found == "Up")
+        wait_until(lambda: stage.session("node-1", "six").get("bfd"), lambda found: found == "Up")
         assert WEB not in stage.frr.fib()
         stage.change("BGPPeer", "six", dualStackAddressFamily=True)
         stage.hops(stage.frr, WEB, stage.at("node-1"))
@@ -264,7 +265,7 @@ def test_two_services_share_an_address(stage: Stage) -> None:
     for port in (80, 81):
         assert stage.serving(WEB, 6, port) <= set(stage.lan.nodes)
     stage.rest.delete("/api/v1/namespaces/default/services/other")
-    eventually(lambda: stage.served_by(WEB, 1, 81), lambda found: found == [""])
+    wait_until(lambda: stage.served_by(WEB, 1, 81), lambda found: found == [""])
     assert stage.frr.fib()[WEB] == stage.addresses
     assert "" not in stage.served_by(WEB, 6)
 
@@ -282,8 +283,8 @@ def test_a_change_of_one_object_leaves_the_sessions_alone(stage: Stage) -> None:
     stage.hops(stage.frr, DB, stage.addresses)
     stage.hops(stage.frr, WEB, frozenset())
     stage.delete("BGPPeer", "bird")
-    eventually(stage.bird.established, lambda found: not found)
-    eventually(
+    wait_until(stage.bird.established, lambda found: not found)
+    wait_until(
         lambda: [each["status"]["peers"] for each in stage.listed("ServiceBGPStatus") if "status" in each],
         lambda found: found == [["frr"]] * 3,
     )
@@ -297,17 +298,17 @@ def test_layer_2_and_bgp_together_and_each_alone(stage: Stage) -> None:
     stage.hops(stage.frr, WEB, stage.addresses)
     assert all(not stage.document(node)["vips"] for node in stage.lan.nodes)  # no speaker answers ARP
     stage.make("L2Advertisement", "lan")
-    eventually(
+    wait_until(
         lambda: [vip["answering"] for node in stage.lan.nodes for vip in stage.document(node)["vips"]],
         lambda found: sorted(found) == [False, False, True],
     )
-    eventually(
+    wait_until(
         lambda: [each.get("status", {}).get("node") for each in stage.listed("ServiceL2Status")],
         lambda found: len(found) == 1 and found[0] in stage.lan.nodes,
     )
     stage.hops(stage.frr, WEB, stage.addresses)
     stage.delete("L2Advertisement", "lan")
-    eventually(
+    wait_until(
         lambda: [vip for node in stage.lan.nodes for vip in stage.document(node)["vips"]],
         lambda found: not found,
     )
@@ -330,7 +331,7 @@ def test_a_drained_node_is_the_last_resort_and_then_none(stage: Stage) -> None:
     stage.hops(stage.bird, DB, stage.addresses)
     label = "node.kubernetes.io/exclude-from-external-load-balancers"
     stage.rest.merge(node, {"metadata": {"labels": {label: ""}}})
-    eventually(
+    wait_until(
         lambda: {route.next_hop for route in stage.bird.known(f"{WEB}/32")}, lambda got: first not in got
     )
     stage.rest.merge(node, {"metadata": {"labels": {label: None}, "annotations": {"crier.dev/drain": None}}})
@@ -353,8 +354,8 @@ def announced_by_all(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
     stage.hops(stage.bird, WEB, stage.addresses)
-    eventually(lambda: stage.listed("ServiceBGPStatus"), lambda found: len(found) == 3)
-    eventually(lambda: all(each.get("status", {}).get("peers") for each in stage.listed("ServiceBGPStatus")))
+    wait_until(lambda: stage.listed("ServiceBGPStatus"), lambda found: len(found) == 3)
+    wait_until(lambda: all(each.get("status", {}).get("peers") for each in stage.listed("ServiceBGPStatus")))
 
 
 def test_a_drain_sees_the_routers_prefer_others_and_the_routes_go(stage: Stage) -> None:
@@ -365,7 +366,7 @@ def test_a_drain_sees_the_routers_prefer_others_and_the_routes_go(stage: Stage) 
     assert "node-1 has withdrawn its BGP routes" in found["said"]
     assert stage.document("node-1", "/routes") == {"node": "node-1", "visible": True, "routes": []}
     first = str(stage.lan.nodes["node-1"].ipv4)
-    eventually(
+    wait_until(
         lambda: {route.next_hop for route in stage.bird.known(f"{WEB}/32")}, lambda got: first not in got
     )
     found = drain(stage, "undrain", "node-1", 0)
@@ -401,8 +402,8 @@ def test_a_drain_keeps_what_no_other_nodes_sessions_carry(stage: Stage) -> None:
     for router in stage.routers:
         router.configure([each for each in stage.neighbours() if each.address in stage.at("node-1")])
     stage.up(nodes=["node-1"])
-    eventually(lambda: stage.document("node-2", "/routes"), lambda found: not found["routes"])
-    eventually(lambda: stage.document("node-3", "/routes"), lambda found: not found["routes"])
+    wait_until(lambda: stage.document("node-2", "/routes"), lambda found: not found["routes"])
+    wait_until(lambda: stage.document("node-3", "/routes"), lambda found: not found["routes"])
     found = drain(stage, "drain", "node-1", 1)
     (stuck,) = found["stuck"]
     assert "no other node announces" in stuck["why"]
@@ -420,18 +421,18 @@ def test_the_status_of_a_service_follows_its_peers(stage: Stage) -> None:
         found = [each.get("status", {}) for each in stage.listed("ServiceBGPStatus")]
         return {each["node"]: each["peers"] for each in found if each.get("node")}
 
-    eventually(said, lambda found: found == everywhere(stage, "frr"))
+    wait_until(said, lambda found: found == everywhere(stage, "frr"))
     stage.change("BGPAdvertisement", "ad", peers=None)
-    eventually(said, lambda found: found == everywhere(stage, "bird", "frr"))
+    wait_until(said, lambda found: found == everywhere(stage, "bird", "frr"))
     # A change by another client.
     (one, *_) = stage.listed("ServiceBGPStatus")
     stage.rest.delete(f"{METALLB}/servicebgpstatuses/{one['metadata']['name']}")
-    eventually(said, lambda found: found == everywhere(stage, "bird", "frr"))
+    wait_until(said, lambda found: found == everywhere(stage, "bird", "frr"))
     stage.change(
         "BGPAdvertisement", "ad", nodeSelectors=[{"matchLabels": {"kubernetes.io/hostname": "node-1"}}]
     )
-    eventually(said, lambda found: found == {"node-1": ["bird", "frr"]})
+    wait_until(said, lambda found: found == {"node-1": ["bird", "frr"]})
     stage.delete("BGPPeer", "bird")
-    eventually(said, lambda found: found == {"node-1": ["frr"]})
+    wait_until(said, lambda found: found == {"node-1": ["frr"]})
     stage.delete("BGPPeer", "frr")
-    eventually(said, lambda found: found == {})
+    wait_until(said, lambda found: found == {})

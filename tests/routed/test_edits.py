@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.routed.stage import NODES_AS, Stage, eventually
+from tests.routed.stage import NODES_AS, Stage
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
@@ -35,7 +36,7 @@ def furnish(stage: Stage) -> None:
     stage.hops(stage.frr, WEB, stage.addresses)
     for node in stage.lan.nodes:
         stage.label(node, rack="a")
-        eventually(lambda node=node: stage.session(node, "frr").get("bfd"), lambda found: found == "Up")  # type: ignore[misc]
+        wait_until(lambda node=node: stage.session(node, "frr").get("bfd"), lambda found: found == "Up")  # type: ignore[misc]
 
 
 def interval(stage: Stage) -> set[int]:
@@ -49,7 +50,7 @@ def test_edits_that_change_nothing_for_the_router_keep_all_sessions(stage: Stage
     for kind, name, spec in IN_PLACE:
         stage.change(kind, name, **spec)
         if "receiveInterval" in spec:
-            eventually(lambda: interval(stage), lambda found, spec=spec: found == {spec["receiveInterval"]})  # type: ignore[misc]
+            wait_until(lambda: interval(stage), lambda found, spec=spec: found == {spec["receiveInterval"]})  # type: ignore[misc]
     stage.make("BGPAdvertisement", "more", aggregationLength=24)  # the speakers have seen all edits before it
     stage.hops(stage.frr, "198.51.100.0/24", stage.addresses)
     assert connections(stage) == before
@@ -66,7 +67,7 @@ def test_other_edits_renew_one_session_after_the_other(stage: Stage) -> None:
         return all(count > before[each] for each, count in connections(stage).items())
 
     stage.change("BGPPeer", "frr", holdTime="30s")
-    eventually(renewed, within=60)
+    wait_until(renewed)
     stage.hops(stage.frr, WEB, stage.addresses)
     assert paths <= {2, 3}
 
@@ -75,7 +76,7 @@ def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_stops_nobody(stage: St
     furnish(stage)
     stage.change("BGPPeer", "frr", myASN=64777)
     why = "the session of node-1 did not come up with the new ones"
-    eventually(lambda: stage.session("node-3", "frr").get("held"), lambda found: found == why, within=60)
+    wait_until(lambda: stage.session("node-3", "frr").get("held"), lambda found: found == why)
     assert stage.frr.fib()[WEB] == stage.at("node-2", "node-3")
     stage.change("BGPPeer", "frr", myASN=NODES_AS)
     stage.hops(stage.frr, WEB, stage.addresses)
@@ -87,10 +88,9 @@ def test_a_wrong_edit_ends_one_session_and_a_dead_speaker_stops_nobody(stage: St
         stage.change("BGPPeer", "frr", holdTime="30s")
         for node in ("node-2", "node-3"):
             address = str(stage.lan.nodes[node].ipv4)
-            eventually(
+            wait_until(
                 lambda address=address: stage.frr.neighbour(address).get("bgpTimerHoldTimeMsecs"),  # type: ignore[misc]
                 lambda found: found == 30_000,
-                within=60,
             )
     finally:
         stage.start_speaker("node-1")

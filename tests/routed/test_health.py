@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from crier.cli.main import main
-from tests.routed.stage import Stage, eventually
+from tests.routed.stage import Stage
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
@@ -67,13 +68,13 @@ def test_what_the_router_does_not_receive_is_no_health(stage: Stage) -> None:
     stage.service("web", WEB, WEB6)
     stage.hops(stage.frr, WEB, stage.addresses)
     both = {WEB: "ok", WEB6: "ok"}
-    eventually(lambda: health(stage), lambda found: found == both)
-    eventually(lambda: "BGP" not in problems(stage))
+    wait_until(lambda: health(stage), lambda found: found == both)
+    wait_until(lambda: "BGP" not in problems(stage))
     assert findings(stage, "bgp") == {("ok", "")}
 
     six = "address-family ipv6 unicast"
     with told(stage, six, "no neighbor {} activate", undo=(six, "neighbor {} activate")):
-        eventually(lambda: health(stage), lambda found: found == {WEB: "ok", WEB6: "unanswered"})
+        wait_until(lambda: health(stage), lambda found: found == {WEB: "ok", WEB6: "unanswered"})
         assert "IPv6 unicast routes are not sent" in problems(stage)
         assert bgp_steps(stage) == {WEB: "ok", WEB6: "fail"}
         assert findings(stage, "bgp") == {("fail", "activate IPv6 unicast for this neighbor on the router")}
@@ -83,15 +84,15 @@ def test_what_the_router_does_not_receive_is_no_health(stage: Stage) -> None:
     with told(stage, four, *limit, undo=(four, "no neighbor {} maximum-prefix 1")):
         for name, address in (("db", "198.51.100.2"), ("mail", "198.51.100.3")):
             stage.service(name, address)
-        eventually(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
-        eventually(lambda: "accepts fewer prefixes from this neighbor" in problems(stage))
+        wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
+        wait_until(lambda: "accepts fewer prefixes from this neighbor" in problems(stage))
         for name in ("db", "mail"):
             stage.rest.delete(f"/api/v1/namespaces/default/services/{name}")
     stage.frr.do("do clear bgp *")
-    eventually(lambda: health(stage), lambda found: found == both, within=60)
+    wait_until(lambda: health(stage), lambda found: found == both)
 
     with told(stage, "neighbor {} shutdown", undo=("no neighbor {} shutdown",)):
-        eventually(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
+        wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
         assert "an administrator shut this neighbor down" in problems(stage)
 
 
@@ -102,6 +103,6 @@ def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
     stage.make("BGPAdvertisement", "ad")
     stage.service("web", WEB)
     stage.hops(stage.frr, WEB, stage.addresses)
-    eventually(lambda: "BFD is Down: no BFD packet has arrived from" in problems(stage))
+    wait_until(lambda: "BFD is Down: no BFD packet has arrived from" in problems(stage))
     remedy = "configure BFD and multihop alike on both sides, and open the port in both directions"
     assert findings(stage, "bfd") == {("warn", remedy)}

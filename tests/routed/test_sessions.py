@@ -10,7 +10,8 @@ import pytest
 from lab import netns
 from lab.rest import RestError
 from lab.router import Neighbour
-from tests.routed.stage import NODES_AS, Stage, eventually
+from tests.routed.stage import NODES_AS, Stage
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
@@ -21,7 +22,7 @@ ONE, TWO = "pass-one-7f3", "pass-two-9c1"
 
 def session(stage: Stage, peer: str, state: str, *, why: str = "") -> dict[str, Any]:
     """Wait until a session of node-1 has this state, and its last error contains this text."""
-    return eventually(
+    return wait_until(
         lambda: stage.session(NODE, peer),
         lambda found: found.get("state") == state and why in found["last_error"],
     )
@@ -29,7 +30,7 @@ def session(stage: Stage, peer: str, state: str, *, why: str = "") -> dict[str, 
 
 def refused(stage: Stage, *texts: str) -> str:
     """Wait until node-1's ConfigurationState is invalid and contains these texts."""
-    found = eventually(
+    found = wait_until(
         lambda: stage.state(NODE),
         lambda state: (
             state.get("result") == "Invalid" and all(text in state["errorSummary"] for text in texts)
@@ -39,7 +40,7 @@ def refused(stage: Stage, *texts: str) -> str:
 
 
 def valid(stage: Stage) -> None:
-    eventually(lambda: stage.state(NODE), lambda state: state.get("result") == "Valid")
+    wait_until(lambda: stage.state(NODE), lambda state: state.get("result") == "Valid")
 
 
 def furnish(stage: Stage, **frr: Any) -> None:
@@ -79,7 +80,7 @@ def test_a_secret_that_is_missing_or_of_the_wrong_type(stage: Stage) -> None:
     )
     assert stage.session(NODE, "frr") == {}
     assert stage.session(NODE, "bird")["state"] == "Established"
-    eventually(lambda: [reason for reason, _ in stage.events("BGPPeer", "frr", "metallb-system")],
+    wait_until(lambda: [reason for reason, _ in stage.events("BGPPeer", "frr", "metallb-system")],
                lambda found: "configurationError" in found)  # fmt: skip
     stage.frr.configure(stage.neighbours(password="key"))
     stage.secret("tor", "key")
@@ -180,7 +181,7 @@ def test_a_peer_that_sends_noise_half_a_message_or_nothing(stage: Stage, what: s
         stage.make("BGPPeer", "mad", myASN=NODES_AS, peerASN=1, peerAddress=address, peerPort=1790)
         stage.hops(stage.bird, WEB, stage.addresses)
         if why:
-            eventually(lambda: stage.session(NODE, "mad"), lambda found: why in found.get("last_error", ""))
+            wait_until(lambda: stage.session(NODE, "mad"), lambda found: why in found.get("last_error", ""))
         else:
             session(stage, "mad", "OpenSent")
         assert stage.session(NODE, "bird")["state"] == "Established"
@@ -254,7 +255,7 @@ def test_a_frozen_router_affects_only_its_own_session(stage: Stage) -> None:
     stage.hops(stage.frr, WEB, stage.addresses)
     stage.frr.freeze()
     try:
-        eventually(
+        wait_until(
             lambda: stage.session(NODE, "frr"), lambda found: "hold timer expired" in found["last_error"]
         )
         assert stage.session(NODE, "bird")["state"] == "Established"
@@ -269,7 +270,7 @@ def test_a_restarted_router_gets_all_routes_again(stage: Stage) -> None:
     furnish(stage)
     since = stage.session(NODE, "frr")["since"]
     stage.bird.crash()
-    eventually(lambda: stage.session(NODE, "bird")["state"], lambda state: state != "Established")
+    wait_until(lambda: stage.session(NODE, "bird")["state"], lambda state: state != "Established")
     stage.bird.start(stage.neighbours())
     stage.hops(stage.bird, WEB, stage.addresses)
     assert stage.session(NODE, "frr")["since"] == since
@@ -282,8 +283,8 @@ def test_routes_of_a_router_never_reach_a_nodes_kernel(stage: Stage) -> None:
                  "address-family ipv4 unicast", "network 203.0.113.0/24")  # fmt: skip
     try:
         labels = 'peer="172.30.0.120:179"'
-        eventually(lambda: (stage.metric(NODE, "metallb_bgp_updates_total_received", labels) or 0) >= 1)
-        eventually(lambda: stage.frr.known("203.0.113.0/24"))
+        wait_until(lambda: (stage.metric(NODE, "metallb_bgp_updates_total_received", labels) or 0) >= 1)
+        wait_until(lambda: stage.frr.known("203.0.113.0/24"))
         routes = netns.run("ip", "-n", stage.lan.nodes[NODE].netns, "route")
         assert "203.0.113" not in routes
         assert stage.session(NODE, "frr")["state"] == "Established"
@@ -318,15 +319,15 @@ def test_an_unnumbered_peer_with_bfd(stage: Stage) -> None:
         )
         stage.make("BGPAdvertisement", "ad")
         stage.service("web", WEB, "fd00:c71e:8::1")
-        eventually(stage.frr.established, lambda found: found == {"down0"})
-        eventually(
+        wait_until(stage.frr.established, lambda found: found == {"down0"})
+        wait_until(
             lambda: stage.session(NODE, "link"),
             lambda found: (
                 [found.get(each) for each in ("address", "state", "sent", "bfd")]
                 == ["up0", "Established", 2, "Up"]
             ),
         )
-        fib = eventually(stage.frr.fib, lambda routes: WEB in routes and "fd00:c71e:8::1" in routes)
+        fib = wait_until(stage.frr.fib, lambda routes: WEB in routes and "fd00:c71e:8::1" in routes)
         assert all(hop.startswith("fe80::") for hop in fib["fd00:c71e:8::1"])
     finally:
         stage.frr.do(f"router bgp {stage.frr.asn}", "no neighbor down0 interface")

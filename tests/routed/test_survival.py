@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from lab.router import FibLog, Router
-from tests.routed.stage import Stage, eventually
+from tests.routed.stage import Stage
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.system, pytest.mark.netns]
 
@@ -36,7 +37,7 @@ def furnish(stage: Stage, *, bfd: tuple[int, int] = (50, 3), **more: Any) -> Non
 
 def bfd_up(stage: Stage) -> None:
     for node in stage.lan.nodes:
-        eventually(partial(said, stage, node, "bfd"), lambda found: found == ["Up", "Up"])
+        wait_until(partial(said, stage, node, "bfd"), lambda found: found == ["Up", "Up"])
 
 
 def said(stage: Stage, node: str, what: str) -> list[Any]:
@@ -45,16 +46,16 @@ def said(stage: Stage, node: str, what: str) -> list[Any]:
 
 def restarted(stage: Stage, before: int) -> None:
     """Wait until a new control plane has established the sessions."""
-    eventually(
+    wait_until(
         lambda: (stage.document(NODE).get("controlplane") or {}).get("pid", before), lambda pid: pid != before
     )
-    eventually(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
+    wait_until(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
 
 
 def bfd_downs(stage: Stage) -> float:
     """Return how often BFD sessions went down, as counted by the data planes."""
     return sum(
-        eventually(
+        wait_until(
             partial(stage.metric, node, "metallb_bfd_session_down_events", str(router.host.ipv4)),
             lambda found: found is not None,
         )
@@ -156,18 +157,18 @@ def test_a_path_that_drops_all_packets_ends_the_session(stage: Stage) -> None:
     bfd_up(stage)
     stage.lan.cut("frr", silent=True)
     try:
-        eventually(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
-        eventually(lambda: stage.session(NODE, "frr"), lambda found: found["state"] != "Established")
+        wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
+        wait_until(lambda: stage.session(NODE, "frr"), lambda found: found["state"] != "Established")
         assert stage.session(NODE, "bird")["state"] == "Established"
         assert stage.metric(NODE, "metallb_bfd_session_up", "172.30.0.120") == 0
     finally:
         stage.lan.heal("frr")
     stage.hops(stage.frr, WEB, stage.addresses)
-    eventually(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
+    wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
     assert stage.metric(NODE, "metallb_bfd_session_up", "172.30.0.120") == 1
     assert (stage.metric(NODE, "metallb_bfd_session_down_events", "172.30.0.120") or 0) >= 1
     received = "metallb_bfd_control_packet_input"
-    eventually(lambda: (stage.metric(NODE, received, "172.30.0.120") or 0) > 10)
+    wait_until(lambda: (stage.metric(NODE, received, "172.30.0.120") or 0) > 10)
 
 
 def test_a_router_that_ends_bfd_on_purpose_keeps_its_session(stage: Stage) -> None:
@@ -177,13 +178,13 @@ def test_a_router_that_ends_bfd_on_purpose_keeps_its_session(stage: Stage) -> No
     since = stage.session(NODE, "frr")["since"]
     stage.frr.do("bfd", f"peer {address} local-address {stage.frr.address} interface eth0", "shutdown")
     try:
-        eventually(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
+        wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Down")
         time.sleep(0.5)
         assert stage.session(NODE, "frr")["state"] == "Established"
         assert stage.session(NODE, "frr")["since"] == since
     finally:
         stage.frr.do("bfd", f"peer {address} local-address {stage.frr.address} interface eth0", "no shutdown")
-    eventually(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
+    wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
 
 
 def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> None:
@@ -195,16 +196,16 @@ def test_the_profile_reaches_the_router_and_echo_is_warned_of(stage: Stage) -> N
             echoInterval=95,
         )  # fmt: skip
         stage.make("BGPPeer", "frr", **stage.towards(stage.frr, bfdProfile="full"))
-        eventually(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
+        wait_until(lambda: stage.session(NODE, "frr"), lambda found: found.get("bfd") == "Up")
         address = str(stage.lan.nodes[NODE].ipv4)
 
         def seen() -> dict[str, Any]:
             return next(each for each in stage.frr.ask("show bfd peers") if each["peer"] == address)
 
-        found = eventually(seen, lambda peer: peer["remote-transmit-interval"] == 90)
+        found = wait_until(seen, lambda peer: peer["remote-transmit-interval"] == 90)
         assert (found["remote-receive-interval"], found["remote-detect-multiplier"]) == (80, 7)
         assert found["remote-echo-receive-interval"] == 0, "the router must send no echo packets"
-        eventually(
+        wait_until(
             lambda: stage.events("BFDProfile", "full", "metallb-system"),
             lambda events: "notSupported" in [reason for reason, _ in events],
         )
@@ -222,7 +223,7 @@ def test_a_stopped_speaker_drains_then_withdraws_then_ends_the_session(stage: St
     host = stage.lan.nodes[NODE]
     tcpdump = stage.processes.start("tcpdump-goodbye", [*command, "tcp", "port", "179"], namespace=host.netns)
     tcpdump.expected = True
-    eventually(lambda: "listening" in tcpdump.tail())
+    wait_until(lambda: "listening" in tcpdump.tail())
     speaker = stage.processes.all[f"speaker-{NODE}"]
     speaker.expected = True
     speaker.send(signal.SIGTERM)
@@ -254,7 +255,7 @@ def test_a_speaker_that_is_restarted_keeps_its_routes_with_graceful_restart(stag
     speaker.send(signal.SIGTERM)
     speaker.popen.wait(15)
     stage.start_speaker(NODE)
-    eventually(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
+    wait_until(partial(said, stage, NODE, "state"), lambda found: found == ["Established"] * 2)
     time.sleep(1.0)  # nothing may follow
     assert log.events(WEB) == []
     log.stop()
