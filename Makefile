@@ -1,5 +1,8 @@
 .DEFAULT_GOAL := help
 PY := .venv/bin/python
+# The programs of bench/ that need no arguments.
+BENCH := failover returning_node connection_events balance routed_failover api_server_vip migration controller \
+	speaker_cost detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
 .PHONY: help setup demo test quick test-system test-all test-long test-cluster lint bench release generate hashes clean
@@ -42,8 +45,8 @@ lint:  ## ruff, mypy --strict, import contracts, plain English
 	lint-imports
 	$(PY) hack/prose.py
 
-bench: setup  ## measurements, printed side by side with the peers that are installed
-	@for b in bench/*.py; do case $$b in */__init__.py) ;; *) $(PY) $$b $(ARGS) || exit 1;; esac; done
+bench: setup  ## measurements, side by side with the peers; takes hours, and BENCH="bgp detection" selects some
+	@for name in $(BENCH); do echo "== $$name"; $(PY) bench/$$name.py $(ARGS) || exit 1; done
 
 generate:  ## write the chart's schema and the reference in docs/configuration.md
 	@hack/setup.sh test

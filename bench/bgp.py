@@ -348,7 +348,9 @@ def one_crash_after_another(
         began = time.time()
         for process in processes:
             process.send_signal(signal.SIGSTOP)
-        took.append(wait_until(partial(monitor.lost, SERVED, began)))
+        lost = wait_until(partial(monitor.lost, SERVED, began))
+        assert lost is not None
+        took.append(lost)
         missed.append(reports.down(node, began))
         for process in processes:
             process.send_signal(signal.SIGCONT)

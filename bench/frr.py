@@ -29,7 +29,8 @@ from bgp_lite.prefix import Prefix
 from speaker.controlplane.bgp.frr.backend import FrrBackend
 from speaker.controlplane.bgp.frr.vty import Vty
 from tests.bgp_lite.rig import Bird, Rig, rig
-from tests.frr.rig import Speaker, apply, paths, peer, session, until
+from tests.frr.rig import Speaker, apply, paths, peer, session
+from tests.waiting import until
 
 PATIENCE = 600.0
 

@@ -1,6 +1,6 @@
 """Measures what one tenant can do to the others: he creates objects at the API server's size limits.
 
-    python bench/tenants.py [--minutes 10] [--nodes 2] [--rate 4] [--live 800] [--logs DIR]
+    python -m tests.long.tenants [--minutes 10] [--nodes 2] [--rate 4] [--live 800] [--logs DIR]
 
 Needs root, and runs a real kube-apiserver.  The tenant has the permissions of the ClusterRole `edit` in his
 namespace.  Meanwhile another tenant creates one Service after the other, and the client asks for their
@@ -28,8 +28,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import trio
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab import frames, netns, run_directory
 from lab.cluster import STATUS_PORT, Cluster, ClusterSettings

@@ -1,6 +1,6 @@
 """Makes faults on the lab, and checks that `crier` names the cause and a remedy that ends them.
 
-    python bench/faults.py [NAME ...] [--list] [--routed] [--healthy MINUTES] [--verbose]
+    python -m tests.long.faults [NAME ...] [--list] [--routed] [--healthy MINUTES] [--verbose]
 
 Needs root and kubectl.  Each fault is made in a running cluster.  Within 30 s, the first problem of `crier
 status` or the conclusion of `crier why` must be its cause, with the remedy.  The program carries the remedy
@@ -22,12 +22,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 import trio
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crier.ops.remedies import split_command
 from lab import run_directory

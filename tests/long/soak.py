@@ -1,6 +1,6 @@
 """Runs a cluster for a long time with random faults, and fails if a log contains an exception.
 
-    python bench/soak.py [--minutes 30] [--seed N] [--nodes 3] [--api embedded|kube] [--logs DIR]
+    python -m tests.long.soak [--minutes 30] [--seed N] [--nodes 3] [--api embedded|kube] [--logs DIR]
 
 Needs root.  The lab is that of `crier demo`, with 20 Services.  Three tasks cause faults at the same time.
 One runs random scenarios of the demo, one changes the label that excludes a node from load balancers, and one
@@ -24,8 +24,6 @@ from pathlib import Path
 from typing import Final
 
 import trio
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crier.kube.model.node import EXCLUDE_LABEL
 from lab import run_directory

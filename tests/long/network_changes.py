@@ -1,6 +1,6 @@
 """Changes the network of random nodes, and measures how soon one node on the LAN answers for each VIP again.
 
-    python bench/network_changes.py [--minutes 5] [--seed N] [--patience 1.0]
+    python -m tests.long.network_changes [--minutes 5] [--seed N] [--patience 1.0]
 
 Needs root.  The lab has three nodes with a network for Kubernetes and two LANs, on which a client asks for
 the VIPs by ARP and neighbour discovery.  Random changes of addresses, netmasks, routes, links, IPv6 settings
@@ -20,12 +20,9 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any, Final
 
 import trio
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from crier.cli._address_query import decode_owner
 from lab import netns, run_directory
