@@ -1,4 +1,4 @@
-"""Tests that the faults of `tests/long/faults.py` can be made and mended, without a LAN and without programs."""
+"""Tests that the faults of `lab.faults` can be made and mended, without a LAN and without programs."""
 
 from __future__ import annotations
 
