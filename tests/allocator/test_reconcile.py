@@ -119,6 +119,13 @@ def test_a_waiting_service_is_not_decided_again_while_its_write_is_under_way() -
     assert cluster.settle().ips("s") == ("192.0.2.0",)
 
 
+def test_a_service_that_is_deleted_during_its_write_blocks_no_address() -> None:
+    cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
+    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.delete("old").put(service("s"))
+    assert cluster.wait(RESERVED_FOR).ips("s") == ("192.0.2.0",)
+
+
 def test_prefer_is_at_rest_on_a_single_stack_service() -> None:
     """In this case MetalLB adds and removes a second address again and again."""
     cluster = simulate([BOTH], replace(service("default/s", "v4"), ip_family_policy="PreferDualStack"))

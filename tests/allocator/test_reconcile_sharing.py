@@ -323,3 +323,13 @@ def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:
     assert (cluster.ips("default/web"), cluster.ips("default/many")) == (("192.0.2.0",), ())
     (message,) = cluster.messages("AllocationFailed")
     assert f"at most {MAX_SHARED_PORTS} ports" in message
+
+
+@pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
+def test_if_both_change_into_a_conflict_the_first_holder_keeps_the_address(first: str, second: str) -> None:
+    cluster = simulate([PAIR], sharer(first, 80)).settle()
+    cluster.put(sharer(second, 443)).settle()
+    for name in (first, second):
+        cluster.change(name, ports=(ServicePort("TCP", 8080),))
+    cluster.settle()
+    assert (cluster.ips(first), cluster.ips(second)) == (("192.0.2.0",), ("192.0.2.1",))

@@ -17,7 +17,17 @@ from bgp_lite.errors import Cease, UsageError
 from bgp_lite.fsm import State
 from bgp_lite.messages import Keepalive, Notification, Open, RouteRefresh, Type, Update
 from bgp_lite.prefix import Family, parse_prefix
-from bgp_lite.session import OPEN_HOLD, RETRY_REJECTED, Changed, Close, Connect, Effect, Session
+from bgp_lite.session import (
+    BATCH,
+    FIRST_RETRY,
+    OPEN_HOLD,
+    RETRY_REJECTED,
+    Changed,
+    Close,
+    Connect,
+    Effect,
+    Session,
+)
 from bgp_lite.wire import Framer, decode, encode
 
 US = PeerConfig(
@@ -255,6 +265,21 @@ def test_retries_are_quick_at_first_and_bounded_later() -> None:
     assert sum(at < 60 for at in attempts) >= 12, "a router that reboots is met soon"
 
 
+def test_after_a_stable_session_the_retries_are_quick_again() -> None:
+    router = Router()
+    router.do(router.session.start(0))
+    for _ in range(20):
+        router.do(router.session.failed(router.now, "refused"))
+        router.wait(US.connect_time)
+    router.establish()
+    for _ in range(US.hold_time):
+        router.wait(1)
+        router.send(Keepalive())
+    router.do(router.session.lost(router.now))
+    router.wait(FIRST_RETRY)
+    assert router.session.state is State.CONNECT
+
+
 def test_after_a_rejection_the_next_attempt_is_later() -> None:
     router = Router()
     router.establish()
@@ -377,6 +402,22 @@ def test_route_refresh_sends_a_family_again() -> None:
     assert router.session.counters.updates_sent == 5
     router.send(RouteRefresh(25, 70))
     assert router.session.state is State.ESTABLISHED
+
+
+def test_a_refresh_during_a_long_update_has_all_routes_between_its_markers() -> None:
+    """The router deletes each route that is not between them (RFC 7313 §4)."""
+    router = Router()
+    router.establish()
+    routes = {parse_prefix(f"203.0.113.{number}"): Path((number,)) for number in range(2 * BATCH)}
+    router.session.rib.replace(routes)
+    assert router.session.next_octets(router.now)
+    router.received_messages.clear()
+    router.send(RouteRefresh(1, 1))
+    begins, *updates, ends = router.received_messages
+    assert (begins, ends) == (RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2))
+    assert {prefix for each in updates if isinstance(each, Update) for prefix in each.announced} == set(
+        routes
+    )
 
 
 def test_everything_is_sent_again_in_a_new_session() -> None:
