@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -107,19 +107,27 @@ class SharePlanner:
         """Return the nodes that have a share."""
         return {node for weights in {share.weights for share in self.shares.values()} for node, _ in weights}
 
-    def find_test_ports(self, versions: AbstractSet[bool]) -> dict[str, list[Port]]:
-        """Return for each node some ports to test it with.  `versions`: True for IPv6, False for IPv4."""
-        groups: dict[frozenset[str], list[Port]] = {}
+    def find_test_ports(
+        self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
+    ) -> dict[str, list[Port]]:
+        """Return for each node some ports to test it with.  `versions`: True for IPv6, False for IPv4.
+
+        A switch may let only the owner of a VIP send from it.  So a node is never tested with a VIP of its
+        own, and if possible only with those of this node, whose connections it would get.
+        """
+        groups: dict[tuple[frozenset[str], str | None], list[Port]] = {}
         for planned in self._known.values():
             for port, nodes in planned.tests:
                 if (":" in port.address) in versions:
-                    groups.setdefault(nodes, []).append(port)
-        found: dict[str, list[Port]] = {}
-        for nodes, ports in groups.items():
+                    groups.setdefault((nodes, owners.get(port.address)), []).append(port)
+        ours: dict[str, list[Port]] = {}
+        others: dict[str, list[Port]] = {}
+        for (nodes, owner), ports in groups.items():
+            found = ours if owner == self._node else others
             for node in nodes:
-                known = found.setdefault(node, [])
-                known += ports[: MAX_TEST_PORTS - len(known)]
-        return found
+                if node != owner and len(known := found.setdefault(node, [])) < MAX_TEST_PORTS:
+                    known += ports[: MAX_TEST_PORTS - len(known)]
+        return others | ours
 
     def find_places(self) -> dict[Place, int]:
         """Return the places with endpoints whose kube-proxy can be asked, and the port for this question."""

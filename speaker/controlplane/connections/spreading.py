@@ -16,6 +16,7 @@ from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.plan import Place, SharePlanner
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import L2Plan
+from speaker.ipc.messages import VipStatuses
 
 PLACE_INTERVAL: Final = 0.1
 """Seconds between two questions to the kube-proxies of other nodes, while an endpoint there is new."""
@@ -30,23 +31,31 @@ class Spreading:
         self._planner = SharePlanner(dataplane.hello.node)
         self._new = NewPlaces()
         self._planned: tuple[object, ...] = ()
+        self._tested: tuple[object, ...] = ()
+        self._statuses: VipStatuses | None = None
+        self._owners: dict[str, str | None] = {}
         self._places_due = Wakeup()
 
     def plan(self, plan: L2Plan, *, serves: bool) -> Shares:
         """Return the shares of all ports.  `serves`: this node may have some."""
         me = frozenset([self._dataplane.hello.node] if serves else [])
         versions = frozenset(":" in each.address for each in self._dataplane.own_addresses)
+        if self._statuses is not self._dataplane.vips:
+            self._statuses = self._dataplane.vips
+            self._owners = {status.address: status.owner for status in self._dataplane.vip_statuses}
         # A plan can name new ports to test and new places to wait for, and these can change the plan.
-        while (
-            inputs := (plan, self._paths.find_serving() | me, self._new.waiting, versions)
-        ) != self._planned:
-            self._planned, before = inputs, self._planner.find_nodes()
-            self._planner.plan(plan, inputs[1], self._new.waiting)
-            self._paths.set_ports(self._planner.find_test_ports(versions))
+        while True:
+            if self._tested != (tested := (self._planned, versions, self._owners)):
+                self._tested = tested
+                self._paths.set_ports(self._planner.find_test_ports(versions, self._owners))
+            able = self._paths.find_serving() | me
+            if self._planned == (plan, able, self._new.waiting):
+                return self._planner.shares
+            self._planned, before = (plan, able, self._new.waiting), self._planner.find_nodes()
+            self._planner.plan(plan, able, self._new.waiting)
             self._paths.prefer(map(node_id, before - self._planner.find_nodes()), trio.current_time())
             self._new.update(self._planner.find_places().keys(), trio.current_time())
             self._places_due.set()
-        return self._planner.shares
 
     def find_portions(self) -> dict[str, dict[str, float]]:
         """Return for each Service the part of its connections that each node gets."""

@@ -145,15 +145,31 @@ def test_udp_flows_must_leave_a_node_only_if_it_lacks_a_needed_endpoint():
 
 
 def test_a_node_is_tested_with_ports_that_it_would_serve_for_any_client():
-    def find(planned, has_ipv6=False):
+    def find(planned, has_ipv6=False, owner=None):
         planner = SharePlanner("a")
         planner.plan(planned, frozenset(), frozenset())
-        return planner.find_test_ports({has_ipv6})
+        return planner.find_test_ports({has_ipv6}, {IP: owner})
 
     assert find(make_plan(endpoint("b"), local=True)) == {"b": [HTTP]}
     assert find(make_plan(endpoint("b"))) == {name: [HTTP] for name in ALL}
     assert find(make_plan(endpoint("b"), has_source_ranges=True)) == {}
     assert find(make_plan(endpoint("b")), has_ipv6=True) == {}
+    assert find(make_plan(endpoint("b")), owner="b").keys() == {"a", "c"}, "a switch lets the owner send"
+
+
+def test_a_node_tests_with_its_own_vips_if_it_has_one():
+    services = [
+        replace(service(name, ip), ports=(ServicePort("TCP", 80),))
+        for name, ip in (("web", IP), ("dns", "10.20.30.2"))
+    ]
+    slices = [slice_of(name, endpoint("a")) for name in ("web", "dns")]
+    planner = SharePlanner("a")
+    planner.plan(
+        plan(view(services, slices, nodes(*ALL), configuration(ad_object())), "a", ServiceOptions()),
+        ALL,
+        frozenset(),
+    )
+    assert planner.find_test_ports({False}, {IP: "a", "10.20.30.2": "c"})["b"] == [HTTP]
 
 
 @pytest.mark.parametrize(

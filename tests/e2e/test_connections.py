@@ -1,0 +1,157 @@
+"""Keeps connections open through a whole cluster while addresses and routes move, and nodes fall silent."""
+
+from __future__ import annotations
+
+import re
+import socket
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from lab import netns, run_directory
+from lab.cluster import Cluster, ClusterSettings
+from lab.services import LabService, ServicePort
+from tests.e2e.lab import remove_cluster
+from tests.waiting import PATIENCE, eventually
+
+pytestmark = pytest.mark.system
+
+REQUEST = b"GET /hostname HTTP/1.1\r\nHost: x\r\n\r\n"
+
+
+class PatientCluster(Cluster):
+    """A busy machine must not make a node count as dead."""
+
+    def start_speaker(self, name, more=None):
+        return super().start_speaker(name, {"CRIER_CONNECTION_WAIT": "600", **(more or {})})
+
+
+class Client:
+    def __init__(self, cluster, vips, stack):
+        self.cluster, self.vips, self._stack = cluster, vips, stack
+        self.opened = {}
+
+    async def connect(self, count, nodes):
+        """Open at least so many connections to each VIP, until each of these nodes serves one."""
+        found = set()
+        async for attempt in eventually(OSError):
+            with attempt:
+                for vip in self.vips * count:
+                    sock = netns.inside(
+                        self.cluster.lan.client.netns, lambda vip=vip: socket.create_connection((vip, 80), 2)
+                    )
+                    self._stack.enter_context(sock).sendall(REQUEST)
+                    node = read_node(sock)
+                    self.opened[sock] = node
+                    found.add(node)
+                assert found >= set(nodes)
+
+    def send(self):
+        for sock in self.opened:
+            sock.settimeout(PATIENCE)
+            sock.sendall(REQUEST)
+
+    def receive(self):
+        assert {sock: read_node(sock) for sock in self.opened} == self.opened
+
+    def check(self):
+        self.send()
+        self.receive()
+
+    async def settle(self, *, without=""):
+        """Wait until all nodes ask each other, and one answers for all VIPs.  Return it."""
+        async for attempt in eventually():
+            with attempt:
+                owners = []
+                for name, host in self.cluster.lan.nodes.items():
+                    status = await self.cluster.status(name)
+                    assert status and status["joined"]  # noqa: PT018
+                    owners += [name for vip in status["vips"] if vip["answering"]]
+                    listed = netns.run("ip", "netns", "exec", host.netns, "nft", "list", "ruleset")
+                    assert all(other.mac in listed for other in self.cluster.lan.nodes.values())
+                    assert status["keeping"]["problem"] == ""
+                assert self.cluster.router or (len(set(owners)), len(owners)) == (1, len(self.vips))
+                assert without not in owners
+        return owners[0] if owners else ""
+
+
+def read_node(sock):
+    answer = b""
+    while not (found := re.search(rb"\r\n\r\n.*?(node-\d).*\n", answer)):
+        part = sock.recv(4096)
+        assert part, "the server has closed the connection"
+        answer += part
+    return found[1].decode()
+
+
+@asynccontextmanager
+async def open_client(families, **more):
+    service = LabService("web", families, (ServicePort("http", "TCP", 80, 8090),), "Local", "")
+    cluster = PatientCluster(run_directory.create(), ClusterSettings(3, (service,), **more))
+    try:
+        await cluster.start(lambda _: None)
+        with ExitStack() as stack:
+            yield Client(cluster, (await cluster.addresses())["web"], stack)
+    finally:
+        remove_cluster(cluster)
+
+
+async def update(client, **more):
+    for name in client.cluster.lan.nodes:
+        await client.cluster.stop_speaker(name)
+        client.check()
+        client.cluster.start_speaker(name, more)
+        await client.settle()
+        client.check()
+
+
+async def test_layer_2_connections_survive_moves_silences_and_changes_of_the_settings():
+    async with open_client(("IPv4", "IPv6")) as client:
+        cluster = client.cluster
+        first = await client.settle()
+        await client.connect(5, [first])
+        for vip in client.vips:
+            netns.run("ip", "netns", "exec", cluster.lan.client.netns, "ping", "-c1", "-w60", vip)
+
+        cluster.kubelet.drain(first, True)
+        second = await client.settle(without=first)
+        client.check()
+        await client.connect(5, [second])
+        cluster.kubelet.drain(first, False)
+
+        cluster.lan.cut(second, silent=True)
+        client.send()
+        async for attempt in eventually():
+            with attempt:
+                others = [await cluster.status(name) for name in cluster.lan.nodes if name != second]
+                assert any(vip["answering"] for status in others if status for vip in status["vips"])
+        cluster.lan.heal(second)
+        client.receive()
+
+        cluster.settings = replace(cluster.settings, balance=True)
+        await update(client)
+        await client.connect(5, cluster.lan.nodes)
+        cluster.settings = replace(cluster.settings, balance=False)
+        await update(client, CRIER_KEEP_CONNECTIONS="false")
+
+
+async def test_routed_connections_survive_when_a_node_withdraws_and_joins():
+    async with open_client(("IPv4",), router="frr") as client:
+        cluster, nodes = client.cluster, list(client.cluster.lan.nodes)
+
+        async def wait_for_next_hops(count):
+            async for attempt in eventually():
+                with attempt:
+                    assert [len(hops) for hops in cluster.router.fib().values()] == [count]
+
+        await wait_for_next_hops(3)
+        await client.settle()
+        await client.connect(20, nodes)
+        await cluster.stop_speaker(nodes[0])
+        await wait_for_next_hops(2)
+        client.check()
+        await client.connect(20, nodes[1:])
+        cluster.start_speaker(nodes[0])
+        await wait_for_next_hops(3)
+        client.check()
