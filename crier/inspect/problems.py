@@ -274,12 +274,12 @@ def find_unkept(cluster: ClusterState, among: Container[str] | None = None) -> l
 
 
 def find_unbalanced(cluster: ClusterState) -> dict[str, str]:
-    """Return the nodes that take no part in layer 2 balancing, and why.  There are none if it is off."""
+    """Return the nodes that do not balance with all others, and why.  There are none if it is off."""
     states = {node: document.balancing for node, document in cluster.documents.items()}
     if not any(state.enabled for state in states.values()):
         return {}
     return {
-        node: f"gets connections only for its own addresses: {why}"
+        node: f"does not balance with all nodes: {why}"
         for node, state in states.items()
         if (why := state.problem if state.enabled else "its speaker runs without --balance")
     }

@@ -26,8 +26,6 @@ TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
 """Number of missing answers in a row after which kube-proxy counts as broken.  Its rules work without it."""
 MAX_ANSWER: Final = 4096
-_NEVER: Final = "0001-01-01"
-"""The date in `lastUpdated` before the first update: Go's zero time."""
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
@@ -88,8 +86,6 @@ class KubeProxyWatch:
         self.status = KubeProxyStatus()
         self.works: bool | None = None
         """False after `MAX_FAILURES` questions without a good answer; None before the first result."""
-        self.has_rules = True
-        """False before kube-proxy has written its first rules.  It says that it is healthy all the same."""
         self._failures = 0
 
     async def run(self, balances: bool = False) -> None:
@@ -103,7 +99,6 @@ class KubeProxyWatch:
         reply = await ask(*HEALTH, "/healthz")
         if reply.state == "absent":
             reply = await ask("::1", HEALTH[1], "/healthz")  # K3s with IPv6
-        self.has_rules = _NEVER not in reply.text.partition(",")[0]
         self._failures = 0 if reply.state == "works" else self._failures + 1
         if self._failures in (0, MAX_FAILURES):
             self.works = not self._failures

@@ -268,9 +268,7 @@ class Keeper:
 
     async def _commit(self, table: Table) -> None:
         if self._kube_proxy.works is not None:
-            self._serves = (
-                self._kube_proxy.works and self._kube_proxy.has_rules and self.spreading is not None
-            )
+            self._serves = self._kube_proxy.works and self.spreading is not None
         if self._members is not None:
             self._wanted.update_nodes(serves=self._serves)
         now, rules, links = trio.current_time(), self._describe(), self.links
