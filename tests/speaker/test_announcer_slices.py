@@ -63,7 +63,7 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
     own = plan("b", "a", count=MANY // 2).vips
     apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
     drain(announcer, 1.0)
-    assert len(announcer.list_owned()) == len(own)
+    assert sum(map(announcer.owns, announcer.addresses())) == len(own)
     assert sum(isinstance(e, StartAnswering) for e in announcer.update_members(set(), 2.0)) == SLICE
 
 
