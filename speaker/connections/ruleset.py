@@ -251,6 +251,7 @@ class _Chains:
         follows = address_to(self._name("fragments"), packet.fragment)
         yield packet.later_fragment, follows, self._leave_with(Signal.TAKE)
         yield packet.later_fragment, accept()
+        yield packet.first_fragment, self._forget_node("fragments", packet.fragment)
         for begins in BEGINNINGS:
             yield begins, self._to("first")
         yield from self._count("packets", self._is_in("mine"))
@@ -420,11 +421,8 @@ class _Chains:
     def _send(self) -> Iterator[Rule]:
         """Later fragments have no ports, and follow the first.  If `fragments` is full, all stay here."""
         packet = self._packet
-        replace = (
-            self._forget_node("fragments", packet.fragment),
-            self._keep_node("fragments", packet.fragment, _MOMENT),
-        )
-        yield packet.first_fragment, *replace, self._leave_with(Signal.TAKE)
+        remember = self._keep_node("fragments", packet.fragment, _MOMENT)
+        yield packet.first_fragment, remember, self._leave_with(Signal.TAKE)
         yield packet.first_fragment, count("fragments-full"), self._to("take")
         yield (self._leave_with(),)
 

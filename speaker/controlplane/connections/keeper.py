@@ -95,13 +95,7 @@ class Keeper:
     def update(self) -> None:
         """Apply the newest reports of the data plane."""
         state = self._dataplane
-        links = tuple(link for link in state.links if not conntrack.comes_first(link.is_bridge))
-        if links != self.links:
-            self.links = links
-            self.paths.set_links(links)
-            self._renew_at = -math.inf
-        if links and state.hello.membership and not self._has_begun:
-            self._begin()
+        self._update_links()
         if state.knows_members and state.members is not None and state.members is not self._members:
             if self._members is None:
                 self._ready_at = min(self._ready_at, trio.current_time() + PATH_TIME)
@@ -109,6 +103,16 @@ class Keeper:
             self.paths.set_members(state.members.members, state.members.macs, trio.current_time())
         self._write_due.set()
         self._test_due.set()
+
+    def _update_links(self) -> None:
+        links = tuple(link for link in self._dataplane.links if not conntrack.comes_first(link.is_bridge))
+        if links != self.links:
+            self.links = links
+            self.paths.set_links(links)
+            self._renew_at = -math.inf
+            self._test_due.set()
+        if links and self._dataplane.hello.membership and not self._has_begun:
+            self._begin()
 
     def _begin(self) -> None:
         """Go on with the rules of an earlier speaker, or let the data plane wait for new ones."""
@@ -210,6 +214,7 @@ class Keeper:
     async def _write(self, table: Table) -> bool:
         """Write what has changed.  Return False if the rules are turned off, and gone."""
         now, keeps = trio.current_time(), self._settings.keep_connections
+        self._update_links()  # a network plugin may have turned the filter of bridges on
         try:
             if not keeps and now >= self._needed_until and not table.read("needed"):
                 await trio.to_thread.run_sync(table.delete)

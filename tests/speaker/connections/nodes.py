@@ -175,11 +175,15 @@ class Cluster:
 
         def send(size=10):
             sock.sendto(bytes(size), (vip, PORT))
-            receiver = wait_for_one(self._receivers)
-            assert len(receiver.recv(65535)) == size
-            return self._receivers[receiver]
+            return self.receive(size)
 
         return send
+
+    def receive(self, size):
+        """Return the node that gets the next datagram."""
+        receiver = wait_for_one(self._receivers)
+        assert len(receiver.recv(65535)) == size
+        return self._receivers[receiver]
 
     @contextmanager
     def silence(self, name):

@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import closing
 
 import pytest
+from scapy.layers.inet import IP, UDP, fragment
 
 from lab import netns
 from speaker.connections import nftables, ruleset
@@ -229,3 +230,15 @@ def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip)
         with attempt:
             assert cluster["c"].station.run("ss", "-Htn", "state", "syn-recv", "dst", own[0].address) == ""
             assert cluster["c"].count("opening") == 0
+
+
+def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(cluster):
+    """Each connected socket counts by itself, so a busy client uses the same number for several flows."""
+    with cluster.watch() as wire:
+        for port, name in enumerate("babcaa", 3000):
+            share(cluster, {name: 1})
+            for part in fragment(
+                IP(src="10.77.0.1", dst=VIPS[0], id=7) / UDP(sport=port, dport=PORT) / bytes(3000)
+            ):
+                wire.send(part)
+            assert cluster.receive(3000) == name
