@@ -1,10 +1,10 @@
-"""Tests `speaker.dataplane.l2.counters`."""
+"""Tests `speaker.frame_counters`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from speaker.dataplane.l2.counters import count_received
+from speaker.frame_counters import count_received
 
 TABLE = """\
 Inter-|   Receive                                                |  Transmit

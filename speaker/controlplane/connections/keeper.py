@@ -27,6 +27,7 @@ from speaker.controlplane.connections.spreading import Spreading
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2_plan import L2Plan
+from speaker.frame_counters import count_received
 from speaker.ipc.messages import ConnectionRules, LanLink, Members
 from speaker.settings import Settings
 
@@ -194,7 +195,8 @@ class Keeper:
             await self._test_due.wait(self.paths.next_deadline() if self._can_test else math.inf)
             self._read_answers(table, probes)  # late ones
             version = self.paths.version
-            tests = self.paths.tick(trio.current_time()) if self._can_test else []
+            frames = {link.index: count_received({link.name}) for link in self.paths.find_doubted()}
+            tests = self.paths.tick(trio.current_time(), frames) if self._can_test else []
             for test in tests:
                 probes.send(test, self._dataplane.own_addresses)
             if self.paths.version != version:

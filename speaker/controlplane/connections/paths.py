@@ -63,6 +63,8 @@ class _Path:
     mac: bytes = b""
     """b"" before the first answer, and after the node's death."""
     silent_since: float | None = None
+    frames: int = 0
+    """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
     serves: bool = False
     turn: int = 0
     """Chooses the port for the SYN.  It grows with each miss, so that one broken Service takes no share."""
@@ -147,7 +149,7 @@ class Paths:
                 accepted.append(test)
             elif path.silent_since is None or sent_at >= path.silent_since:
                 if not path.answers:
-                    path.mac, path.silent_since = test.mac, None
+                    path.mac, path.silent_since, path.frames = test.mac, None, 0
                     self.version += 1
                 path.frame = _Trial(self._later(now, INTERVAL), sent_at=sent_at)
         return accepted
@@ -177,8 +179,11 @@ class Paths:
         is_tested = path.answers and member is not None and member.balances and node in self._ports
         return frame, path.syn.due if is_tested else math.inf
 
-    def tick(self, now: float) -> list[Probe]:
-        """Decide which paths are silent or dead, and return the tests that are due."""
+    def tick(self, now: float, frames: Mapping[int, int]) -> list[Probe]:
+        """Decide which paths are silent or dead, and return the tests that are due.
+
+        `frames`: for the interfaces in `find_doubted`, the number of frames that each has received.
+        """
         self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _LATE}
         tests: list[Probe] = []
         for (index, node), path in tuple(self._paths.items()):
@@ -186,6 +191,10 @@ class Paths:
                 break
             frame, syn = self._find_due(node, path)
             if now >= frame:
+                if path.silent_since is not None and (received := frames.get(index)):
+                    if received == path.frames:  # this node may be the one that is cut off, or the switch is
+                        path.silent_since = now
+                    path.frames = path.frames or received
                 tests += self._test_path(index, node, path, now)
             if now >= syn and path.answers:
                 tests.append(self._test_service(index, self._ports[node], path, now))
@@ -228,6 +237,12 @@ class Paths:
         return test
 
     # ---------------------------------------------------------------------------------------------- results
+
+    def find_doubted(self) -> set[LanLink]:
+        """Return the interfaces with a silent path."""
+        return {
+            self._links[index] for (index, _), path in self._paths.items() if path.silent_since is not None
+        }
 
     def find_unreached(self) -> list[str]:
         """Return the nodes that have the rules and run, but to which there is no path."""

@@ -18,7 +18,6 @@ from bgp_lite.addresses import source_address
 from crier.ops import fairness, logs
 from crier.ops.wakeup import Wakeup
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
-from speaker.dataplane.l2.counters import count_received
 from speaker.dataplane.l2.ethernet import BROADCAST, MAX_FRAME
 from speaker.dataplane.l2.layer2 import (
     CloseLink,
@@ -45,6 +44,7 @@ from speaker.dataplane.l2.respond import (
 from speaker.dataplane.l2.routes import read_routes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
 from speaker.dataplane.l2.subnets import Subnets, find_lost, parse_subnets
+from speaker.frame_counters import count_received
 from speaker.ipc.messages import Vip
 
 log = logs.get(__name__)

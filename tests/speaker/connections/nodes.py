@@ -71,7 +71,7 @@ class Node:
             ]
 
         paths.set_members(members(()), macs, 0.0)
-        paths.answered([test.number for test in paths.tick(0.0)], 0.0)
+        paths.answered([test.number for test in paths.tick(0.0, {})], 0.0)
         paths.set_members(members(silent), macs, 1.0)
         self.write(paths.list_elements(serves=self.name in ready))
 

@@ -31,6 +31,8 @@ class Lan:
     links: tuple[LanLink, ...] = (ETH0,)
     balances: bool = False
     now: float = 0.0
+    frames: int = 1
+    hears_lan: bool = True
 
     def __post_init__(self):
         self.paths = Paths("a", WAIT, random.Random(1))
@@ -60,7 +62,8 @@ class Lan:
         end = self.now + seconds
         while (due := max(self.now, self.paths.next_deadline())) <= end:
             self.now, before = due, (self.paths.version, self.elements())
-            tests = self.paths.tick(due)
+            tests = self.paths.tick(due, {link.index: self.frames for link in self.paths.find_doubted()})
+            self.frames += self.hears_lan
             self.sent += tests
             heard = (
                 t
@@ -177,6 +180,21 @@ def test_a_pause_of_this_process_declares_no_node_dead():
     assert lan.among("answers") == "bc"
 
 
+def test_a_node_that_hears_nothing_declares_no_node_dead():
+    """It answers for all VIPs when it is back, for a moment, and must not reset their connections."""
+    lan = Lan()
+    lan.run(1.0)
+    lan.answering, lan.hears_lan = set(), False
+    lan.gossip(unreachable="bc")
+    lan.run(600.0)
+    lan.heal("c")
+    lan.hears_lan = True
+    lan.run(WAIT - 3 * RETRY)
+    assert lan.order() == ["c", "b"]
+    lan.run(5 * RETRY)
+    assert lan.order() == ["c"]
+
+
 def test_a_path_that_fails_is_noticed_although_gossip_uses_another_network():
     lan = Lan(balances=True)
     lan.run(1.0)
@@ -234,7 +252,7 @@ def test_a_silent_node_gets_no_new_connections_and_one_without_a_speaker_does():
 
 def test_in_a_large_cluster_tests_and_searches_stay_bounded():
     lan = Lan([f"n{number}" for number in range(1000)])
-    assert len(lan.paths.tick(0.0)) == MAX_TESTS
+    assert len(lan.paths.tick(0.0, {})) == MAX_TESTS
     lan.run(1.0)
     lan.sent.clear()
     lan.run(200.0)
