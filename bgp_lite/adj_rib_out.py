@@ -111,6 +111,8 @@ class AdjRibOut:
 
     wanted: dict[Prefix, Path] = field(default_factory=dict)
     sent: dict[Prefix, Path] = field(default_factory=dict)
+    is_complete: bool = field(default=True, kw_only=True)
+    """While False, no end-of-RIB is sent.  A peer with graceful restart then keeps the earlier routes."""
     _changed: dict[Prefix, None] = field(default_factory=dict)
     _changes: int = 0
     """Counts the changes to `wanted`.  If it grows while `messages` is producing UPDATEs, `messages`
@@ -213,14 +215,14 @@ class AdjRibOut:
 
     @property
     def pending(self) -> bool:
-        return bool(self._changed or self._end_of_rib_due or self._end_of_refresh_due)
+        return bool(self._changed or (self._end_of_rib_due and self.is_complete) or self._end_of_refresh_due)
 
     def messages(self, encoding: SessionEncoding) -> Iterator[bytes]:
         """Yield the UPDATEs for all changes: withdrawals, announcements, then end-of-RIB if it is due.
 
         Changes that are made after the start of the generator are left for the next call.
         """
-        changed, self._changed = self._changed, {}
+        changed, self._changed, is_complete = self._changed, {}, self.is_complete
         done: list[list[Prefix]] = []
         finished = False
         try:
@@ -234,7 +236,7 @@ class AdjRibOut:
                     for prefix in batch:
                         changed.pop(prefix, None)
                 self._changed = {**changed, **self._changed}
-        for family in sorted(self._end_of_rib_due):
+        for family in sorted(self._end_of_rib_due) if is_complete else ():
             self._end_of_rib_due.discard(family)
             if family in encoding.families:
                 yield encode(Update(end_of_rib=family))

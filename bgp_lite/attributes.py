@@ -7,8 +7,10 @@ import struct
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum
+from ipaddress import ip_address
 from typing import Final
 
+from bgp_lite.arguments import AddressLike, Field, default
 from bgp_lite.errors import UsageError
 from bgp_lite.messages import AS_TRANS, RawAttribute
 
@@ -65,38 +67,42 @@ class Path:
     Raises UsageError for an invalid value.
     """
 
-    communities: tuple[int, ...] = ()
-    """Communities (RFC 1997), sorted, each one once.  `parse_community` reads texts."""
-    large_communities: tuple[LargeCommunity, ...] = ()
+    communities: Field[Iterable[int | LargeCommunity], tuple[int, ...]] = default(())
+    """Communities (RFC 1997), sorted, each one once.  `parse_community` reads texts.  Large communities may
+    be given here, too."""
+    large_communities: Field[Iterable[int | LargeCommunity], tuple[LargeCommunity, ...]] = default(())
     """Large communities (RFC 8092), sorted, each one once.  `parse_community` reads texts."""
     local_pref: int | None = None
     """LOCAL_PREF, 0..4294967295.  Only iBGP peers get it.  If None, `DEFAULT_LOCAL_PREF` is sent."""
-    next_hop: bytes | None = None
-    """Next hop of 4 or 16 octets, or of 32 (a global and a link-local address, RFC 2545).  If None, the next
+    next_hop: Field[AddressLike | bytes | None, bytes | None] = default(None)
+    """Next hop: an address, or 32 octets (a global and a link-local address, RFC 2545).  If None, the next
     hop is this end's address in each session."""
     prepend: int = 0
     """Number of times that this end's AS number is in AS_PATH in addition, 0..`MAX_PREPEND`.  Routers prefer
     shorter paths.  iBGP peers get no AS_PATH."""
 
     def __post_init__(self) -> None:
+        given: set[object] = set()
         for name, is_valid, example in (
-            ("communities", _is_u32, "parse_community('64500:100')"),
+            ("communities", lambda value: _is_u32(value) or _is_large(value), "parse_community('64500:100')"),
             ("large_communities", _is_large, "parse_community('large:64500:1:2')"),
         ):
             values = getattr(self, name)
             if not isinstance(values, Iterable) or not all(map(is_valid, values := tuple(values))):
                 raise UsageError(f"{name}: {values!r} must be a tuple of values such as {example}")
-            object.__setattr__(self, name, tuple(sorted(set(values))))
+            given.update(values)
+        object.__setattr__(self, "communities", tuple(sorted(c for c in given if isinstance(c, int))))
+        object.__setattr__(self, "large_communities", tuple(sorted(c for c in given if isinstance(c, tuple))))
         if self.local_pref is not None and not _is_u32(self.local_pref):
             raise UsageError(f"local_pref: {self.local_pref!r} is not a number in 0..{_MAX_32}")
         if not isinstance(self.prepend, int) or not 0 <= self.prepend <= MAX_PREPEND:
             raise UsageError(f"prepend: {self.prepend!r} is not a number in 0..{MAX_PREPEND}")
         if self.next_hop is not None:
-            check_next_hop("next_hop", self.next_hop)
+            object.__setattr__(self, "next_hop", check_next_hop("next_hop", self.next_hop))
 
-    def with_communities(self, *more: int) -> Path:
+    def with_communities(self, *more: int | LargeCommunity) -> Path:
         """Return a copy that also has these communities."""
-        return replace(self, communities=tuple(sorted({*self.communities, *more})))
+        return replace(self, communities=(*self.communities, *more))
 
 
 def _is_u32(value: object) -> bool:
@@ -107,14 +113,16 @@ def _is_large(value: object) -> bool:
     return isinstance(value, tuple) and len(value) == 3 and all(map(_is_u32, value))
 
 
-def check_next_hop(name: str, next_hop: object) -> None:
-    """Raise UsageError if a value is no next hop.  `name`: the setting that has it."""
+def check_next_hop(name: str, next_hop: object) -> bytes:
+    """Return the octets of a next hop, or raise UsageError.  `name`: the setting that has it."""
     if not isinstance(next_hop, bytes):
-        raise UsageError(
-            f"{name}: {next_hop!r} must be octets, such as ipaddress.ip_address('192.0.2.1').packed"
-        )
+        try:
+            return ip_address(str(next_hop)).packed
+        except ValueError:
+            raise UsageError(f"{name}: {next_hop!r} is not an IP address") from None
     if len(next_hop) not in (4, 16, 32):
         raise UsageError(f"{name}: {next_hop!r} must have 4, 16 or 32 octets")
+    return next_hop
 
 
 def fits_into_message(path: Path) -> bool:

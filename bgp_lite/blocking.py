@@ -14,7 +14,7 @@ from bgp_lite.driver import Driver
 from bgp_lite.errors import Cease
 from bgp_lite.fsm import State
 from bgp_lite.opening import open_session
-from bgp_lite.prefix import Prefix
+from bgp_lite.prefix import PrefixLike
 from bgp_lite.session import Changed
 
 
@@ -49,11 +49,11 @@ class BlockingDriver:
         """The reason why the last connection ended.  Empty while the session is up."""
         return self._driver.session.last_error
 
-    def announce(self, prefix: Prefix | str, path: Path = Path()) -> None:  # noqa: B008 - it is immutable
+    def announce(self, prefix: PrefixLike, path: Path = Path()) -> None:  # noqa: B008 - it is immutable
         """See `Driver.announce`."""
         self._portal.call(self._driver.announce, prefix, path)
 
-    def withdraw(self, prefix: Prefix | str) -> None:
+    def withdraw(self, prefix: PrefixLike) -> None:
         """See `Driver.withdraw`."""
         self._portal.call(self._driver.withdraw, prefix)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
+from bgp_lite.arguments import AddressLike, Field, default, store_as_text
 from bgp_lite.attributes import check_next_hop
 from bgp_lite.errors import UsageError
 from bgp_lite.prefix import Family
@@ -36,7 +37,7 @@ _TYPES: Final[Mapping[str, tuple[tuple[type, ...], str]]] = {
     "keepalive_time": ((int, float), "a number"),
     "connect_time": ((int, float), "a number"),
     "families": ((Iterable,), "a set of Family"),
-    "next_hops": ((Mapping,), "a mapping from Family to octets"),
+    "next_hops": ((Mapping,), "a mapping from Family to addresses"),
     "password": ((bytes,), "octets, such as text.encode()"),
     "multihop": ((int,), _SWITCH),
     "ttl_security": ((int,), _SWITCH),
@@ -54,7 +55,7 @@ _OPTIONAL: Final = frozenset({"interface", "source", "device", "keepalive_time",
 class PeerConfig:
     """The settings of one BGP session.  Raises UsageError if a setting is invalid."""
 
-    peer: str = ""
+    peer: Field[AddressLike, str] = default("")
     """IP address of the peer.  A link-local address also needs `device`.  Empty if `interface` is set."""
     interface: str | None = None
     """Interface of an unnumbered peer.  The peer is the router that sends router advertisements there
@@ -62,10 +63,10 @@ class PeerConfig:
     local_as: int
     peer_as: PeerAs
     """AS number that the peer must have.  "internal" means the local AS number, "external" any other one."""
-    router_id: str
+    router_id: Field[AddressLike, str] = default(field())
     """BGP identifier of this end, written as an IPv4 address.  0.0.0.0 is invalid (RFC 6286)."""
     port: int = 179
-    source: str | None = None
+    source: Field[AddressLike | None, str | None] = default(None)
     """Local address of the connection.  If None, the kernel chooses it."""
     device: str | None = None
     """Interface or VRF device to which the socket is bound."""
@@ -77,8 +78,10 @@ class PeerConfig:
     connect_time: float = 30.0
     """Longest pause between two attempts to connect, 1..65535 seconds.  The first pauses are shorter."""
     families: frozenset[Family] = frozenset(Family)
-    next_hops: Mapping[Family, bytes] = field(default_factory=dict)
-    """Next hop for each family, 4, 16 or 32 octets.  By default, addresses of the session's interface."""
+    next_hops: Field[Mapping[Family, AddressLike | bytes], Mapping[Family, bytes]] = default(
+        field(default_factory=dict)
+    )
+    """Next hop for each family, like `Path.next_hop`.  By default, addresses of the session's interface."""
     password: bytes | None = field(default=None, repr=False)
     """Key for TCP MD5 signatures (RFC 2385), 1..80 octets."""
     multihop: bool = False
@@ -96,14 +99,15 @@ class PeerConfig:
     """Host name that the router can show to its operator.  Empty if none is sent."""
 
     def __post_init__(self) -> None:
+        store_as_text(self, "peer", "source", "router_id")
         _refuse([check for name in _TYPES for check in self._check_type(name)])
         try:
             object.__setattr__(self, "families", frozenset(map(Family, self.families)))
             object.__setattr__(self, "next_hops", {Family(key): hop for key, hop in self.next_hops.items()})
         except ValueError as problem:
             raise UsageError(f"families, next_hops: {problem}; use Family.IPV4 and Family.IPV6") from None
-        for family, hop in self.next_hops.items():
-            check_next_hop(f"next_hops: {family.name}", hop)
+        hops = {key: check_next_hop(f"next_hops: {key.name}", hop) for key, hop in self.next_hops.items()}
+        object.__setattr__(self, "next_hops", hops)
         _refuse([*self._check_addresses(), *self._check_ranges(), *self._check_options()])
 
     def _check_type(self, name: str) -> Iterator[Check]:

@@ -26,7 +26,7 @@ from bgp_lite.diagnosis import connect_failed
 from bgp_lite.errors import Cease, Timeout, UsageError, check_callback, check_seconds, check_stop
 from bgp_lite.fsm import State
 from bgp_lite.messages import Open
-from bgp_lite.prefix import Family, Prefix, parse_prefix
+from bgp_lite.prefix import Family, PrefixLike, parse_prefix
 from bgp_lite.router_finder import RouterFinder
 from bgp_lite.session import Adopt, Changed, Close, Connect, Effect, Flush, Session
 from bgp_lite.wire import Framer
@@ -86,19 +86,24 @@ class Driver:
         self._bfd_guard: Guard | None = None
         """Listens for the router's BFD packets while the router refuses connections."""
 
-    def announce(self, prefix: Prefix | str, path: Path = Path()) -> None:  # noqa: B008 - it is immutable
+    def announce(self, prefix: PrefixLike, path: Path = Path()) -> None:  # noqa: B008 - it is immutable
         """Announce a route, or change its path.  Raises UsageError for an invalid route."""
-        self.session.rib.announce(parse_prefix(prefix) if isinstance(prefix, str) else prefix, path)
+        self.session.rib.announce(parse_prefix(prefix), path)
         self.send_changes()
 
-    def withdraw(self, prefix: Prefix | str) -> None:
+    def withdraw(self, prefix: PrefixLike) -> None:
         """Withdraw a route.  Do nothing if it was not announced.  Raises UsageError for an invalid prefix."""
-        self.session.rib.withdraw(parse_prefix(prefix) if isinstance(prefix, str) else prefix)
+        self.session.rib.withdraw(parse_prefix(prefix))
         self.send_changes()
 
     def send_changes(self) -> None:
         """Send the changes that were made in `session.rib`."""
         self._flush.set()
+
+    def complete(self) -> None:
+        """Send the changes, and let a router with graceful restart remove the routes of an earlier start."""
+        self.session.rib.is_complete = True
+        self.send_changes()
 
     async def wait_sent(self, timeout: float = 30.0) -> None:
         """Wait until all changes of the routes were sent to the router.
@@ -106,7 +111,7 @@ class Driver:
         Raises Timeout if this takes longer than `timeout` seconds.  The session goes on trying even then.
         """
         check_seconds("timeout", timeout)
-        self.send_changes()
+        self.complete()
         with anyio.move_on_after(timeout):
             while not self._is_settled or self.session.withheld():
                 await self._progress.wait()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 import shlex
@@ -12,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
-from urllib.parse import urlsplit
+from urllib.parse import unquote_to_bytes, urlsplit
 
 import anyio
 from anyio.abc import ByteStream, Process
@@ -31,6 +32,7 @@ REFUSALS: Final = (401, 403)
 k3s and RKE2 answer so."""
 _MAX_STATUS_LINE: Final = 4096
 
+_CREDENTIALS: Final = re.compile(r"(?<=://)(?:[^\s/:]*:(?!\d+/).*|[^\s/]*)@")
 _VARIABLE: Final = re.compile(r"\$[A-Za-z_{(]\w*|`")
 _SYNTAX: Final = re.compile(
     r"""'[^']*' | \\. | "(?P<quoted>(?:\\.|[^"\\])*)"
@@ -59,7 +61,7 @@ class TcpCheck:
 
 @dataclass(frozen=True, slots=True)
 class HttpCheck:
-    """Succeeds if the server answers with a status below 400, or requires credentials.
+    """Succeeds if the server answers with a status below 400, or requires credentials and gets none.
 
     The certificate is not verified, because the check only asks a server on this machine whether it works.
     """
@@ -68,6 +70,16 @@ class HttpCheck:
     port: int
     path: str
     tls: bool
+    credentials: bytes = field(default=b"", repr=False)
+    """`user:password` for basic authentication (RFC 7617)."""
+
+    def _request(self) -> bytes:
+        host = f"[{self.host}]" if ":" in self.host else self.host.encode("idna").decode()
+        port = "" if self.port == (443 if self.tls else 80) else f":{self.port}"
+        lines = [f"GET {self.path} HTTP/1.1", f"Host: {host}{port}", "User-Agent: crier", "Connection: close"]
+        if self.credentials:
+            lines.append(f"Authorization: Basic {base64.b64encode(self.credentials).decode()}")
+        return "\r\n".join((*lines, "", "")).encode()
 
     async def run(self) -> str:
         """Return "" if the check succeeds, otherwise the reason.  Raises OSError without a connection."""
@@ -76,18 +88,15 @@ class HttpCheck:
             if self.tls:
                 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
                 context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+                name = self.host.rstrip(".")  # RFC 6066 §3; `ssl` sends no name for an IP address
                 stream = await TLSStream.wrap(
-                    stream, server_side=False, ssl_context=context, standard_compatible=False
+                    stream, server_side=False, hostname=name, ssl_context=context, standard_compatible=False
                 )
-            host = f"[{self.host}]" if ":" in self.host else self.host
-            request = (
-                f"GET {self.path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: crier\r\nConnection: close\r\n\r\n"
-            )
-            await stream.send(request.encode())
+            await stream.send(self._request())
             answer = b""
             while b"\n" not in answer and len(answer) < _MAX_STATUS_LINE:
                 answer += await stream.receive(_MAX_STATUS_LINE)
-            return _judge(answer.partition(b"\n")[0])
+            return _judge(answer.partition(b"\n")[0], () if self.credentials else REFUSALS)
         except anyio.EndOfStream:
             return "the server closed the connection without an answer"
         except (anyio.BrokenResourceError, ssl.SSLError) as problem:
@@ -96,12 +105,12 @@ class HttpCheck:
             await anyio.aclose_forcefully(stream)
 
 
-def _judge(line: bytes) -> str:
+def _judge(line: bytes, tolerated: tuple[int, ...]) -> str:
     parts = line.decode("ascii", "replace").split(maxsplit=2)
     if len(parts) < 2 or not parts[0].startswith("HTTP/") or not parts[1].isdigit():
         return "the answer is not HTTP"
     status = int(parts[1][:3])
-    return "" if 200 <= status < 400 or status in REFUSALS else f"the server answers with status {status}"
+    return "" if 200 <= status < 400 or status in tolerated else f"the server answers with status {status}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,29 +152,44 @@ class CommandCheck:
 Check: TypeAlias = TcpCheck | HttpCheck | CommandCheck
 
 
+def hide_credentials(text: str) -> str:
+    """Return a text without the users and passwords of its URLs."""
+    return _CREDENTIALS.sub("***@", text)
+
+
 def parse_check(text: str) -> Check:
     """Read a check.  Raises ValueError, whose text is the reason, if it is invalid."""
     text = text.strip()
     if text.startswith("/"):
         _refuse_shell_syntax(text)
         return CommandCheck(tuple(shlex.split(text)))
-    url = urlsplit(text)
+    shown = repr(hide_credentials(text)[:80])
+    try:
+        url = urlsplit(text)
+        is_valid = url.port != 0
+    except ValueError:  # its text can contain a part of the password
+        is_valid = False
+    if not is_valid:
+        advice = "a port is 1..65535, and special characters in a password must be percent-encoded"
+        raise ValueError(f"{shown} has no valid host and port; {advice}")
     if url.scheme not in ("http", "https", "tcp") or not url.hostname:
-        raise ValueError(f"{text[:80]!r} is no URL, no tcp://HOST:PORT and no command with its absolute path")
+        raise ValueError(f"{shown} is no URL, no tcp://HOST:PORT and no command with its absolute path")
     try:
         url.hostname.encode("idna")
     except UnicodeError:
         raise ValueError(f"{url.hostname[:80]!r} is not the name of a host") from None
     if url.scheme == "tcp":
         if url.port is None:
-            raise ValueError(f"{text[:80]!r} names no port")
+            raise ValueError(f"{shown} names no port")
+        if "@" in url.netloc or url.path.strip("/") or url.query:
+            raise ValueError(f"{shown}: a TCP check only connects; write tcp://HOST:PORT, or use a command")
         return TcpCheck(url.hostname, url.port)
     path = f"{url.path or '/'}{'?' if url.query else ''}{url.query}"
     if not path.isascii() or not path.isprintable() or " " in path:
-        raise ValueError(f"{text[:80]!r} contains a character that must be percent-encoded")
-    return HttpCheck(
-        url.hostname, url.port or (443 if url.scheme == "https" else 80), path, url.scheme == "https"
-    )
+        raise ValueError(f"{shown} contains a character that must be percent-encoded")
+    tls = url.scheme == "https"
+    credentials = "" if url.username is None else f"{url.username}:{url.password or ''}"
+    return HttpCheck(url.hostname, url.port or (443 if tls else 80), path, tls, unquote_to_bytes(credentials))
 
 
 def _refuse_shell_syntax(command: str) -> None:

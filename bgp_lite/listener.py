@@ -11,6 +11,7 @@ import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
 from bgp_lite import socket_options as options
+from bgp_lite.arguments import AddressLike
 from bgp_lite.connection import Connection, ConnectionLost
 from bgp_lite.driver import READ, Driver, canonical
 from bgp_lite.errors import Code, PeerError, UsageError
@@ -31,7 +32,7 @@ RETRY: Final = 0.1
 class Listener:
     """Accepts connections from the peers of the added drivers.  Closes connections from other hosts."""
 
-    def __init__(self, *, port: int = 179, address: str | None = None) -> None:
+    def __init__(self, *, port: int = 179, address: AddressLike | None = None) -> None:
         """Listen on `address` or, if it is None, on all IPv4 and IPv6 addresses.
 
         Raises OSError if the kernel refuses this, and UsageError for an invalid port.
@@ -43,7 +44,7 @@ class Listener:
         self._pending: dict[str, anyio.CancelScope] = {}
         """The scope of each peer's newest connection.  It ends when the peer's OPEN has arrived."""
         self._sockets: list[socket.socket] = []
-        wanted = [address] if address is not None else ["0.0.0.0", "::"]
+        wanted = [str(address)] if address is not None else ["0.0.0.0", "::"]
         try:
             for listened in wanted:
                 self._sockets.append(_listen(listened, port))

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import socket
 from enum import IntEnum
-from typing import Final, NamedTuple
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from typing import Final, NamedTuple, TypeAlias
 
 from bgp_lite.errors import Code, PeerError, UsageError
 
@@ -52,13 +53,19 @@ class Prefix(NamedTuple):
         return f"{socket.inet_ntop(self.family.af, octets)}/{self.nlri[0]}"
 
 
-def parse_prefix(text: str) -> Prefix:
+PrefixLike: TypeAlias = Prefix | str | IPv4Address | IPv6Address | IPv4Network | IPv6Network
+
+
+def parse_prefix(text: PrefixLike) -> Prefix:
     """Parse a prefix, such as `192.0.2.0/24`.  An address without length is a prefix of one address.
 
     Raises UsageError for invalid text, and for a prefix like `192.0.2.7/24`, whose length is probably wrong.
     """
-    if not isinstance(text, str):
-        raise UsageError(f"{text!r} is not a text such as '192.0.2.0/24'")
+    if isinstance(text, Prefix):
+        return text
+    if not isinstance(text, PrefixLike):
+        raise UsageError(f"{text!r} is not a text such as '192.0.2.0/24', nor an object of `ipaddress`")
+    text = str(text)
     address, slash, length_text = text.strip().partition("/")
     family = Family.IPV6 if ":" in address else Family.IPV4
     try:

@@ -16,10 +16,11 @@ import random
 import socket
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from bgp_lite.arguments import AddressLike, Field, default, store_as_text
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.errors import UsageError
 from bgp_lite.socket_options import mark, open_socket, set_ttl
@@ -49,8 +50,8 @@ _UDP_HEADER: Final = 8
 class Peer:
     """The peer of a session, and the way to reach it."""
 
-    address: str
-    local: str | None = None
+    address: Field[AddressLike, str] = default(field())
+    local: Field[AddressLike | None, str | None] = default(None)
     """Local address of the session.  If None, the kernel chooses it."""
     device: str | None = None
     """Interface or VRF device to which the sockets are bound."""
@@ -58,6 +59,7 @@ class Peer:
 
     def __post_init__(self) -> None:
         """Raises UsageError for an invalid address."""
+        store_as_text(self, "address", "local")
         for name, text in (("address", self.address), ("local", self.local)):
             if text is None and name == "local":
                 continue

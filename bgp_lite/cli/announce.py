@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import argparse
+import codecs
+import errno
 import gc
+import math
 import os
 import random
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator, Iterator
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -30,9 +34,11 @@ from bgp_lite.bfd.session import Profile
 from bgp_lite.cli.health import Watcher
 from bgp_lite.cli.report import Report, report_change, report_problem
 from bgp_lite.cli.routes import Routes, Service, read_check, read_path
+from bgp_lite.cli.text import LINE_END, encoding, read_password
 from bgp_lite.config import PeerAs, PeerConfig
 from bgp_lite.driver import Driver, canonical
 from bgp_lite.errors import Cease, UsageError
+from bgp_lite.health_checks import TIMEOUT, hide_credentials
 from bgp_lite.listener import Listener
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import Changed, Session
@@ -48,13 +54,18 @@ MAX_GRACEFUL: Final = 600
 MAX_CHECK_INTERVAL: Final = 3600
 RESTART_TIME: Final = 120
 """Default restart time in seconds.  Routers have the same default."""
+INPUT_PAUSE: Final = 5.0
+"""Seconds without a further line after which the first routes on stdin count as complete."""
+NETWORK_INTERVAL: Final = 0.5
+"""Seconds between two attempts to find the address of this host."""
+NO_NETWORK: Final = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL, errno.ENODEV)
 
 DESCRIPTION = """Announce prefixes to routers.  They come from --prefix, or from lines on stdin: '+ PREFIX
-[OPTION=VALUE]...' announces, '- PREFIX' withdraws.  The options are community=C, local-pref=N, check=CHECK
-and disable-file=FILE.  A route with a check is announced while its service works.  CHECK is a URL,
-tcp://HOST:PORT or a command with its absolute path, in quotes if it has blanks.  SIGTERM and SIGINT ask
-routers to prefer other paths (RFC 8326), withdraw everything and end the sessions.  With --restart they close
-the connections only, so that routers with graceful restart keep the routes."""
+[OPTION=VALUE]...' announces, '- PREFIX' withdraws, '#' begins a comment.  The options are community=C,
+local-pref=N, check=CHECK and disable-file=FILE.  A route with a check is announced while its service works.
+CHECK is a URL, tcp://HOST:PORT or a command with its absolute path, in quotes if it has blanks.  SIGTERM
+and SIGINT ask routers to prefer other paths (RFC 8326), withdraw everything and end the sessions.
+With --restart they close the connections only, so that routers with graceful restart keep the routes."""
 
 
 def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -93,7 +104,7 @@ def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> No
     add("--port", type=int, default=179)
     add("--source", metavar="ADDR")
     add("--device", metavar="NAME", help="interface or VRF")
-    add("--password-file", type=FilePath, metavar="FILE", help="TCP MD5 key (a final newline is ignored)")
+    add("--password-file", type=FilePath, metavar="FILE", help="TCP MD5 key, on a line of its own")
     add("--hold", type=int, default=90, metavar="S", help="hold time, 0 or 3..65535 (90)")
     add("--keepalive", type=int, metavar="S", help="default and maximum: a third of the hold time")
     add("--connect-time", type=float, default=30, metavar="S", help="longest pause between attempts (30)")
@@ -125,11 +136,16 @@ def run(arguments: argparse.Namespace) -> int:
         base = read_path({"community": arguments.community})
         # Refuse a mistake in a route before anything starts.
         Routes([AdjRibOut()], base, arguments.check, "", lambda _: None).read_options(arguments.prefix)
+        report = Report(as_json=arguments.json)
+        if not arguments.router_id:
+            configs = _wait_for_router_ids(configs, report)
     except (UsageError, OSError) as problem:
-        print(f"announce: {problem}", file=sys.stderr)
+        print(f"announce: {hide_credentials(str(problem))}", file=sys.stderr)
         return 2
+    except KeyboardInterrupt:
+        return 0
     try:
-        return anyio.run(partial(_announce, configs, base, arguments))
+        return anyio.run(partial(_announce, configs, report, base, arguments))
     except* OSError as problems:
         for cause in _leaves(problems):
             print(f"announce: {cause}", file=sys.stderr)
@@ -181,14 +197,29 @@ class _Peer:
         self._bfd_address = canonical(address, config.scope)
         self.bfd = self._bfd_driver.add(where, self.profile, self._bfd_changed)
 
+    async def start_bfd_when_possible(self) -> None:
+        """Start BFD as soon as this host has the interface, the address and the route for it."""
+        reported = None
+        while self.bfd is None:
+            try:
+                self.start_bfd(self.config.peer)
+            except OSError as problem:
+                if problem.errno not in NO_NETWORK:
+                    raise
+                if problem.errno != reported:
+                    self._report("bfd_not_up", peer=self.config.name, why=problem.strerror)
+                reported = problem.errno
+                await anyio.sleep(NETWORK_INTERVAL)
+
     def _bfd_changed(self, change: BfdChanged) -> None:
         report_change(self._report, self.config.name, change)
         if change.path_failed:
             self.driver.bfd_down()
 
 
-async def _announce(configs: list[PeerConfig], base: Path, arguments: argparse.Namespace) -> int:
-    report = Report(as_json=arguments.json)
+async def _announce(
+    configs: list[PeerConfig], report: Report, base: Path, arguments: argparse.Namespace
+) -> int:
     peers: list[_Peer] = []
 
     def explained(running: Running) -> None:
@@ -204,7 +235,7 @@ async def _announce(configs: list[PeerConfig], base: Path, arguments: argparse.N
             tasks.start_soon(realtime.collect_garbage_periodically)
             for peer in peers:
                 if peer.config.interface is None:
-                    peer.start_bfd(peer.config.peer)
+                    tasks.start_soon(peer.start_bfd_when_possible)
         if arguments.listen is not None:
             listener = Listener(port=arguments.listen)
             for peer in peers:
@@ -245,12 +276,26 @@ async def _run_sessions(
         ribs = [peer.session.rib for peer in peers]
         routes = Routes(ribs, base, arguments.check, arguments.disable_file, start)
         routes.read_options(arguments.prefix)
-        # Routers with graceful restart remove old routes as soon as a session is up and has not sent them.
-        await watcher.wait_decided(routes.services)
+        with anyio.move_on_after(arguments.check_interval * TIMEOUT):  # so that the first `synced` has them
+            await watcher.wait_decided(routes.services)
         for peer in peers:
+            peer.session.rib.is_complete = arguments.graceful_restart is None
             tasks.start_soon(peer.driver.run)
-        if not arguments.prefix:
-            await _read_lines(peers, report, routes)
+        first_input = anyio.CancelScope()
+
+        def more_within(seconds: float) -> None:
+            first_input.deadline = anyio.current_time() + seconds
+
+        # At the end-of-RIB, routers with graceful restart remove the routes that were not sent again.
+        with anyio.move_on_after(arguments.graceful_restart or math.inf):
+            if not arguments.prefix:
+                tasks.start_soon(_read_lines, peers, report, routes, more_within)
+                with first_input:
+                    await anyio.sleep_forever()
+            await watcher.wait_decided(routes.services)
+        for peer in peers:
+            if not peer.session.rib.is_complete:
+                peer.driver.complete()
 
 
 async def _end_sessions(
@@ -280,8 +325,9 @@ async def _end_sessions(
             tasks.cancel_scope.cancel()
 
 
-async def _read_stdin() -> AsyncIterator[bytes]:
+async def _read_stdin() -> AsyncIterator[str]:
     """Yield what arrives on stdin, and a newline at its end, which the last line may lack."""
+    decoder = None
     while sys.stdin is not None:  # otherwise the descriptor 0 belongs to something else
         with suppress(OSError):  # regular files are always readable, and the kernel refuses to watch them
             await anyio.wait_readable(0)
@@ -290,23 +336,29 @@ async def _read_stdin() -> AsyncIterator[bytes]:
             data = os.read(0, READ)
         except OSError:
             return
-        yield data or b"\n"
+        decoder = decoder or codecs.getincrementaldecoder(encoding(data))("replace")
+        yield decoder.decode(data) if data else decoder.decode(b"", final=True) + "\n"
         if not data:
             return
 
 
-async def _read_lines(peers: list[_Peer], report: Report, routes: Routes) -> None:
-    rest = b""
+async def _read_lines(
+    peers: list[_Peer], report: Report, routes: Routes, more_within: Callable[[float], None] = lambda _: None
+) -> None:
+    """Apply the lines on stdin.  `more_within` gets the seconds in which further routes are expected."""
+    rest = ""
     async for data in _read_stdin():
-        *lines, rest = (rest + data).split(b"\n")
+        *lines, rest = LINE_END.split((rest + data).replace("\ufeff", ""))  # `cat` joins files
         if len(rest) > MAX_LINE:
             report("bad_line", why=f"longer than {MAX_LINE} octets")
-            rest = b""
+            rest = ""
         for line in lines:
             try:
-                routes.read_line(line.decode())
-            except (UsageError, UnicodeDecodeError) as problem:
-                report("bad_line", why=str(problem))
+                routes.read_line(line)
+            except UsageError as problem:
+                report("bad_line", why=hide_credentials(str(problem)))
+        if any(line.partition("#")[0].strip() for line in lines):
+            more_within(INPUT_PAUSE)
         # A long garbage collection delays the BFD packets, also those to a router that is found later.
         if any(peer.profile for peer in peers):
             gc.freeze()  # the garbage collector skips the routes from now on, and is faster
@@ -314,6 +366,7 @@ async def _read_lines(peers: list[_Peer], report: Report, routes: Routes) -> Non
             if peer.session.synced:
                 peer.report_synced()  # even without a change, because programs may wait for the event
             peer.driver.send_changes()
+    more_within(0)
 
 
 def _check(arguments: argparse.Namespace) -> None:
@@ -350,19 +403,13 @@ def _config(arguments: argparse.Namespace, *, peer: str = "", interface: str | N
         if prefix.length != prefix.family.bits:
             raise UsageError(f"--next-hop {text}: must be an address")
         next_hops[prefix.family] = prefix.nlri[1:]
-    password = None
-    if arguments.password_file is not None:
-        try:
-            password = arguments.password_file.read_bytes().rstrip(b"\r\n")
-        except OSError as problem:
-            raise UsageError(f"--password-file {arguments.password_file}: {problem.strerror}") from None
     return PeerConfig(
         peer=peer,
         interface=interface,
         port=arguments.port,
         local_as=arguments.local_as,
         peer_as=arguments.peer_as,
-        router_id=arguments.router_id or _router_id(peer, arguments.port, arguments.source),
+        router_id=arguments.router_id or "0.0.0.1",  # until `_wait_for_router_ids`
         source=arguments.source,
         device=arguments.device,
         hold_time=arguments.hold,
@@ -370,7 +417,7 @@ def _config(arguments: argparse.Namespace, *, peer: str = "", interface: str | N
         connect_time=arguments.connect_time,
         passive=arguments.passive,
         next_hops=next_hops,
-        password=password,
+        password=arguments.password_file and read_password(arguments.password_file),
         multihop=arguments.multihop,
         ttl_security=arguments.ttl_security,
         restart_time=arguments.graceful_restart,
@@ -379,19 +426,33 @@ def _config(arguments: argparse.Namespace, *, peer: str = "", interface: str | N
     )
 
 
-def _router_id(peer: str, port: int, source: str | None) -> str:
-    """Return the default router ID: this host's IPv4 address in the session.
+def _wait_for_router_ids(configs: list[PeerConfig], report: Report) -> list[PeerConfig]:
+    """Wait until the network is up, and return the settings with their default router IDs.
+
+    A router that cannot be reached yet gets the ID of another session, so that it does not delay that one.
+    """
+    if not any(found := [_router_id(config) for config in configs]):
+        report("waiting", why="no IPv4 address towards a router yet; --router-id starts without one")
+    while not any(found):
+        time.sleep(NETWORK_INTERVAL)
+        found = [_router_id(config) for config in configs]
+    first = next(filter(None, found))
+    return [replace(config, router_id=own or first) for config, own in zip(configs, found, strict=True)]
+
+
+def _router_id(config: PeerConfig) -> str:
+    """Return the default router ID: this host's IPv4 address in the session, or "" if it has none yet.
 
     If the peer has no IPv4 address, return any IPv4 address of this host.
     """
-    if not peer or ":" in peer:
+    if not config.peer or ":" in config.peer:
         for address in addresses.addresses():
             if address.ip.version == 4 and address.universal:
                 return str(address.ip)
-        raise UsageError("--router-id is needed: this host has no IPv4 address to take it from")
-    if source is not None:
-        return source
-    return addresses.source_address(peer, port)
+        return ""
+    with suppress(OSError):
+        return config.source or addresses.source_address(config.peer, config.port, config.device or "")
+    return ""
 
 
 def _peer_as(text: str) -> PeerAs:

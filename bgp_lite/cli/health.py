@@ -28,9 +28,9 @@ class Watcher:
     _progress: anyio.Event = field(default_factory=anyio.Event)
 
     async def wait_decided(self, services: Collection[Service]) -> None:
-        """Wait until each service has a result, but not longer than a check may take."""
-        with anyio.move_on_after(self.interval * TIMEOUT):
-            while any(service.state == "UNKNOWN" for service in services):
+        """Wait until each service has a result."""
+        while any(service.routes and service.state == "UNKNOWN" for service in services):
+            with anyio.move_on_after(self.interval):  # a service may lose its routes instead
                 await self._progress.wait()
 
     async def watch(self, service: Service) -> None:

@@ -6,6 +6,7 @@ A service is what a health check or a file decides about.  Several routes can de
 from __future__ import annotations
 
 import math
+import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,11 +14,13 @@ from dataclasses import dataclass, field
 from bgp_lite.adj_rib_out import AdjRibOut, Export
 from bgp_lite.attributes import LargeCommunity, Path, graceful_shutdown_path, parse_community
 from bgp_lite.errors import UsageError
-from bgp_lite.health_checks import Check, parse_check
+from bgp_lite.health_checks import Check, hide_credentials, parse_check
 from bgp_lite.prefix import Prefix, parse_prefix
 
 OPTIONS = ("community", "local-pref", "check", "disable-file")
 """The options of a route."""
+_BEFORE_COMMENT = re.compile(r"""(?:'[^']*'|"(?:\\.|[^"\\])*"|[^'"#]|(?<=\S)\#)*+(?=\#)""")
+"""The start of a line, up to a `#` that begins a word outside of quotes."""
 
 
 @dataclass(slots=True, eq=False)
@@ -101,15 +104,21 @@ class Routes:
 
     def read_line(self, line: str) -> None:
         """Announce or withdraw a route.  Raises UsageError for an invalid line."""
+        if "#" in line and (found := _BEFORE_COMMENT.match(line)):
+            line = found[0]
+        if "\ufffd" in line:
+            raise UsageError(f"{line.strip()!r}: not UTF-8; save the file as UTF-8")
         match _split(line):
             case ["+", prefix, *options]:
                 self._announce(prefix, options)
             case ["-", prefix]:
                 self._withdraw(parse_prefix(prefix))
+            case [prefix, *options] if prefix[:1].isalnum():
+                self._announce(prefix, options)
             case []:
                 pass
             case _:
-                raise UsageError(f"{line.strip()!r}: a line is '+ PREFIX [OPTION=VALUE]...' or '- PREFIX'")
+                raise UsageError(f"{line.strip()!r}: a line is '[+] PREFIX [OPTION=VALUE]...' or '- PREFIX'")
 
     def read_options(self, texts: Sequence[str]) -> None:
         """Announce the routes in the values of `--prefix`.  Raises UsageError for an invalid text."""
@@ -180,7 +189,7 @@ class Routes:
             return path, None
         service = self._services.get((check, file))
         if service is None:
-            service = Service(read_check(check) if check else None, file, check or file)
+            service = Service(read_check(check) if check else None, file, hide_credentials(check) or file)
             self._services[check, file] = service
         return path, service
 

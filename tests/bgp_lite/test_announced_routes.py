@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+import errno
 import gc
 import json
 import random
@@ -14,15 +16,18 @@ from contextlib import ExitStack
 from pathlib import Path as FilePath
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from bgp_lite import Path, PeerConfig, UsageError, parse_community, parse_prefix
 from bgp_lite.adj_rib_out import AdjRibOut
 from bgp_lite.attributes import graceful_shutdown_path
 from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.session import Profile
-from bgp_lite.cli import announce
+from bgp_lite.cli import announce, health
 from bgp_lite.cli.report import Report
 from bgp_lite.cli.routes import Routes, Service
+from bgp_lite.cli.text import read_password
 from bgp_lite.messages import Keepalive, Type
 from bgp_lite.wire import Framer, decode_update, encode
 from tests.bgp_lite.test_session import ROUTER_OPEN
@@ -183,8 +188,8 @@ def test_the_command_follows_a_port_and_a_file(tmp_path: FilePath) -> None:
 async def test_routes_do_not_delay_bfd_with_a_router_that_is_found_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def stdin() -> AsyncIterator[bytes]:
-        yield b"\n"
+    async def stdin() -> AsyncIterator[str]:
+        yield "\n"
 
     frozen: list[bool] = []
     monkeypatch.setattr(announce, "_read_stdin", stdin)
@@ -194,3 +199,108 @@ async def test_routes_do_not_delay_bfd_with_a_router_that_is_found_later(
     peer = announce._Peer(config, report, BfdDriver(rng=random.Random(0)), Profile())
     await announce._read_lines([peer], report, Routes([peer.session.rib], Path(), "", "", lambda _: None))
     assert frozen
+
+
+def test_comments_and_routes_without_a_sign() -> None:
+    table = Table()
+    for line in (
+        "# Ada's servers",
+        "192.0.2.53  # it's DNS",
+        "+ 192.0.2.80 'check=/bin/a #1' disable-file=/b#c # d",
+    ):
+        table.routes.read_line(line)
+    assert table.rib.wanted.keys() == {DNS}
+    assert [(each.name, each.disable_file) for each in table.services] == [("/bin/a #1", "/b#c")]
+
+
+def test_the_name_of_a_service_has_no_password() -> None:
+    table = Table(check="http://me:secret@db:80/")
+    table.routes.read_line("+ 192.0.2.80")
+    assert table.services[0].name == "http://***@db:80/"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+async def test_files_as_editors_save_them(
+    encoding: str, end: str, tmp_path: FilePath, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = tmp_path / "file"
+    for text, password in ((f"# router{end}pass word{end}{end}", b"pass word"), (f"#1{end}", b"#1")):
+        file.write_bytes(text.encode(encoding))
+        assert read_password(file) == password
+    file.write_bytes(f"+ 192.0.2.80{end}+ 192.0.2.53".encode(encoding))
+    with pytest.raises(UsageError, match="2 lines with a password"):
+        read_password(file)
+    table, chunks = Table(), [b"", file.read_bytes()]
+    monkeypatch.setattr(announce, "os", argparse.Namespace(read=lambda *_: chunks.pop()))
+    monkeypatch.setattr(announce.anyio, "wait_readable", trio.sleep)  # the descriptor is 0
+    await announce._read_lines([], Report(as_json=True), table.routes)
+    assert table.rib.wanted.keys() == {WEB, DNS}
+
+
+@pytest.mark.parametrize(
+    ("line", "stays_open", "complete_at"),
+    [
+        ("+ 192.0.2.80", 0, 10),
+        ("+ 192.0.2.80", 999, 15),
+        ("+ 192.0.2.80 check=/bin/a", 0, 12),
+        ("#", 999, 120),
+    ],
+)
+async def test_the_end_of_rib_waits_for_the_input_and_its_checks(
+    line: str, stays_open: int, complete_at: int, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def stdin() -> AsyncIterator[str]:
+        await trio.sleep(10)
+        yield f"{line}\n"
+        await trio.sleep(stays_open)
+
+    async def slow_check(*_: object) -> str:
+        await trio.sleep(2)
+        return ""
+
+    monkeypatch.setattr(announce, "_read_stdin", stdin)
+    monkeypatch.setattr(health, "run_once", slow_check)
+    parser = argparse.ArgumentParser()
+    announce.add_parser(parser.add_subparsers())
+    arguments = parser.parse_args(["announce", "--peer-as=1", "--local-as=2", "--graceful-restart"])
+    config = PeerConfig(peer="127.0.0.1", passive=True, local_as=2, peer_as=1, router_id="192.0.2.1")
+    report = Report(as_json=True)
+    peer = announce._Peer(config, report, BfdDriver(rng=random.Random(0)), None)
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(announce._run_sessions, [peer], report, Path(), arguments)
+        await trio.sleep(complete_at - 0.1)
+        assert not peer.session.rib.is_complete
+        await trio.sleep(0.2)
+        assert peer.session.rib.is_complete
+        tasks.cancel_scope.cancel()
+
+
+def test_the_command_waits_for_the_network_but_not_for_each_router(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+
+    def source_address(peer: str, *_: object) -> str:
+        if len(pauses) < 3 or peer == "192.0.2.1":
+            raise OSError("Network is unreachable")
+        return "192.0.2.9"
+
+    monkeypatch.setattr(announce, "time", argparse.Namespace(sleep=pauses.append))
+    monkeypatch.setattr(announce.addresses, "source_address", source_address)
+    configs = [PeerConfig(peer=f"192.0.2.{n}", local_as=2, peer_as=1, router_id="0.0.0.1") for n in (1, 2)]
+    found = announce._wait_for_router_ids(configs, Report(as_json=True))
+    assert [config.router_id for config in found] == ["192.0.2.9"] * 2
+
+
+async def test_bfd_waits_for_the_network_but_not_for_its_port(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    errors = [errno.EADDRINUSE, errno.ENETUNREACH, errno.ENODEV]
+
+    def add(*_: object) -> None:
+        raise OSError(errors.pop(), "refused")
+
+    bfd = BfdDriver(rng=random.Random(0))
+    monkeypatch.setattr(bfd, "add", add)
+    config = PeerConfig(peer="192.0.2.1", local_as=2, peer_as=1, router_id="192.0.2.9")
+    with pytest.raises(OSError, match=f"Errno {errno.EADDRINUSE}"):
+        await announce._Peer(config, Report(as_json=True), bfd, Profile()).start_bfd_when_possible()

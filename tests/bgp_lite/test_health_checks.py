@@ -23,7 +23,9 @@ from tests.waiting import PATIENCE, eventually, until
 
 
 @contextmanager
-def server(answer: bytes, tls: ssl.SSLContext | None = None) -> Iterator[int]:
+def server(
+    answer: bytes, tls: ssl.SSLContext | None = None, requests: list[bytes] | None = None
+) -> Iterator[int]:
     """Run a server that sends `answer` to each request, and yield its port."""
 
     def serve() -> None:
@@ -35,7 +37,9 @@ def server(answer: bytes, tls: ssl.SSLContext | None = None) -> Iterator[int]:
             with connection, suppress(OSError):
                 if tls is not None:
                     connection = tls.wrap_socket(connection, server_side=True)
-                connection.recv(4096)
+                request = connection.recv(4096)
+                if requests is not None:
+                    requests.append(request)
                 connection.sendall(answer)
                 connection.close()
 
@@ -70,8 +74,12 @@ async def test_a_server_with_a_certificate_that_no_authority_has_signed(tmp_path
     (tmp_path / "pem").write_bytes(selfsigned.make("localhost", datetime.datetime.now(datetime.UTC)))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tmp_path / "pem")
+    names: list[str | None] = []
+    context.sni_callback = lambda _, name, __: names.append(name)
     with server(b"HTTP/1.1 200 OK\r\n\r\n", context) as port:
+        assert await run_once(parse_check(f"https://localhost:{port}/"), PATIENCE) == ""
         assert await run_once(parse_check(f"https://127.0.0.1:{port}/"), PATIENCE) == ""
+    assert names == ["localhost", None]
     with server(b"plain text") as port:
         assert "failed" in await run_once(parse_check(f"https://127.0.0.1:{port}/"), PATIENCE)
 
@@ -202,3 +210,24 @@ async def test_a_failed_service_must_succeed_several_times(autojump_clock: MockC
     with trio.move_on_after(8):
         await repeat(run, 1.0, lambda reason: reports.append("down" if reason else "up"), rise=3, fall=2)
     assert "".join(reports).startswith("+up--down+-+++up+up")
+
+
+async def test_credentials_are_sent_and_must_be_accepted() -> None:
+    requests: list[bytes] = []
+    with server(b"HTTP/1.1 401 Unauthorized\r\n\r\n", requests=requests) as port:
+        check = parse_check(f"http://me:p%40ss@127.0.0.1:{port}/")
+        assert await run_once(check, PATIENCE) == "the server answers with status 401"
+    assert b"\r\nAuthorization: Basic bWU6cEBzcw==\r\n" in requests[0]
+    assert f"\r\nHost: 127.0.0.1:{port}\r\n".encode() in requests[0]
+    assert "p@ss" not in repr(check)
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["ftp://me:secret@db", "tcp://me:secret@db:1", "http://me:secret/1@db", "http://secret@db/a b",
+     "http://me:secret#@db", "http://db:0/", "tcp://db:1/health"],
+)  # fmt: skip
+def test_a_url_that_cannot_be_checked_as_written_is_refused_without_its_password(text: str) -> None:
+    with pytest.raises(ValueError, match="db") as refused:
+        parse_check(text)
+    assert "secret" not in str(refused.value)

@@ -6,7 +6,7 @@ import pydoc
 import random
 from collections.abc import Callable
 from dataclasses import replace
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from typing import Any
 
 import pytest
@@ -67,24 +67,23 @@ def config(**settings: Any) -> Callable[[], object]:
         (rib("replace", {FOUR: Path(), Prefix(Family.IPV4, HOP_4): Path()}), "is not a valid Prefix"),
         (rib("replace", {Prefix(Family.IPV4, "192.0.2.0/24"): Path()}), "is not a valid Prefix"),  # type: ignore[arg-type]
         (rib("replace", {Prefix(Family.IPV4, b""): Path()}), "is not a valid Prefix"),
-        (lambda: parse_prefix(ip_address("192.0.2.9")), "is not a text"),  # type: ignore[arg-type]
+        (lambda: parse_prefix(3232235521), "is not a text"),  # type: ignore[arg-type]
         (lambda: parse_prefix("192.0.2.9\0"), "is not an IP address"),
         (lambda: parse_community(100), "is not a text"),  # type: ignore[arg-type]
         (lambda: Path(communities=("64500:100",)), "communities: ('64500:100',) must be ...parse_community"),
         (lambda: Path(communities="64500:100"), "communities: "),
         (lambda: Path(communities=100), "communities: 100 must be"),
-        (lambda: Path(communities=(parse_community("large:1:2:3"),)), "communities: "),
         (lambda: Path(communities=(2**32,)), "communities: "),
         (lambda: Path(large_communities=(1, 2, 3)), "large_communities: "),
         (lambda: Path(large_communities=((1, 2),)), "large_communities: "),
-        (lambda: Path(next_hop="192.0.2.2"), "next_hop: '192.0.2.2' must be octets, such as ipaddress"),
+        (lambda: Path(next_hop="router"), "next_hop: 'router' is not an IP address"),
         (lambda: Path(next_hop=b"192.0.2.2"), "next_hop: ... must have 4, 16 or 32 octets"),
         (lambda: Path(local_pref="100"), "local_pref: '100' is not a number"),
         (lambda: Path(local_pref=-1), "local_pref: -1 is not"),
         (lambda: Path(prepend=255), "prepend: 255 is not"),
         (lambda: Path(prepend=1.0), "prepend: 1.0 is not"),
         (lambda: Path().with_communities("no-export"), "communities: "),
-        (config(peer=ip_address("192.0.2.1")), "peer: must be a text, not IPv4Address"),
+        (config(peer=1), "peer: must be a text, not int"),
         (config(peer="0.0.0.0"), "peer: 0.0.0.0 cannot be the address of a router"),
         (config(peer="ff02::1%eth0"), "peer: ff02::1%eth0 cannot be"),
         (config(peer="fe80::1%"), "peer: '' is not the name of an interface"),
@@ -100,7 +99,7 @@ def config(**settings: Any) -> Callable[[], object]:
         (config(multihop="no"), "multihop: must be True or False"),
         (config(families=["ipv4"]), "families...use Family.IPV4"),
         (config(families=Family.IPV4), "families: must be a set of Family"),
-        (config(next_hops={Family.IPV4: "192.0.2.2"}), "next_hops: IPV4: '192.0.2.2' must be octets"),
+        (config(next_hops={Family.IPV4: 1}), "next_hops: IPV4: 1 is not an IP address"),
         (config(next_hops={Family.IPV6: HOP_4}), "next_hops: IPv6 routes cannot have an IPv4 next hop"),
         (config(next_hops={"ipv4": HOP_4}), "next_hops...use Family.IPV4"),
         (config(password="secret"), "password: must be octets, such as text.encode(), not str"),
@@ -177,4 +176,22 @@ def test_the_package_lists_its_names() -> None:
     assert {"Driver", "PeerConfig", "parse_prefix"} <= set(dir(bgp_lite))
     text = pydoc.plain(pydoc.render_doc(bgp_lite))
     assert "class PeerConfig(" in text
-    assert "parse_prefix(text: 'str')" in text
+    assert "parse_prefix(text: 'PrefixLike')" in text
+
+
+def test_an_address_is_a_text_or_an_object() -> None:
+    one, two = ip_address("192.0.2.1"), ip_address("192.0.2.2")
+    texts = replace(US, peer=str(one), source=str(two), router_id=str(two), next_hops={Family.IPV4: str(two)})
+    assert texts == replace(US, peer=one, source=two, router_id=two, next_hops={Family.IPV4: two})
+    assert texts.next_hops == {Family.IPV4: HOP_4}
+    assert Path(next_hop=two) == Path(next_hop=str(two)) == Path(next_hop=HOP_4)
+    assert Peer(one, two) == Peer(str(one), str(two))
+    driver = Driver(Session(US, rng=RNG))
+    for prefix in (ip_address("192.0.2.9"), ip_network("2001:db8::9/128"), FOUR):
+        driver.announce(prefix)
+    assert driver.session.rib.wanted.keys() == {FOUR, SIX}
+
+
+def test_a_path_takes_each_result_of_parse_community() -> None:
+    path = Path(communities=map(parse_community, ("0:7", "large:1:2:3")))
+    assert (path.communities, path.large_communities) == ((7,), ((1, 2, 3),))

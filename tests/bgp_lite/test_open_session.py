@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -18,7 +19,7 @@ from bgp_lite.messages import Keepalive, Message, Notification, Update
 from bgp_lite.wire import Framer, decode, encode
 from tests.bgp_lite.test_session import ROUTER_OPEN
 from tests.places import free_port
-from tests.waiting import PATIENCE
+from tests.waiting import PATIENCE, wait_until
 
 STOPPED = Notification(6, Cease.ADMIN_SHUTDOWN)
 Open: TypeAlias = Callable[[PeerConfig], AbstractContextManager[BlockingDriver]]
@@ -154,3 +155,19 @@ def test_an_asyncio_program_opens_and_closes_in_different_tasks(router: Router) 
         assert await asyncio.to_thread(router.next, Notification) == STOPPED
 
     asyncio.run(main())
+
+
+def test_a_late_first_route_comes_before_the_end_of_rib(
+    opened: Open, router: Router, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("bgp_lite.opening.FIRST_ROUTES", math.inf)
+    with opened(config(router.port, restart_time=120)) as driver:
+        router.accept()
+        wait_until(lambda: driver.state is State.ESTABLISHED)
+        driver.announce("192.0.2.10")
+        driver.wait_sent(PATIENCE)
+        first, second = router.next(Update), router.next(Update)
+    assert isinstance(first, Update)
+    assert isinstance(second, Update)
+    assert first.announced
+    assert second.end_of_rib

@@ -1,0 +1,38 @@
+"""Reads text as editors save it: UTF-8 or UTF-16, with or without a byte order mark, with any line ends."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import sys
+from pathlib import Path
+from typing import Final
+
+from bgp_lite.errors import UsageError
+
+MAX_PASSWORD_FILE: Final = 1 << 16
+LINE_END: Final = re.compile(r"\r\n?|\n")
+
+
+def encoding(start: bytes) -> str:
+    """Return the encoding of a text that begins with these bytes."""
+    return "utf-16" if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+
+
+def read_password(file: Path) -> bytes:
+    """Return the line of a file that is no comment.  A single line is never a comment.  Raises UsageError."""
+    try:
+        with file.open("rb") as opened:
+            data = opened.read(MAX_PASSWORD_FILE)
+        lines = [line for line in LINE_END.split(data.decode(encoding(data))) if line.strip()]
+    except OSError as problem:
+        raise UsageError(f"--password-file {file}: {problem.strerror}") from None
+    except UnicodeDecodeError:
+        return data.rstrip(b"\r\n")
+    if len(lines) > 1:
+        lines = [line for line in lines if not line.lstrip().startswith("#")]
+    if len(lines) != 1:
+        raise UsageError(f"--password-file {file}: {len(lines)} lines with a password; it must have one")
+    if lines[0] != lines[0].strip():  # some routers allow this
+        print(f"--password-file {file}: the blanks around the password are part of it", file=sys.stderr)
+    return lines[0].encode()
