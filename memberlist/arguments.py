@@ -5,19 +5,43 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Iterable
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 from .errors import UsageError
 
+Host: TypeAlias = str | IPv4Address | IPv6Address
+Seed: TypeAlias = Host | tuple[Host, int]
+Given = TypeVar("Given", contravariant=True)
+Stored = TypeVar("Stored", covariant=True)
 
-def check_addresses(addresses: Iterable[str]) -> list[str]:
-    """Return the addresses as a list.  A single text would be a list of its letters."""
+
+class Field(Protocol[Given, Stored]):
+    """Tells type checkers that a field of a dataclass accepts more types than it stores."""
+
+    def __get__(self, instance: object, owner: object) -> Stored: ...
+    def __set__(self, instance: object, value: Given) -> None: ...
+
+
+def default(value: object) -> Any:
+    """Return the default value of a `Field`."""
+    return value
+
+
+def check_addresses(addresses: Iterable[Seed]) -> list[str]:
+    """Return the addresses as a list of texts.  A single text would be a list of its letters."""
     if isinstance(addresses, str | bytes) or not isinstance(addresses, Iterable):
         raise UsageError(f"addresses: {addresses!r} is not a list; write [{addresses!r}]")
-    listed = list(addresses)
-    for address in listed:
-        if not isinstance(address, str):
-            raise UsageError(f'addresses: {address!r} is not a text such as "10.0.0.2" or "10.0.0.2:7946"')
-    return listed
+    return [_seed_text(address) for address in addresses]
+
+
+def _seed_text(address: object) -> str:
+    match address:
+        case str() | IPv4Address() | IPv6Address():
+            return str(address)
+        case (str() | IPv4Address() | IPv6Address() as host, int(port)):
+            return f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}"
+    raise UsageError(f'addresses: {address!r} is not an address such as "10.0.0.2" or ("10.0.0.2", 7946)')
 
 
 def check_octets(name: str, value: object) -> None:

@@ -11,6 +11,7 @@ from typing import TypeVar, TypeVarTuple, Unpack
 
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
+from .arguments import Seed
 from .config import Address, Config
 from .delegate import Delegate
 from .driver import Member
@@ -98,19 +99,19 @@ class BlockingMember:
         """See `Member.statistics`."""
         return self._call(self._member.statistics)
 
-    def join(self, addresses: Iterable[str]) -> int:
+    def join(self, addresses: Iterable[Seed]) -> int:
         """See `Member.join`."""
         return self._wait(self._member.join, addresses)
 
-    def keep_joined(self, addresses: Iterable[str]) -> None:
+    def keep_joined(self, addresses: Iterable[Seed]) -> None:
         """See `Member.keep_joined`."""
         self._call(lambda: self._member.keep_joined(addresses))
 
-    def leave(self, timeout: float = 1.0) -> None:
+    def leave(self, timeout: float | None = None) -> None:
         """See `Member.leave`."""
         self._wait(self._member.leave, timeout)
 
-    def update(self, timeout: float = 1.0) -> None:
+    def update(self, timeout: float | None = None) -> None:
         """See `Member.update`."""
         self._wait(self._member.update, timeout)
 

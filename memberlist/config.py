@@ -5,10 +5,12 @@ from __future__ import annotations
 import ipaddress
 import math
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
+from .arguments import Field, Host, default
 from .errors import ConfigError
 from .wire.keyring import Keyring
 
@@ -38,9 +40,9 @@ class Config:
 
     name: str = field(default_factory=socket.gethostname)
     """The member's name, 1 to 255 octets.  It must be unique in the cluster."""
-    bind: Address = ("0.0.0.0", DEFAULT_PORT)
+    bind: Field[tuple[Host, int], Address] = default(("0.0.0.0", DEFAULT_PORT))
     """The local address and port for UDP and TCP.  Port 0 chooses a port that is free for both."""
-    advertise: Address | None = None
+    advertise: Field[tuple[Host, int] | None, Address | None] = default(None)
     """The address that other members send to.  If None, it is `bind` or, if that is 0.0.0.0 or ::, this
     host's first private address."""
 
@@ -111,7 +113,7 @@ class Config:
     allowed at once."""
     require_node_names: bool = False
     """Accept only addresses of the form `name/address` in `join`."""
-    cidrs_allowed: tuple[Network, ...] | None = None
+    cidrs_allowed: Field[Iterable[Network | str] | None, tuple[Network, ...] | None] = default(None)
     """Ignore members outside these networks.  None and () allow all networks."""
 
     # -- watchers
@@ -131,6 +133,13 @@ class Config:
     tools that show a cluster and must not influence it."""
 
     def __post_init__(self) -> None:
+        for name in ("bind", "advertise"):
+            match getattr(self, name):
+                case (ipaddress.IPv4Address() | ipaddress.IPv6Address() as host, port):
+                    object.__setattr__(self, name, (str(host), port))
+        with suppress(TypeError, ValueError):  # it is None, or is refused below
+            networks = [ipaddress.ip_network(str(network)) for network in self.cidrs_allowed]  # type: ignore[union-attr]
+            object.__setattr__(self, "cidrs_allowed", tuple(networks))
         for name, check, wanted in _CHECKS:
             value = getattr(self, name)
             if not check(value):
@@ -147,23 +156,29 @@ class Config:
         if not low <= current <= high:
             raise ConfigError(f"delegate_version: current {current} is outside of {low} to {high}")
 
-    @classmethod
-    def lan(cls, **settings: Any) -> Config:
-        """Return the settings for one site, the same as hashicorp/memberlist's DefaultLANConfig.
+    if TYPE_CHECKING:  # they take the same arguments as the class
+        lan: ClassVar[type[Config]]
+        wan: ClassVar[type[Config]]
+        local: ClassVar[type[Config]]
+    else:
 
-        `settings` replace single values.  Raises ConfigError for an invalid or unknown one.
-        """
-        return _make(cls, {}, settings)
+        @classmethod
+        def lan(cls, **settings: Any) -> Config:
+            """Return the settings for one site, the same as hashicorp/memberlist's DefaultLANConfig.
 
-    @classmethod
-    def wan(cls, **settings: Any) -> Config:
-        """Return the settings for a cluster across several sites.  The parameters are those of `lan`."""
-        return _make(cls, _WAN, settings)
+            `settings` replace single values.  Raises ConfigError for an invalid or unknown one.
+            """
+            return _make(cls, {}, settings)
 
-    @classmethod
-    def local(cls, **settings: Any) -> Config:
-        """Return the settings for a cluster on one machine.  The parameters are those of `lan`."""
-        return _make(cls, _LOCAL, settings)
+        @classmethod
+        def wan(cls, **settings: Any) -> Config:
+            """Return the settings for a cluster across several sites.  The parameters are those of `lan`."""
+            return _make(cls, _WAN, settings)
+
+        @classmethod
+        def local(cls, **settings: Any) -> Config:
+            """Return the settings for a cluster on one machine.  The parameters are those of `lan`."""
+            return _make(cls, _LOCAL, settings)
 
     @property
     def vsn(self) -> bytes:
@@ -285,7 +300,7 @@ _CHECKS: Final[tuple[tuple[str, Callable[[Any], bool], str], ...]] = (
     ("push_pull_interval", _seconds(0), "seconds, 0 (never) to 86400"),
     ("tcp_timeout", _seconds(0.001), "seconds, 0.001 to 86400"),
     ("dead_node_reclaim_time", _seconds(0, math.inf), "seconds, 0 (never) or more"),
-    ("cidrs_allowed", _is_networks, "None or a tuple of ipaddress networks"),
+    ("cidrs_allowed", _is_networks, "None or a list of networks such as 10.0.0.0/8"),
     ("watchers", _whole(1, 9), "a whole number from 1 to 9"),
     ("watch_interval", _seconds(0.01, 10), "seconds, 0.01 to 10"),
     *(

@@ -90,6 +90,8 @@ class Core:
         self._log = LimitedLog(log)
         self._seq_no = rng.getrandbits(16)
         self._tokens = 0
+        self._awaited: list[int] = []
+        """Tokens of the broadcasts that are not finished."""
         self._probe: Probe | None = None
         self._indirect_pings = IndirectPings(config.probe_timeout)
         self._pings: dict[int, float] = {}
@@ -156,6 +158,12 @@ class Core:
             me = self.table.me
             self._urgent.start(codec.encode(Dead(me.incarnation, me.name, me.name)), now)
         return self._broadcast(changes, now)
+
+    def broadcast_time(self) -> float:
+        """Return the seconds for `update` and `leave` if each round reaches one member, and a second more."""
+        config = self.config
+        rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
+        return 1 + rounds * ((config.gossip_nodes and config.gossip_interval) or config.probe_interval)
 
     def send_user(self, to: MemberRecord, payload: bytes) -> list[Effect]:
         """Send a user message in one datagram, which may get lost."""
@@ -244,6 +252,18 @@ class Core:
         if self.detector is not None:
             self.detector.members_changed(now)
         return effects
+
+    def check_namesake(self, theirs: PushPull, source: Address) -> None:
+        """Raise JoinError if the member at `source`, which has sent this list, has the name of this one.
+
+        Another entry with this name may be this member itself before a restart.
+        """
+        me = self.table.me
+        for state in theirs.nodes:
+            if state.name == me.name and len(state.addr) in (4, 16):
+                address = (address_text(state.addr), state.port)
+                if address != me.to and (address == source or len(theirs.nodes) == 1):
+                    raise JoinError(f"it has the name {me.name!r}, too; give each member its own Config.name")
 
     def stream_acked(self, seq_no: int, now: float) -> list[Effect]:
         """Handle the answer to a TCP ping.  The member is alive, and only its UDP port is blocked."""
@@ -574,13 +594,20 @@ class Core:
     def _broadcast(self, changes: Sequence[MembershipEffect], now: float) -> tuple[int, list[Effect]]:
         self._tokens += 1
         token = self._tokens
-        effects = self._apply(changes, now, token)
-        if not changes or all(member.gone for member in self.table.others()):
-            effects.append(BroadcastFinished(token))  # there is nothing to send, or no receiver
-        return token, effects
+        if not changes:
+            return token, [BroadcastFinished(token)]
+        self._awaited.append(token)
+        return token, self._apply(changes, now, token)
 
     def _finished(self) -> list[Effect]:
-        return [BroadcastFinished(token) for token in self.broadcasts.finished()]
+        """Report the broadcasts that were sent often enough, or that have no receiver any more."""
+        sent = self.broadcasts.finished()
+        if not self._awaited:
+            return []
+        is_alone = all(member.gone for member in self.table.others())
+        finished = [token for token in self._awaited if is_alone or token in sent]
+        self._awaited = [token for token in self._awaited if token not in finished]
+        return [BroadcastFinished(token) for token in finished]
 
     # -------------------------------------------------------------------------------------- details
 

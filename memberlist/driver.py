@@ -21,7 +21,7 @@ from anyio.abc import TaskGroup, TaskStatus
 
 from . import tcp
 from .addresses import parse_join, resolve
-from .arguments import check_addresses, check_callback, check_octets, check_seconds
+from .arguments import Seed, check_addresses, check_callback, check_octets, check_seconds
 from .clock import clock
 from .config import Address, Config
 from .connections import Connections
@@ -128,12 +128,13 @@ class Member:
         """Return all members in the table, also those that are dead or have left, sorted by name."""
         return self._core.nodes()
 
-    async def join(self, addresses: Iterable[str]) -> int:
+    async def join(self, addresses: Iterable[Seed]) -> int:
         """Join the cluster of the members at these addresses.  Return how many of them answered.
 
-        An address is `[name/]host[:port]`.  The default port is that of this member.  This member reconnects
-        to the addresses later if necessary, like `keep_joined`.  Raises JoinError if all addresses have
-        failed, or if this member has left.
+        An address is `[name/]host[:port]`, an object of `ipaddress`, or a pair like `Member.address`.  The
+        default port is that of this member.  This member reconnects to the addresses later if necessary, like
+        `keep_joined`.  Raises JoinError if all addresses have failed, or if this member has left.  An address
+        fails if the member there has the name of this one.
         """
         self._check_open()
         texts = check_addresses(addresses)
@@ -173,33 +174,36 @@ class Member:
             raise JoinError("; ".join(failures))
         return joined
 
-    def keep_joined(self, addresses: Iterable[str]) -> None:
+    def keep_joined(self, addresses: Iterable[Seed]) -> None:
         """Join the members at these addresses in the background, and reconnect to them after a partition.
 
-        An address is `[name/]host[:port]`.  The addresses replace all earlier ones, also those of `join`.
+        The addresses are like those of `join`.  They replace all earlier ones, also those of `join`.
         Raises JoinError for an invalid address, and changes nothing then.
         """
         self._check_open()
         seeds = check_addresses(addresses)
         self._reconnector.replace(seeds, self.address[1], name_required=self._config.require_node_names)
 
-    async def leave(self, timeout: float = 1.0) -> None:
+    async def leave(self, timeout: float | None = None) -> None:
         """Announce that this member leaves the cluster, and wait until the message was gossiped.
 
-        Raises Timeout if this takes longer than `timeout` seconds.  Most members have the message even then.
-        This member answers pings until the `async with` block of `open_member` ends.
+        Raises Timeout if this takes longer than `timeout` seconds, by default a second more than gossip
+        needs.  Most members have the message even then.  This member answers pings until the `async with`
+        block of `open_member` ends.
         """
         self._check_open()
+        timeout = self._core.broadcast_time() if timeout is None else timeout
         check_seconds("timeout", timeout)
         self._reconnector.replace((), 0)
         await self._wait(self._core.leave(self._now()), timeout)
 
-    async def update(self, timeout: float = 1.0) -> None:
+    async def update(self, timeout: float | None = None) -> None:
         """Announce the delegate's new metadata, and wait until it was gossiped.
 
         Raises Timeout like `leave`, and MemberlistError if the metadata is too large.
         """
         self._check_open()
+        timeout = self._core.broadcast_time() if timeout is None else timeout
         check_seconds("timeout", timeout)
         await self._wait(self._core.update(self._now()), timeout)
 
@@ -455,6 +459,8 @@ class Member:
         match answer:
             case PushPull():
                 self._perform(self._core.merge(answer, join=join, now=self._now()))
+                if join:
+                    self._core.check_namesake(answer, to)
                 return any(node.name != self.name for node in answer.nodes)
             case Error():
                 raise JoinError(f"remote error: {answer.error}")

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import base64
+import codecs
 import json
+import re
 from contextlib import suppress
 from os import PathLike
 from pathlib import Path
@@ -42,9 +44,28 @@ def possible(path: str | PathLike[str], *, metallb: bool = False) -> list[list[b
     if metallb:
         return [[metallb_key(secret)]]
     try:
-        return _several(secret) or [readings(secret)]
+        text = "\n".join(text_lines(secret))
+        if keys := from_text(text):
+            return [keys + [secret] * (len(secret) in KEY_SIZES)]
+        return _several(text) or [readings(secret)]
     except ConfigError as problem:
         raise ConfigError(f"{path}: {problem}") from None
+
+
+def text_lines(content: bytes) -> list[str]:
+    """Return the lines of a text file without byte order mark, blanks around them, empty lines and comments.
+
+    A file of nothing but comments keeps them, because a secret can begin with `#`.  Bytes that are not UTF-8
+    become surrogates.
+    """
+    text = content.decode("utf-8-sig", "surrogateescape")
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        with suppress(UnicodeDecodeError):
+            text = content.decode("utf-16")
+    if re.search("[\x00-\x08\x0e-\x1f]", text):  # random bytes, of which each one counts
+        return [text]
+    lines = [stripped for line in re.split("[\r\n]", text) if (stripped := line.strip())]
+    return [line for line in lines if not line.startswith("#")] or lines
 
 
 def readings(secret: bytes) -> list[bytes]:
@@ -78,16 +99,12 @@ def from_text(text: str) -> list[bytes]:
     return [key for key in keys if len(key) in KEY_SIZES]
 
 
-def _several(secret: bytes) -> list[list[bytes]]:
+def _several(text: str) -> list[list[bytes]]:
     """Return the keys of a file with several keys: one on each line, or a JSON list like Serf's.
 
     Return an empty list if the file has another format.  Raises ConfigError if only some keys are valid.
     """
-    try:
-        text = secret.decode("ascii").strip()
-    except UnicodeDecodeError:
-        return []
-    lines: list[object] = [line for line in text.splitlines() if line.strip()]
+    lines: list[object] = [*text.splitlines()]
     if text.startswith("["):
         try:
             listed = json.loads(text)

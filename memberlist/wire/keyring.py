@@ -74,9 +74,20 @@ def metallb_key(secret: bytes) -> MetallbKey:
     return key
 
 
+class SuccessorKey(bytes):
+    """A key whose second form is an earlier key.  That form only serves members that have no other.
+
+    Members with a `SuccessorKey` send the earlier key in the format of version 0, and accept it only in that
+    of version 1.  So two of them understand each other only if their new keys are equal.
+    """
+
+    second_form: bytes
+
+
 class _Cipher(NamedTuple):
     key: bytes
     aead: AESGCM
+    is_earlier: bool = False
 
 
 class Keyring:
@@ -132,8 +143,12 @@ class Keyring:
         if len(key) not in KEY_SIZES:
             raise ConfigError(f"keyring: a key has {len(key)} octets; it must have 16, 24 or 32")
         if key not in self._ciphers:
-            forms = (key, key.second_form) if isinstance(key, MetallbKey) else (bytes(key),)
-            self._ciphers = {**self._ciphers, forms[0]: tuple(_Cipher(form, AESGCM(form)) for form in forms)}
+            ciphers = [_Cipher(key, AESGCM(key))]
+            if isinstance(key, MetallbKey | SuccessorKey):
+                ciphers.append(
+                    _Cipher(key.second_form, AESGCM(key.second_form), isinstance(key, SuccessorKey))
+                )
+            self._ciphers = {**self._ciphers, key: tuple(ciphers)}
 
     def replace(self, keys: Iterable[bytes]) -> None:
         """Replace all keys.  The first one becomes the primary key.
@@ -160,6 +175,10 @@ class Keyring:
     def _without(self, key: bytes) -> dict[bytes, tuple[_Cipher, ...]]:
         return {other: ciphers for other, ciphers in self._ciphers.items() if other != key}
 
+    def version(self, wanted: int, form: int) -> int:
+        """Return the version of the format in which `encrypt` sends a form of the primary key."""
+        return 0 if form and isinstance(self.primary, SuccessorKey) else wanted
+
     def encrypt(self, text: bytes, *, aad: bytes, nonce: bytes, version: int = 1, form: int = 0) -> bytes:
         """Encrypt a text with the primary key.
 
@@ -168,12 +187,13 @@ class Keyring:
         """
         if len(nonce) != NONCE_SIZE:
             raise ValueError(f"nonce: {len(nonce)} octets; it must have {NONCE_SIZE}")
+        ciphers = next(iter(self._ciphers.values()))
+        cipher = ciphers[form if form < len(ciphers) else 0]
+        version = self.version(version, form)
         if version == 0:
             padding = _BLOCK - len(text) % _BLOCK
             text += bytes((padding,)) * padding
-        ciphers = next(iter(self._ciphers.values()))
-        cipher = ciphers[form if form < len(ciphers) else 0].aead
-        return b"%c%b%b" % (version, nonce, cipher.encrypt(nonce, text, aad))
+        return b"%c%b%b" % (version, nonce, cipher.aead.encrypt(nonce, text, aad))
 
     def decrypt(self, payload: bytes, *, aad: bytes) -> bytes:
         """Decrypt the result of `encrypt`.  Raises DecodeError if it is invalid or no key of the ring
@@ -192,6 +212,8 @@ class Keyring:
         nonce, ciphertext = payload[1 : 1 + NONCE_SIZE], memoryview(payload)[1 + NONCE_SIZE :]
         for ciphers in self._ciphers.values():
             for form, cipher in enumerate(ciphers):
+                if cipher.is_earlier and version == 0:
+                    continue
                 try:
                     text = cipher.aead.decrypt(nonce, ciphertext, aad)
                 except InvalidTag:

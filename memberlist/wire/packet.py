@@ -19,9 +19,9 @@ from typing import Final
 from memberlist.config import MAX_LABEL, Address
 from memberlist.errors import ConfigError, DecodeError
 from memberlist.wire import codec, lzw
-from memberlist.wire.keyring import OVERHEAD, Keyring
+from memberlist.wire.keyring import OVERHEAD, Keyring, SuccessorKey
 from memberlist.wire.messages import MessageType, PacketMessage
-from memberlist.wire.peer_forms import FIRST, PeerForms
+from memberlist.wire.peer_forms import ALL, FIRST, PeerForms
 
 MAX_PACKET: Final = 65536
 """Limit for the size of a received datagram, in octets."""
@@ -101,6 +101,8 @@ class Wire:
         """Return the forms of the key in which to send a packet to this address.  See `PeerForms`."""
         if self.keyring is None or self.keyring.forms < 2 or not self.verify_outgoing:
             return FIRST
+        if not self.peer_forms.knows(to) and isinstance(self.keyring.primary, SuccessorKey):
+            return ALL  # even a member that knows both of MetalLB's forms may not know this key
         return self.peer_forms.choose(to, now)
 
     def seal(self, parts: Sequence[bytes], *, crc: bool, nonce: bytes, form: int = 0) -> bytes:

@@ -71,7 +71,7 @@ def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, 
     if wire.compress:
         data = deflate(data)
     if wire.keyring and wire.verify_outgoing:
-        version = wire.encryption_version
+        version = wire.keyring.version(wire.encryption_version, form)
         size = len(data) + (wire.encryption_overhead if version else 29 + 16 - len(data) % 16)
         if size > MAX_ENCRYPTED:
             raise ValueError(f"{size} octets encrypted; at most {MAX_ENCRYPTED} are read by peers")

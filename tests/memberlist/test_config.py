@@ -42,7 +42,7 @@ WRONG: list[tuple[str, Any]] = [
     ("tcp_timeout", 0),
     ("dead_node_reclaim_time", -0.1),
     ("require_node_names", 1),
-    ("cidrs_allowed", ("10.0.0.0/8",)),
+    ("cidrs_allowed", ("10.0.0.1/8",)),
     ("watch", 1),
     ("observe", 0),
     ("ping_hosts", 1),

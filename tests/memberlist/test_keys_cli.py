@@ -113,3 +113,11 @@ def test_a_missing_key_file_is_an_error(tmp_path: Path) -> None:
         from_file(None, metallb=True)
     with pytest.raises(ConfigError, match=r"Is a directory$"):
         from_file(str(tmp_path), metallb=False)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_file_as_an_editor_saves_it(tmp_path: Path, encoding: str, count: int) -> None:
+    lines = ["# Schlüssel", "", *(key.hex() for key in KEYS[:count]), "# end"]
+    (tmp_path / "keys").write_bytes("\r\n".join(lines).encode(encoding))
+    assert load(tmp_path / "keys") == tuple(KEYS[:count])
