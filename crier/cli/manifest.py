@@ -10,16 +10,18 @@ from typing import Any, Final
 
 import yaml
 
+from bgp_lite.health_checks import CommandCheck
 from crier import __version__
 from crier.cli._command import Exit, Parser
 from crier.cli._output import Output
 from crier.ops.flags import SettingsError, flag_names, restore_dashes
-from speaker.standalone.settings import Settings, parse
+from speaker.standalone.settings import Settings, VipSettings, parse
 
 SUMMARY: Final = "print a static pod or a systemd unit that gives a machine's service an address (VIP)"
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
 API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
 SYSTEMD_KEY: Final = "/etc/crier/key"
+IMAGE_PYTHON: Final = "/usr/bin/python3.11"
 DESCRIPTION: Final = """
 api-server   a static pod for the nodes of a Kubernetes control plane
 systemd      a systemd unit for any other machine
@@ -45,13 +47,20 @@ def main(argv: list[str]) -> int:
     )
     options, flags = parser.parse_known_args(restore_dashes(argv))
     is_pod = options.kind == "api-server"
-    given = flag_names(flags)
-    if is_pod and not given & {"check", "vips-file"}:
-        flags.append(f"--check={API_SERVER_CHECK}")
-    if "key-file" not in given:
-        flags.append(f"--key-file={API_SERVER_KEY if is_pod else SYSTEMD_KEY}")
+    given = flag_names(argv)
+    if (other := "program" if is_pod else "image") in given:
+        Output(sys.stderr).say(f"crier manifest: --{other}: has no effect with {options.kind}; remove it")
+        return Exit.USAGE
     try:
         settings, vips = parse(flags)
+        if is_pod and "check" not in given and (settings.vip or not all(vip.check for vip in vips)):
+            flags.append(f"--check={API_SERVER_CHECK}")
+        if "key-file" not in given:
+            flags.append(f"--key-file={API_SERVER_KEY if is_pod else SYSTEMD_KEY}")
+        settings, vips = parse(flags)
+        _check_paths(settings, options.program)
+        if is_pod:
+            _check_commands(vips)
     except SettingsError as problem:
         Output(sys.stderr).say(f"crier manifest: {problem}")
         return Exit.USAGE
@@ -61,6 +70,25 @@ def main(argv: list[str]) -> int:
         text = systemd_unit(options.program, flags, settings, ", ".join(str(vip.address) for vip in vips))
     Output(sys.stdout).write(text)
     return Exit.OK
+
+
+def _check_paths(settings: Settings, program: str) -> None:
+    """Raise SettingsError for a relative path.  The speaker starts in another directory or machine."""
+    paths = {"key-file": settings.key_file, "vips-file": settings.vips_file, "state-dir": settings.state_dir}
+    paths["program"] = Path(program) if "/" in program else None  # systemd looks for a bare name itself
+    for flag, path in paths.items():
+        if path is not None and not path.is_absolute():
+            raise SettingsError(f"--{flag}: {path} is relative; give the absolute path on the machines")
+
+
+def _check_commands(vips: Sequence[VipSettings]) -> None:
+    """Raise SettingsError for a check that the static pod cannot run."""
+    for vip in vips:
+        if isinstance(vip.check, CommandCheck) and (program := vip.check.command[0]) != IMAGE_PYTHON:
+            raise SettingsError(
+                f"the check of {vip.address}: the pod has no {program}, only {IMAGE_PYTHON}; use a URL or"
+                " tcp://HOST:PORT, or `crier manifest systemd`"
+            )
 
 
 def static_pod(image: str, flags: Sequence[str], settings: Settings) -> dict[str, Any]:

@@ -7,6 +7,7 @@ use that key any more.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -106,7 +107,7 @@ async def wait_for_key(keyring: Keyring, file: Path) -> None:
             return
 
 
-async def follow(keyring: Keyring, file: Path) -> None:
+async def follow(keyring: Keyring, file: Path, derive: Callable[[bytes], bytes] = metallb_key) -> None:
     """Apply changes of the key file until cancelled.  An empty or unreadable file changes nothing."""
     rotation = Rotation(keyring)
     reported = ""
@@ -117,7 +118,7 @@ async def follow(keyring: Keyring, file: Path) -> None:
             log.warning("gossip_key_unreadable", file=str(file), why=wrong, keys="as they were")
         reported = wrong
         now = trio.current_time()
-        if secret and rotation.seen(metallb_key(secret), now):
+        if secret and rotation.seen(derive(secret), now):
             log.info("gossip_key_seen", file=str(file), accepted="now", used_after=USE_AFTER)
         used, forgotten = rotation.tick(now)
         if used:
@@ -132,4 +133,4 @@ def _read(file: Path) -> tuple[bytes, str]:
         secret = gossip_config.read(file)
     except OSError as problem:
         return b"", problem.strerror or str(problem)
-    return secret, "" if secret else "it is empty"
+    return (secret, "") if secret.strip() else (b"", "it is empty")

@@ -20,12 +20,13 @@ from crier.ops.http import serve_when_free
 from crier.ops.lifecycle import watch_stop_signals
 from crier.ops.subnet_edge import subnet_edge
 from memberlist import Config, Keyring
+from memberlist.keyfile import text_lines
 from speaker.dataplane import gossip_config, key_rotation, realtime
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.link_watch import read_addresses, read_links
 from speaker.dataplane.main import COLLECT_INTERVAL, start_tasks
 from speaker.settings import PROGRAM
-from speaker.standalone import kernel
+from speaker.standalone import kernel, key
 from speaker.standalone.control import Standalone
 from speaker.standalone.election import name_machine
 from speaker.standalone.kernel import Address
@@ -68,7 +69,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
         program.start_soon(_gossip, standalone.dataplane, gossiping)
         program.start_soon(standalone.run)
         if settings.key_file is not None:
-            program.start_soon(key_rotation.follow, keyring, settings.key_file)
+            program.start_soon(key_rotation.follow, keyring, settings.key_file, key.derive)
         program.start_soon(
             serve_when_free, standalone.handlers(), str(settings.status_address), settings.status_port
         )
@@ -123,7 +124,7 @@ def _read_key(settings: Settings) -> bytes:
         secret = gossip_config.read(settings.key_file)
     except OSError as problem:
         raise SettingsError(f"--key-file: {settings.key_file}: {problem.strerror}") from None
-    if not secret:
+    if not text_lines(secret):
         raise SettingsError(f"--key-file: {settings.key_file}: the file is empty")
     return secret
 
@@ -157,7 +158,7 @@ def main(arguments: Sequence[str]) -> None:
     """Run the speaker.  Exit status: 0 after a signal, 1 if it cannot work here, 2 for invalid settings."""
     try:
         settings, vips = parse(arguments)
-        keyring = Keyring.metallb(_read_key(settings))
+        secret = _read_key(settings)
     except SettingsError as problem:
         exit_with_usage_error(PROGRAM, problem)
     try:
@@ -172,6 +173,11 @@ def main(arguments: Sequence[str]) -> None:
             PROGRAM, SettingsError(f"--interface: there is no interface {settings.interface}")
         )
     logs.configure(settings.log_level, blocking=False)
+    keyring = Keyring([key.derive(secret)]) if secret else Keyring()
+    if secret and not key.begins_with_secret(secret):
+        why = "the file's first 32 bytes are a key, too, for earlier versions; anyone can guess a comment"
+        fix = "when all machines run this version, put the secret on the first line, and restart them"
+        log.warning("gossip_key_weak", file=str(settings.key_file), why=why, remedy=fix)
     if settings.realtime:
         realtime.use_realtime_priority()
     refused: SettingsError | None = None

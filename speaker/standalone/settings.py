@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import io
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from bgp_lite.health_checks import Check, parse_check
+from bgp_lite.health_checks import Check, CommandCheck, parse_check
 from crier.ops import flags, logs
 from crier.ops.flags import SettingsError
 from speaker.settings import PROGRAM
@@ -98,7 +100,7 @@ class Settings:
         _optional(parse_check),
         metavar="CHECK",
         help="a machine gets the VIP only while this succeeds: a URL, tcp://HOST:PORT, or a command with its"
-        " absolute path; empty: always",
+        " absolute path; without --vip, for the entries of --vips-file that have no check; empty: always",
     )
     check_interval: int = flags.integer(
         "--check-interval",
@@ -162,7 +164,12 @@ def parse(argv: Sequence[str]) -> tuple[Settings, tuple[VipSettings, ...]]:
     settings = flags.parse(Settings, PROGRAM, argv, {}, repeated=False)
     vips = [VipSettings(address, settings.check) for address in settings.vip]
     if settings.vips_file is not None:
-        vips += _read_vips(settings.vips_file)
+        listed = _read_vips(settings.vips_file)
+        if settings.check and not settings.vip:
+            if all(vip.check for vip in listed):
+                raise SettingsError("--check: has no effect, because each VIP has its own check; remove it")
+            listed = [VipSettings(vip.address, vip.check or settings.check) for vip in listed]
+        vips += listed
     if not vips:
         raise SettingsError("--vip: required, unless --vips-file names VIPs")
     if len(vips) > MAX_VIPS:
@@ -177,7 +184,19 @@ def parse(argv: Sequence[str]) -> tuple[Settings, tuple[VipSettings, ...]]:
             raise SettingsError(
                 f"{where}: {vip.address} is a link-local address, which no router forwards; {_OTHER}"
             )
+        if _asks_itself(vip):
+            raise SettingsError(
+                f"{where}: the check asks {vip.address} itself, which no machine has before its check"
+                " succeeds; ask 127.0.0.1 or ::1"
+            )
     return settings, tuple(vips)
+
+
+def _asks_itself(vip: VipSettings) -> bool:
+    if vip.check is not None and not isinstance(vip.check, CommandCheck):
+        with suppress(ValueError):
+            return ip_address(vip.check.host) == vip.address
+    return False
 
 
 def _read_vips(file: Path) -> list[VipSettings]:
@@ -185,7 +204,10 @@ def _read_vips(file: Path) -> list[VipSettings]:
 
     try:
         with file.open("rb") as opened:
-            document = yaml.safe_load(opened.read(_MAX_FILE))
+            content = opened.read(_MAX_FILE + 1)
+        if len(content) > _MAX_FILE:
+            raise SettingsError(f"--vips-file: {file}: more than {_MAX_FILE} bytes")
+        document = yaml.safe_load(io.BytesIO(content))  # errors in a stream quote no line with a password
     except OSError as problem:
         raise SettingsError(f"--vips-file: {file}: {problem.strerror}") from None
     except yaml.YAMLError as problem:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
 import pytest
 import yaml
@@ -77,9 +78,9 @@ def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.C
 
 def test_the_static_pod_gets_the_check_as_typed(capsys: pytest.CaptureFixture[str]) -> None:
     """Kubernetes makes one $ of two."""
-    manifest.main(["api-server", *FLAGS, "--check=/bin/sh -c 'test -e /run/$$'"])
+    manifest.main(["api-server", *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
     (container,) = yaml.safe_load(capsys.readouterr().out)["spec"]["containers"]
-    assert "--check=/bin/sh -c 'test -e /run/$$$$'" in container["args"]
+    assert "--check=/usr/bin/python3.11 -c 'open(\"/run/$$$$\")'" in container["args"]
 
 
 def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.CaptureFixture[str]) -> None:
@@ -87,6 +88,33 @@ def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.Capt
     output = capsys.readouterr()
     assert output.out == ""
     assert output.err.startswith("crier manifest: --peers: 'cp1' is not an IP address")
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("systemd --key-file=key", "--key-file: key is relative"),
+        ("api-server --state-dir=state", "--state-dir: state is relative"),
+        ("systemd --program=bin/crier-speaker", "--program: bin/crier-speaker is relative"),
+        ("systemd --image=crier:1", "--image: has no effect with systemd"),
+        ("api-server --program=/opt/crier-speaker", "--program: has no effect with api-server"),
+        ("api-server --check=/etc/check.sh", "the pod has no /etc/check.sh"),
+    ],
+)
+def test_a_flag_that_cannot_work_is_refused(
+    words: str, said: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert manifest.main([*words.split(), *FLAGS]) == Exit.USAGE
+    assert said in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("flags", [FLAGS, FLAGS[1:]])
+def test_a_file_of_vips_leaves_the_api_server_its_check(
+    flags: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "vips").write_text("- address: 192.0.2.20")
+    assert manifest.main(["api-server", f"--vips-file={tmp_path}/vips", *flags]) == Exit.OK
+    assert f"--check={manifest.API_SERVER_CHECK}" in capsys.readouterr().out
 
 
 @pytest.mark.system

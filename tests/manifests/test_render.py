@@ -398,6 +398,7 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ({"controller": {"webhookMode": "on"}}, "at '/controller/webhookMode': value must be one of"),
         ({"controller": {"strategy": {"type": "RollingUpdate"}}}, "controller.strategy.type: one controller"),
         ({"speaker": {"image": {"repository": "a/metallb/speaker"}}}, "speaker.image.repository: a/metallb/"),
+        ({"controller": {"image": {"tag": "v0.15.2"}}}, "controller.image.tag: v0.15.2 is a version of"),
         ({"prometheus": {"metricsPort": "9120"}}, "at '/prometheus/metricsPort': got string, want integer"),
         ({"prometheus": {"metricsPort": 0}}, "at '/prometheus/metricsPort': minimum: got 0, want 1"),
         (
@@ -433,6 +434,13 @@ def test_the_chart_refuses_wrong_values(values: dict[str, Any], complaint: str, 
     done = helm.template(values, tmp_path)
     assert done.returncode != 0
     assert complaint in done.stderr
+
+
+def test_the_chart_warns_of_limits_for_metallb(tmp_path: Path) -> None:
+    small = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
+    assert helm.template({"speaker": small, "controller": small}, tmp_path).stdout.count("# WARNING") == 4
+    done = helm.template({"speaker": {"resources": None}}, tmp_path)
+    assert (done.returncode, done.stdout.count("# WARNING")) == (0, 0)
 
 
 @pytest.mark.parametrize(

@@ -232,3 +232,16 @@ relabelings:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
+
+{{- /* Warns of limits that suit MetalLB's programs, as comments.  A ResourceQuota may require limits, so they are not refused. */}}
+{{- define "crier.limitWarnings" -}}
+{{- $limits := (default dict (index .root.Values .component).resources).limits | default dict }}
+{{- if and $limits.cpu (eq .component "speaker") }}
+# WARNING: speaker.resources.limits.cpu: a throttled speaker answers late and loses its addresses; remove the limit
+{{- else if regexMatch "^(1?[0-9]{1,2}m|0?\\.[01][0-9]*)$" (toString $limits.cpu) }}
+# WARNING: controller.resources.limits.cpu: the controller starts slowly with {{ $limits.cpu }}; remove the limit
+{{- end }}
+{{- if regexMatch "^1?[0-9]{1,2}Mi?$" (toString $limits.memory) }}
+# WARNING: {{ .component }}.resources.limits.memory: Crier needs more than MetalLB, and {{ $limits.memory }} may get it killed; the default is 512Mi
+{{- end }}
+{{- end }}

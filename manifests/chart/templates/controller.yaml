@@ -98,6 +98,7 @@ spec:
             {{- include "crier.probe" (dict "probe" $values.readinessProbe "path" "/readyz") | nindent 12 }}
           {{- end }}
           resources:
+            {{- with include "crier.limitWarnings" (dict "root" $ "component" "controller") }}{{ trim . | nindent 12 }}{{ end }}
             {{- toYaml $values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

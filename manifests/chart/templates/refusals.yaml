@@ -6,6 +6,9 @@
 {{- if regexMatch "(^|/)metallb/(controller|speaker)$" .image.repository }}
 {{- $wrong = append $wrong (printf "%s.image.repository: %s is MetalLB's image; set the image of Crier that you built" $component .image.repository) }}
 {{- end }}
+{{- if regexMatch "^v0\\.1[0-9]\\.[0-9]+$" (toString .image.tag) }}
+{{- $wrong = append $wrong (printf "%s.image.tag: %s is a version of MetalLB; remove the value, or set the tag of your image of Crier" $component .image.tag) }}
+{{- end }}
 {{- if ne .livenessProbe.port .readinessProbe.port }}
 {{- $wrong = append $wrong (printf "%s.readinessProbe.port: must be the same as %s.livenessProbe.port, because the program answers all probes on one port" $component $component) }}
 {{- end }}

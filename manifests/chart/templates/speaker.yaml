@@ -141,6 +141,7 @@ spec:
             {{- include "crier.probe" (dict "probe" $values.readinessProbe "path" "/readyz" "host" "127.0.0.1") | nindent 12 }}
           {{- end }}
           resources:
+            {{- with include "crier.limitWarnings" (dict "root" $ "component" "speaker") }}{{ trim . | nindent 12 }}{{ end }}
             {{- toYaml $values.resources | nindent 12 }}
           securityContext:
             allowPrivilegeEscalation: false

@@ -58,6 +58,7 @@ def test_several_equal_flags_add_up() -> None:
         (["--vip=192.0.2.10", "--peers=0.0.0.0"], "--peers: 0.0.0.0 cannot be the address of a host"),
         (["--vip=192.0.2.10", PEERS, "--check=tcp://a:1", "--check=tcp://a:2"], "--check: given 2 times"),
         (["--vip=192.0.2.10", PEERS, "--check=/bin/a && /bin/b"], "--check: '&&' needs a shell"),
+        (["--vip=192.0.2.10", PEERS, "--check=https://192.0.2.10:6443/"], "asks 192.0.2.10 itself"),
         ([PEERS], "--vip: required"),
         (["--vip=192.0.2.10"], "--peers.*: required"),
         (["--vip=192.0.2.10", "--peers=cp1"], "--peers: 'cp1' is not an IP address"),
@@ -85,6 +86,8 @@ def test_a_mistake_names_the_flag(flags: list[str], text: str) -> None:
         ("- address: 192.0.2.11", r"vips.yaml: 192.0.2.11 is also in --peers"),
         ("- address: ::1", "::1 cannot be the address of a host"),
         ("- [", "while parsing"),
+        ("- {address: 2001:db8::1, check: 'tcp://[2001:DB8:0::1]:80'}", "asks 2001:db8::1 itself"),
+        pytest.param("- address: 192.0.2.20\n" + "#" * 70000, "more than 65536 bytes", id="long"),
     ],
 )
 def test_a_mistake_in_the_file_names_the_entry(tmp_path: Path, content: str, text: str) -> None:
@@ -92,3 +95,20 @@ def test_a_mistake_in_the_file_names_the_entry(tmp_path: Path, content: str, tex
     file.write_text(content)
     with pytest.raises(SettingsError, match=text):
         parse(["--vip=192.0.2.10", PEERS, f"--vips-file={file}"])
+
+
+def test_the_check_is_for_the_entries_that_have_none(tmp_path: Path) -> None:
+    file = tmp_path / "vips.yaml"
+    flags = [PEERS, f"--vips-file={file}", "--check=tcp://db:1"]
+    file.write_text("- {address: 192.0.2.20, check: 'tcp://db:2'}\n- address: 192.0.2.21")
+    assert [vip.check for vip in parse(flags)[1]] == [TcpCheck("db", 2), TcpCheck("db", 1)]
+    file.write_text("- {address: 192.0.2.20, check: 'tcp://db:2'}")
+    with pytest.raises(SettingsError, match="--check: has no effect"):
+        parse(flags)
+
+
+def test_a_syntax_error_shows_no_password(tmp_path: Path) -> None:
+    (tmp_path / "vips").write_text("- check: http://a:secret@db: x")
+    with pytest.raises(SettingsError, match="line 1") as refused:
+        parse([PEERS, f"--vips-file={tmp_path}/vips"])
+    assert "secret" not in str(refused.value)
