@@ -26,6 +26,9 @@ from bgp_lite.wire import encode
 from tests.bgp_lite import fuzz
 from tests.waiting import PATIENCE
 
+ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+"""Without addresses, scapy would ask the host's network for them, and wait for the answer."""
+
 GOOD = "--peer 127.0.0.1 --peer-as 1 --local-as 2"
 
 
@@ -141,7 +144,7 @@ def test_decode_a_capture(
 
     def segment(start: int, end: int, port: int = 179) -> Ether:
         # Without the right checksum, and padded as short frames are.
-        return Ether() / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / octets[start:end]
+        return ETHER / ip / TCP(sport=port, dport=40000, seq=1000 + start, flags="A") / octets[start:end]
 
     cut = [segment(0, 30), segment(100, 170), segment(30, 100), segment(30, 70), segment(0, 19, port=80)]
     capture = tmp_path / "some.pcap"

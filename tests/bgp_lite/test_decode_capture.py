@@ -19,6 +19,9 @@ from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.wire import HEADER, MARKER, encode
 from tests.bgp_lite.test_session import ROUTER_OPEN
 
+ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+"""Without addresses, scapy would ask the host's network for them, and wait for the answer."""
+
 BOTH = frozenset(Family)
 SPEAKS = replace(
     ROUTER_OPEN,
@@ -48,7 +51,7 @@ def decode(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Decode:
             ends = (1, 2) if port == 179 else (2, 1)
             ip = IP(src=f"10.0.0.{ends[0]}", dst=f"10.0.0.{ends[1]}")
             other = 40000 if port == 179 else 179
-            frames.append(Ether() / ip / TCP(sport=port, dport=other, seq=sequence, flags="A") / octets)
+            frames.append(ETHER / ip / TCP(sport=port, dport=other, seq=sequence, flags="A") / octets)
             frames[-1].time = time
         capture = tmp_path / "some.pcap"
         wrpcap(str(capture), frames)

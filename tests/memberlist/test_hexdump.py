@@ -22,6 +22,9 @@ from memberlist.__main__ import main as memberlist
 from memberlist.cli import hexdump
 from memberlist.cli.pcap import MAX_CAPTURE
 
+ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+"""Without addresses, scapy would ask the host's network for them, and wait for the answer."""
+
 ROOT = Path(__file__).resolve().parents[2]
 UPDATE = bytes.fromhex("ff" * 16 + "003002000000144001010040020602010000fbf4400304c000020120c000020a")
 """A BGP message."""
@@ -122,7 +125,7 @@ def test_a_dump_may_have_the_headers_of_the_packet(
     """`tcpdump -x` prints the IP header, and Wireshark the whole frame."""
     transport = TCP(sport=179, dport=40000) if data == UPDATE else UDP(sport=7946, dport=7946)
     for ip in (IP(src="192.0.2.1", dst="192.0.2.2"), IPv6(src="fd09::1", dst="fd09::2")):
-        for packet in (ip, Ether() / ip, Ether() / Dot1Q(vlan=7) / ip):
+        for packet in (ip, ETHER / ip, ETHER / Dot1Q(vlan=7) / ip):
             octets = bytes(packet / transport / data) + bytes(6)  # short frames are padded
             for form in ("tcpdump -x", "Wireshark, hex and ASCII", "digits"):
                 decode(data, FORMS[form](octets).encode(), capsys, monkeypatch)
@@ -210,7 +213,7 @@ def test_both_decoders_read_pcapng(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     transport = TCP(sport=179, dport=40000) if data == UPDATE else UDP(sport=7946, dport=7946)
-    frame = bytes(Ether() / IP(src="192.0.2.1", dst="192.0.2.2") / transport / data)
+    frame = bytes(ETHER / IP(src="192.0.2.1", dst="192.0.2.2") / transport / data)
     file = tmp_path / "capture.pcapng"
     for capture in (pcapng(frame, order), pcapng(frame, order, old=True), pcapng(frame, order, simple=True)):
         for content in (capture, gzip.compress(capture)):

@@ -19,6 +19,9 @@ from memberlist.__main__ import main
 from memberlist.cli.pcap import MAX_CAPTURE, Datagram, PcapError, read
 from tests.memberlist.test_packet import NACK
 
+ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+"""Without addresses, scapy would ask the host's network for them, and wait for the answer."""
+
 V4 = IP(src="10.0.0.1", dst="10.0.0.2")
 V6 = IPv6(src="fd00::1", dst="fd00::2")
 SPEECH = UDP(sport=7946, dport=7947) / NACK
@@ -41,19 +44,19 @@ def read_all(data: bytes) -> list[Datagram]:
 @pytest.mark.parametrize("order", ["<", ">"])
 @pytest.mark.parametrize("nanoseconds", [False, True])
 def test_both_orders_and_both_fractions(order: str, nanoseconds: bool) -> None:
-    (datagram,) = read_all(capture(bytes(Ether() / V4 / SPEECH), order=order, nanoseconds=nanoseconds))
+    (datagram,) = read_all(capture(bytes(ETHER / V4 / SPEECH), order=order, nanoseconds=nanoseconds))
     assert datagram == Datagram(TIME, NAMES_V4[0], 7946, NAMES_V4[1], 7947, NACK)
 
 
 @pytest.mark.parametrize(
     ("frame", "link", "names"),
     [
-        (Ether() / V4 / SPEECH, 1, NAMES_V4),
-        (Ether() / V6 / SPEECH, 1, NAMES_V6),
-        (Ether() / Dot1Q(vlan=7) / V4 / SPEECH, 1, NAMES_V4),
-        (Ether() / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / SPEECH, 1, NAMES_V6),
-        (Ether() / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / SPEECH, 1, NAMES_V6),
-        (Ether() / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / SPEECH, 1, NAMES_V4),
+        (ETHER / V4 / SPEECH, 1, NAMES_V4),
+        (ETHER / V6 / SPEECH, 1, NAMES_V6),
+        (ETHER / Dot1Q(vlan=7) / V4 / SPEECH, 1, NAMES_V4),
+        (ETHER / Dot1AD(vlan=7) / Dot1Q(vlan=8) / V6 / SPEECH, 1, NAMES_V6),
+        (ETHER / V6 / IPv6ExtHdrHopByHop() / IPv6ExtHdrDestOpt() / SPEECH, 1, NAMES_V6),
+        (ETHER / IP(src="10.0.0.1", dst="10.0.0.2", options=[b"\x01"] * 8) / SPEECH, 1, NAMES_V4),
         (V4 / SPEECH, 101, NAMES_V4),
         (V6 / SPEECH, 101, NAMES_V6),
         (CookedLinux(proto=0x800) / V4 / SPEECH, 113, NAMES_V4),
@@ -70,27 +73,27 @@ def test_all_link_types_are_read(frame: Packet, link: int, names: tuple[str, str
 
 def test_other_traffic_is_ignored() -> None:
     others: list[Packet | bytes] = [
-        Ether() / ARP(),
-        Ether() / V4 / TCP(),
-        Ether() / V6 / TCP(),
+        ETHER / ARP(),
+        ETHER / V4 / TCP(),
+        ETHER / V6 / TCP(),
         Ether(type=0x88CC) / b"lldp",
         b"",
         b"short",
     ]
     frames = [bytes(frame) for frame in others]
-    assert len(read_all(capture(*frames, bytes(Ether() / V4 / SPEECH), *frames))) == 1
+    assert len(read_all(capture(*frames, bytes(ETHER / V4 / SPEECH), *frames))) == 1
 
 
 def test_incomplete_packets_are_reported() -> None:
     fragments = [
-        Ether() / IP(src="10.0.0.1", dst="10.0.0.2", flags="MF") / SPEECH,
-        Ether() / IP(src="10.0.0.1", dst="10.0.0.2", frag=9, proto=17) / b"rest",
-        Ether() / V6 / IPv6ExtHdrFragment(m=1) / SPEECH,
+        ETHER / IP(src="10.0.0.1", dst="10.0.0.2", flags="MF") / SPEECH,
+        ETHER / IP(src="10.0.0.1", dst="10.0.0.2", frag=9, proto=17) / b"rest",
+        ETHER / V6 / IPv6ExtHdrFragment(m=1) / SPEECH,
     ]
     for frame in fragments:
         (datagram,) = read_all(capture(bytes(frame)))
         assert datagram.problem == "a fragment of an IP packet"
-    whole = bytes(Ether() / V4 / SPEECH)
+    whole = bytes(ETHER / V4 / SPEECH)
     (datagram,) = read_all(capture(whole[:-1]))
     assert datagram.problem == "captured only in part"
     (datagram,) = read_all(capture(whole[: 14 + 20 + 7]))
@@ -124,8 +127,8 @@ def test_any_frame_is_read_or_ignored(frame: bytes, link: int) -> None:
 
 def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "gossip.pcap"
-    dns = Ether() / V4 / UDP(sport=5353, dport=53) / b"\x63?"
-    file.write_bytes(capture(bytes(Ether() / V4 / SPEECH), bytes(Ether() / V6 / SPEECH), bytes(dns)))
+    dns = ETHER / V4 / UDP(sport=5353, dport=53) / b"\x63?"
+    file.write_bytes(capture(bytes(ETHER / V4 / SPEECH), bytes(ETHER / V6 / SPEECH), bytes(dns)))
     assert main(["decode", "--json", str(file)]) == 1
     first, second, third = map(json.loads, capsys.readouterr().out.splitlines())
     fields = {"layers": [], "messages": [{"type": "nackResp", "SeqNo": 8}]}
@@ -141,13 +144,13 @@ def test_the_command(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None
 
 def test_a_capture_without_datagrams_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "tcp.pcap"
-    file.write_bytes(capture(bytes(Ether() / V4 / TCP(sport=1, dport=7946)), bytes(Ether() / V4 / SPEECH)))
+    file.write_bytes(capture(bytes(ETHER / V4 / TCP(sport=1, dport=7946)), bytes(ETHER / V4 / SPEECH)))
     assert main(["decode", "--port", "1", str(file)]) == 0
     effects = capsys.readouterr()
     assert (effects.out, effects.err) == (
         "",
         f"memberlist decode: {file}: no UDP datagrams from or to port 1\n",
     )
-    file.write_bytes(capture(bytes(Ether() / V4 / TCP(sport=1, dport=7946))))
+    file.write_bytes(capture(bytes(ETHER / V4 / TCP(sport=1, dport=7946))))
     assert main(["decode", str(file)]) == 0
     assert capsys.readouterr().err == f"memberlist decode: {file}: no UDP datagrams\n"

@@ -45,6 +45,7 @@ from tests.speaker.announcers import (
     desired,
     member,
     phase,
+    record,
     take,
 )
 
@@ -382,3 +383,11 @@ def test_no_frame_makes_an_owner_stop_answering(
         effects += [*announcer.heard(VIP, sender, now, probing=probing), *announcer.tick(now)]
         assert announcer.owns(VIP)
     assert {type(effect) for effect in effects} <= {Announce, ReportEvent, TellRecord}
+
+
+def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
+    """Otherwise a third node would take it, which ends its connections."""
+    announcer = member("b", "a", "c", others="ac", tiers=(2,))
+    announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
+    announcer.learn([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
+    assert record(announcer) == Record(7, "a", "")

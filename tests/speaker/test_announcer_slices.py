@@ -11,9 +11,11 @@ from speaker.dataplane.announcer import SLICE, Announcer
 from speaker.dataplane.effects import Announce, Effect, StartAnswering, StopAnnouncing, StopAnswering
 from speaker.dataplane.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.timers import TimerQueue, WorkQueue
+from speaker.dataplane.vip_decisions import OFFER_TIME
 from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply, take
+from tests.speaker.announcers import apply, member, take
 
 MANY = 10_000
 
@@ -95,6 +97,18 @@ def test_ten_thousand_unconfirmed_hand_overs_end_in_slices() -> None:
     assert announcer.answering
     assert sum(isinstance(e, StopAnswering) for e in drain(announcer, 1.0 + HANDOVER_TIMEOUT)) == MANY
     assert not announcer.answering
+
+
+def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
+    """Otherwise two speakers would answer."""
+    announcer = member("b", "b", "a", others="a")
+    addresses = [address(number) for number in range(3 * SLICE)]
+    announcer.learn([(each, Record(5, "a", "a")) for each in addresses], 0.0)
+    apply(announcer, plan("b", "a", generation=2, count=len(addresses)), 0.0)
+    drain(announcer, 0.0)
+    announcer.asked(addresses[-1:], "a", 1.0, takes_over=False)
+    announcer.learn([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
+    assert not [effect for effect in drain(announcer, 1.0 + OFFER_TIME) if isinstance(effect, StartAnswering)]
 
 
 def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
