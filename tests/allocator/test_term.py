@@ -20,7 +20,7 @@ from crier.kube.resources import LEASES
 from crier.kube.transport import Transport
 from crier.ops.clock import uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
-from tests.virtual import on_virtual_clock
+from tests.virtual import on_virtual_clock, with_seeds
 from tests.waiting import until
 
 
@@ -50,7 +50,10 @@ async def patch_lease(cluster: Cluster, holder: str) -> None:
 
 
 @on_virtual_clock
-async def test_a_controller_that_lost_its_lease_waits_for_the_next_one() -> None:
+async def test_a_controller_that_lost_its_lease_waits_for_the_next_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)  # a collection of all pytest's objects takes a second
     async with open_cluster() as cluster:
         await cluster.add_pool("one", "192.0.2.0/30")
         async with open_terms(cluster) as terms:
@@ -71,7 +74,7 @@ async def test_a_controller_that_lost_its_lease_waits_for_the_next_one() -> None
         assert lease.holder == "", "released by the second term"
 
 
-@on_virtual_clock
+@with_seeds(1)
 async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCaptureFixture) -> None:
     """After 20 s the Lease has expired, but no other controller has taken it."""
     caplog.set_level(logging.CRITICAL)  # pytest keeps logged exceptions, and with them the controller
@@ -87,6 +90,7 @@ async def test_a_suspended_controller_leads_again_at_once(caplog: pytest.LogCapt
             assert terms.current.is_leading()
             gc.unfreeze()
             gc.collect()
+            gc.freeze()  # as before, so that later collections are quick
             assert lost() is None, "the first term's copies of the API objects are freed"
 
 

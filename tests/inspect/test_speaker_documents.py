@@ -31,6 +31,7 @@ from crier.inspect.speaker_documents import (
 )
 from speaker.controlplane import host, http_documents
 from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.connections.report import Report
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import plan
 from speaker.ipc import messages
@@ -63,6 +64,8 @@ def test_every_field_is_one_that_speakers_write() -> None:
     status = http_documents.status(
         dataplane, made, generation=1, version="9", synced=True, pids=(1, 2), uptime=3.0
     )
+    unused: Any = None
+    status |= Report(settings("iris1", "--keep-connections=false"), dataplane, unused, unused).describe()
     found = speaker_documents.decode(msgspec.json.encode(status), SpeakerDocument)
     assert (found.node, found.version, found.controlplane.synced) == ("iris1", "9", True)
     assert [(each.name, each.reachable) for each in found.members] == [("iris2", True)]

@@ -14,9 +14,10 @@ from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
 @pytest.fixture(autouse=True)
 def _undone() -> Iterator[None]:
     before = list(gc.callbacks)
+    gc.unfreeze()
     yield
     gc.callbacks[:] = before
-    gc.unfreeze()
+    gc.freeze()  # as tests/suite.py does, so that later collections are quick
 
 
 def test_a_slow_collection_freezes_the_objects_that_survive_it() -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import datetime
 import functools
-import gc
 import math
 import os
 import random
@@ -83,13 +82,10 @@ def run(test: Callable[[], Awaitable[Any]], *, seed: int, **_: object) -> Any:
         patch.setattr(random, "Random", Seeded)
         patch.setattr(random, "SystemRandom", Seeded)
         random.seed(seed)
-        gc.freeze()  # the programs collect garbage every few seconds, and pytest has many objects
         try:
             return trio.run(main, clock=virtual)
         except BaseExceptionGroup as group:
             failure = _unwrap(group)
-        finally:
-            gc.unfreeze()
     raise failure
 
 
