@@ -31,7 +31,7 @@ test-all: setup  ## test, and then test-system
 
 test-long: setup  ## new seeds with coverage, all old releases, random faults for minutes, the programs of bench/
 	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
-	$(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
+	CRIER_VIRTUAL_SEEDS=10 $(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
 	first=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ]
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
