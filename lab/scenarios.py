@@ -235,21 +235,21 @@ class Director:
         if back is not None:
             await self._mark_ready(back)
         try:
-            await self.steady()
+            end = await self.steady()
         except NotSteady as problem:
             self._say(f"not steady after {PATIENCE:g} s: {problem}")
+            end = await self._look()
         took = time.monotonic() - at
         await trio.sleep(SETTLE)
-        now = time.monotonic()
-        records, late = await self._prober.result(at, now)
-        states = await self._prober.state()
+        # The results end where the lab was steady, so a later pause of this machine is no outage.
+        records, late = await self._prober.result(at, end.begun_at)
         results = tuple(
             vip_result(
                 vip,
                 records[vip.address],
                 event_at=at,
                 before=before[vip.address],
-                after=self._holders(states[vip.address]),
+                after=self._holders(end.vips[vip.address]),
                 routed=self._cluster.router is not None,
             )
             for vip in self._prober.vips
