@@ -1,10 +1,11 @@
 """Builds or downloads the programs that system tests need, and keeps them in the user's cache.
 
-pytest does that before the first test.  `python -m tests.programs` does it ahead of time.
+pytest does that before the first test.  `python -m tests.programs [FIXTURE ...]` does it ahead of time.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -28,5 +29,5 @@ The function gets a function that reports progress, and the fixture's parameter 
 """
 
 if __name__ == "__main__":
-    for build in BUILDERS.values():
-        build(print)
+    for name in sys.argv[1:] or BUILDERS:
+        BUILDERS[name](print)

@@ -21,7 +21,7 @@ from crier.cli.main import main
 from tests.e2e.test_wire import Lab, lost_nothing, open_lab, until_moved
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.system, pytest.mark.alone]
+pytestmark = pytest.mark.system
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
 BROWSER: Final = (
@@ -57,15 +57,20 @@ async def crier(lab: Lab, *arguments: str, status: int | None = 0) -> dict[str, 
     return document
 
 
-async def test_crier_shows_the_real_owners_and_a_drain_loses_no_packet() -> None:
-    """All steps use one LAN, because building it takes longer than the steps."""
+@pytest.mark.alone
+async def test_a_drain_loses_no_packet() -> None:
     async with open_lab(services="web,voice,web6", quiet=False) as lab:
+        victim = next(iter((await lab.prober.state()).values())).owners[0]
+        assert await _drain_and_undrain(lab, victim) == {}, f"{victim} was drained"
+
+
+async def test_crier_and_the_page_show_the_real_owners() -> None:
+    async with open_lab(services="web,voice,web6") as lab:
         owners = {address: vip.owners[0] for address, vip in (await lab.director.steady()).vips.items()}
         victim = next(iter(owners.values()))
         async for attempt in eventually():
             with attempt:
                 await _check_healthy(lab, owners)
-        assert await _drain_and_undrain(lab, victim) == {}, f"{victim} was drained, the owners were {owners}"
         lab.cluster.power_off(victim)
         async for attempt in eventually():
             with attempt:
