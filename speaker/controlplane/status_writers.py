@@ -183,6 +183,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
                     answer = await self._api.create(kind.resource, body, namespace=self._namespace)
                     self._mirror.record_answer(answer)  # so its status is the next write
                     self._create_backoff.record_created(service, trio.current_time())
+                    self._due.add(service)  # the watch may have reported its deletion before this answer
                 case Update(status) if details is not None:
                     await self._update(status, status_patch(kind, service, node, details))
                 case Delete(status):

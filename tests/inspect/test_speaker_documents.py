@@ -39,6 +39,9 @@ from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipSta
 from tests.cli.builders import NODES, cluster
 from tests.speaker.controlplane.lab import settings
 from tests.strict import strict
+from tests.virtual.steady import on_steady_clock
+
+pytestmark = on_steady_clock
 
 VIP = "10.20.30.1"
 

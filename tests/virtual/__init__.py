@@ -3,7 +3,8 @@
 The clock stands still while any task or thread works, and then jumps to the next timer.  So no pause of the
 machine changes a result, a race fails with the same seeds each time, and a minute costs milliseconds.
 
-`CRIER_FIRST_SEED` chooses other seeds, and `CRIER_VIRTUAL_SEEDS` their number.
+`CRIER_FIRST_SEED` chooses other seeds, and `CRIER_VIRTUAL_SEEDS` their number. The order of sets of
+strings also counts, so a history repeats exactly only with the same `PYTHONHASHSEED`.
 """
 
 from __future__ import annotations

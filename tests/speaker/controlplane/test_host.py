@@ -17,6 +17,9 @@ from speaker.controlplane.gossip_port_check import check_tcp, check_udp, has_oth
 from speaker.ipc.messages import MemberStatus
 from tests.places import free_port
 from tests.speaker.controlplane.lab import settings
+from tests.virtual.steady import on_steady_clock
+
+pytestmark = on_steady_clock
 
 
 async def test_the_excluded_interfaces_are_those_of_the_speaker(tmp_path: Path) -> None:

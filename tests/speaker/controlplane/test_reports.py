@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import math
 from functools import partial
+from typing import Any
 
 import msgspec
+import pytest
 
 from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.wire import decode_meta
 from lab.api.faults import FaultRule
 from speaker.ipc.messages import (
     InterfaceAddress,
@@ -118,6 +122,27 @@ async def test_services_that_change_node_together_cause_no_crash(cluster: Cluste
         for speaker in (one, two):
             await speaker.dataplane.confirm_state()
         await statuses(cluster, {("iris2", name) for name in names})
+
+
+@faulty
+async def test_a_status_that_is_deleted_before_the_answer_to_its_creation_comes_back(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The previous owner deletes it, because it has not learnt yet that the VIP has moved."""
+    create, deleted = Api.create, list[str]()
+
+    async def create_and_lose(api: Api, kind: resources.Resource, body: Any, **options: Any) -> bytes:
+        answer = await create(api, kind, body, **options)
+        if kind is resources.SERVICE_L2_STATUSES and not deleted:
+            deleted.append(decode_meta(answer).name)
+            await cluster.api.delete(kind, deleted[0], namespace=SPACE)
+            await cluster.rest()
+        return answer
+
+    monkeypatch.setattr(Api, "create", create_and_lose)
+    async with announcing(cluster):
+        (found,) = await statuses(cluster, {("iris1", "web")})
+        assert [found["metadata"]["name"]] != deleted != []
 
 
 async def test_a_status_lists_the_configured_interfaces(cluster: Cluster) -> None:
