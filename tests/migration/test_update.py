@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from operator import eq, ne
+from operator import eq
 from pathlib import Path
 
 import pytest
@@ -31,7 +31,7 @@ OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
 """Matches the traceback of an exception in this version, not in an earlier one."""
 NODE = "crier.dev/node"
 OLDEST = releases.RELEASES[0]
-"""This version moves the VIPs of a speaker that ends, and its controller writes no node into a Service."""
+"""This version moves VIPs when a speaker ends or starts, and its controller writes no node into a Service."""
 SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
 
 
@@ -93,14 +93,14 @@ async def test_there_and_back(version: str, tmp_path: Path) -> None:
             for address, record in (await stage.records(since)).items():
                 where = f"{what}: {address} at {owners[address]}: {record}"
                 assert record.probes.recovered, where
-                if stays(owners[address]):
+                if follows and stays(owners[address]):
                     assert record.asks.answerers == (owners[address],), f"another node answered; {where}"
                     assert record.connections.reset == 0, where
             assert cluster.kubelet.addresses() == addresses
 
         for before, after, name in ((old, new, "new"), (new, old, "old")):
             for node in nodes:
-                async with step(f"{node} is {name}", partial(ne, node if version == OLDEST else None)):
+                async with step(f"{node} is {name}", lambda _: True):
                     await cluster.stop_speaker(node)
                     cluster.programs = after
                     await stage.start_speaker(node)
