@@ -18,7 +18,7 @@ REAL_PROGRAMS: Final = frozenset(
     ["go", "helm", "kubectl", "kube-apiserver", "etcd", "promtool", "prometheus", "runc", "serf", "chromium"]
 ) | {"bgpd", "bfdd", "zebra", "vtysh", "bird", "gobgpd", "keepalived"}
 """The programs that only a test with the marker `system` may start."""
-WRAPPERS: Final = frozenset(["ip", "nsenter", "setpriv", "unshare", "nice", "chrt", "env"])
+WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "chrt", "env"])
 """Programs that start another one, which their arguments name."""
 TOGETHER: Final = {
     "tests/routed/": "routed",
@@ -72,7 +72,8 @@ class Guard:
 def real_program(command: Sequence[str | os.PathLike[str]]) -> str | None:
     """Return the real program that a command starts.  A script that a test wrote is none."""
     words = [Path(os.fsdecode(word)) for word in command]
-    for word in words if words[0].name in WRAPPERS else words[:1]:
+    wraps = words[0].name in WRAPPERS or words[:3] == [Path("ip"), Path("netns"), Path("exec")]
+    for word in words if wraps else words[:1]:
         if word.name in REAL_PROGRAMS:
             return None if "/pytest-of-" in str(shutil.which(word) or word) else word.name
     return None

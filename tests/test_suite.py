@@ -87,7 +87,7 @@ def test_skips_and_real_programs_without_the_marker_fail(tmp_path: Path, source:
 def test_the_guard_sees_a_router_in_a_namespace_but_no_script_of_a_test(tmp_path: Path) -> None:
     assert real_program(["ip", "netns", "exec", "host", "/usr/lib/frr/bgpd"]) == "bgpd"
     assert real_program(["nice", "-n", "10", tmp_path / "go"]) is None
-    assert real_program(["echo", "go"]) is None
+    assert real_program(["ip", "route", "add", "default", "proto", "bird"]) is None
 
 
 def test_examples_do_not_depend_on_imported_modules(
