@@ -344,7 +344,8 @@ def _explain_faults(
         )
     remedy = (
         f"let {owner} answer for addresses that are not its own: turn off the protection against spoofing "
-        "(port security, ARP inspection, MAC filter) for its port of the switch or hypervisor"
+        "(port security, ARP inspection, MAC filter) for its port of the switch or hypervisor; on Wi-Fi: "
+        "ip link set wlan0 promisc on"
     )
     if ":" in seen.address:
         remedy = (

@@ -165,6 +165,11 @@ def _find_gossip_causes(cluster: ClusterState) -> Iterator[tuple[tuple[str, ...]
         node for node, document in cluster.documents.items() if 0 < document.dataplane.uptime < JOIN_TIME
     }
     responding = cluster.documents.keys() - starting
+    for node in sorted(responding):
+        if why := cluster.documents[node].dataplane.gossip_problem:
+            responding.remove(node)
+            remedy = "find out more in the speaker's log; its settings are --ml-bindaddr and --ml-bindport"
+            yield (node,), Cause(node, f"its gossip does not run: {why}", remedy)
     missing = {
         frozenset((node, member.name))
         for node, member in cluster.members

@@ -110,6 +110,8 @@ class DataPlaneStatus(msgspec.Struct, frozen=True):
     controlplane_starts: int = 0
     failure_timeouts: dict[str, float] = {}
     """For each node that this speaker watches, the seconds of silence after which it counts as failed."""
+    gossip_problem: str = ""
+    """Why gossip does not run; "" if it runs or is disabled."""
 
 
 class ControlPlaneStatus(msgspec.Struct, frozen=True):

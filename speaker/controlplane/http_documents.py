@@ -68,6 +68,7 @@ def status(
             "health": health.health,
             "controlplane_starts": dataplane.hello.controlplane_starts,
             "failure_timeouts": health.gossip.failure_timeouts if health.gossip is not None else {},
+            "gossip_problem": dataplane.members.problem if dataplane.members is not None else "",
         },
         "controlplane": {"pid": pids[1], "uptime": round(uptime, 3), "synced": synced},
         "bgp": [msgspec.structs.asdict(view) for view in sessions],

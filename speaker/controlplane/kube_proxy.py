@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Final, Literal, NamedTuple, TypeAlias
 
@@ -26,6 +27,9 @@ TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
 """Number of missing answers in a row after which kube-proxy counts as broken.  Its rules work without it."""
 MAX_ANSWER: Final = 4096
+MAX_METRICS: Final = 512 * 1024
+_SYNC_METRICS: Final = "kubeproxy_sync_proxy_rules_"
+_SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
 
 State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
@@ -42,19 +46,19 @@ async def ask(host: str, port: int, path: str) -> Reply:
     with trio.move_on_after(TIMEOUT):
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
-                return await _get(stream, path)
+                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_ANSWER)
         except (OSError, trio.BrokenResourceError, h11.ProtocolError):
             return Reply("absent")
     return Reply("silent")
 
 
-async def _get(stream: trio.SocketStream, path: str) -> Reply:
+async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
     connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_ANSWER)
     headers = [("host", "localhost"), ("connection", "close")]
     request = connection.send(h11.Request(method="GET", target=path, headers=headers)) or b""
     await stream.send_all(request + (connection.send(h11.EndOfMessage()) or b""))
     status, body = 0, bytearray()
-    while len(body) < MAX_ANSWER:
+    while len(body) < limit:
         match connection.next_event():
             case h11.NEED_DATA:
                 connection.receive_data(bytes(await stream.receive_some(MAX_ANSWER)))
@@ -77,22 +81,38 @@ async def kube_proxy_mode() -> str:
     return reply.text[:32].strip() if reply.state == "works" else ""
 
 
+async def _awaits_first_sync() -> bool:
+    """Return True if kube-proxy's metrics show that it has written no rules yet.  `/healthz` says 200 then.
+
+    The time of the last sync is 0 or missing until then.  Other or incomplete metrics show nothing.
+    """
+    text = (await ask(*METRICS, "/metrics")).text
+    return _SYNC_METRICS in text and len(text.encode()) < MAX_METRICS and not _SYNCED.search(text)
+
+
 class KubeProxyWatch:
     """Knows whether this node's kube-proxy works."""
 
-    def __init__(self, node: str, record: Callable[[Event], None] = lambda _: None) -> None:
-        """`record` sends a Kubernetes Event."""
-        self._node, self._record = node, record
+    def __init__(
+        self,
+        node: str,
+        record: Callable[[Event], None] = lambda _: None,
+        changed: Callable[[bool], None] = lambda _: None,
+    ) -> None:
+        """`record` sends a Kubernetes Event.  `changed` is called with each new value of `works`."""
+        self._node, self._record, self._changed = node, record, changed
         self.status = KubeProxyStatus()
         self.works: bool | None = None
-        """False after `MAX_FAILURES` questions without a good answer; None before the first result."""
+        """False after `MAX_FAILURES` questions without a good answer, and before kube-proxy's first sync;
+        None before the first result."""
         self._failures = 0
+        self._awaits_sync = False
 
     async def run(self, balances: bool = False) -> None:
         """Ask again and again until cancelled."""
         while True:
             await self.check()
-            is_urgent = balances or 0 < self._failures < MAX_FAILURES
+            is_urgent = balances or self._awaits_sync or 0 < self._failures < MAX_FAILURES
             await trio.sleep(CHECK_INTERVAL if is_urgent else REST_INTERVAL)
 
     async def check(self) -> None:
@@ -100,8 +120,11 @@ class KubeProxyWatch:
         if reply.state == "absent":
             reply = await ask("::1", HEALTH[1], "/healthz")  # K3s with IPv6
         self._failures = 0 if reply.state == "works" else self._failures + 1
-        if self._failures in (0, MAX_FAILURES):
-            self.works = not self._failures
+        self._awaits_sync = not self._failures and not self.works and await _awaits_first_sync()
+        works = not self._failures and not self._awaits_sync
+        if self._failures in (0, MAX_FAILURES) and works != self.works:
+            self.works = works
+            self._changed(works)
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             before, has_worked = self.problem, self.status.has_worked or not self._failures
             self.status = KubeProxyStatus(reply.state, unix_time(), has_worked)

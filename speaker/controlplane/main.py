@@ -57,6 +57,7 @@ from speaker.ipc.messages import (
     DataPlaneHealth,
     DesiredState,
     Hello,
+    KubeProxyState,
     Members,
     MessageError,
     NodeAddresses,
@@ -113,7 +114,9 @@ class ControlPlane:
             sessions_changed=self._send_bfd_peers,
             turns_changed=self._wake_fact_writers,
         )
-        self._kube_proxy = KubeProxyWatch(hello.node, self._record)
+        self._kube_proxy = KubeProxyWatch(
+            hello.node, self._record, lambda works: link.send(KubeProxyState(works))
+        )
         self._keeper = Keeper(
             settings,
             self.dataplane,
@@ -135,7 +138,9 @@ class ControlPlane:
             keeper=self._keeper,
             report=self._keeping,
         )
-        self._probes = Probes(settings.gossip_key_file, self.dataplane, self.watches, self._config, self.bgp)
+        self._probes = Probes(
+            settings.gossip_key_file, self.dataplane, self.watches, self._config, self.bgp, lambda: self.plan
+        )
         self.metrics = self._make_metrics()
         on_error = self.metrics.api_errors.add
         self._l2_statuses = ServiceStatusWriter(

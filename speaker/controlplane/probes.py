@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +13,7 @@ from crier.ops.text import printable
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.controlplane.l2_plan import L2Plan
 from speaker.controlplane.watches import Watches
 
 READY_TIMEOUT: Final = 3.0
@@ -33,7 +35,9 @@ class Probes:
         watches: Watches,
         config: ActiveConfig,
         bgp: BgpController,
+        plan: Callable[[], L2Plan],
     ) -> None:
+        self._plan = plan
         self._key_file = gossip_key_file
         self._dataplane, self._watches, self._config, self._bgp = dataplane, watches, config, bgp
         self._started_at = trio.current_time()
@@ -66,6 +70,10 @@ class Probes:
         awaited = list(self._watches.unsynced)
         if self._awaits_key():
             awaited.append(f"the gossip key {self._key_file}")
+        elif self._dataplane.members is not None and self._dataplane.members.problem:
+            awaited.append(f"gossip: {self._dataplane.members.problem}")
+        if not self._was_ready and not awaited:
+            awaited += self._find_missing()
         # A mistake makes no speaker unready that works.  But a rollout must not go on if it would end VIPs.
         if not self._was_ready and (unusable := self._find_unusable()):
             awaited.append(f"a valid configuration: {printable(unusable)}")
@@ -74,6 +82,18 @@ class Probes:
         if may_wait and not self._was_ready:
             awaited += self._bgp.awaited
         return awaited
+
+    def _find_missing(self) -> list[str]:
+        """Return what this speaker lacks to answer for any VIP."""
+        node, state = self._dataplane.hello.node, self._dataplane
+        if node not in self._watches.nodes.objects:
+            return [f"the Node {node}: check --node-name"]
+        has_no_link = state.addresses is not None and not state.links
+        if has_no_link and any(node in vip.candidates for vip in self._plan().vips):
+            return [
+                "an Ethernet interface that is up and not excluded, or L2Advertisements without this node"
+            ]
+        return []
 
     def _find_unusable(self) -> str:
         """Return the errors because of which this speaker cannot do what others do; "" if it can."""

@@ -123,6 +123,7 @@ class Announcer:
         unable: Mapping[str, AbstractSet[int]] | None = None,
         away: Mapping[str, AbstractSet[str]] | None = None,
         speakers: Mapping[str, Ability] | None = None,
+        unheard: AbstractSet[tuple[str, int]] = frozenset(),
     ) -> list[Effect]:
         """Apply the newest state of the gossip members.  See `OwnerElection.update`.
 
@@ -130,7 +131,7 @@ class Announcer:
         """
         if speakers is None:
             speakers = dict.fromkeys(reachable, ABILITIES)
-        change = self._decisions.election.update(reachable, unable or {}, away or {}, speakers, now)
+        change = self._decisions.election.update(reachable, unable or {}, away or {}, speakers, now, unheard)
         if not change:
             return []
         if self._waits and change.lost:

@@ -52,12 +52,14 @@ from speaker.dataplane.member_metadata import Ability, MemberMetadata
 from speaker.dataplane.own_metadata import describe_away_nodes, describe_interfaces
 from speaker.dataplane.performer import Performer
 from speaker.dataplane.status_reports import StatusReports
+from speaker.dataplane.unheard import ADVICE, UnheardOwner
 from speaker.dataplane.vip_checks import VipChecks
 from speaker.dataplane.vip_monitor import CheckResult, Finding, VipMonitor
 from speaker.dataplane.vip_record import Record, group
 from speaker.ipc.messages import (
     AskLan,
     ConnectionRules,
+    KubeProxyState,
     LazyControlPlaneMessage,
     LazyDesiredState,
     Seeds,
@@ -100,6 +102,7 @@ class DataPlane:
         self._on_answering = on_answering
         self._balances = balances
         self._rules = ConnectionRules(ready=True, keeps=False, spreads=False)
+        self._kube_proxy = Ability.LACKS_KUBE_PROXY
         self._working: AbstractSet[str] = frozenset()
         self._outdated: frozenset[str] = frozenset()
         self.announcer = Announcer(node, membership=config is not None, policy=policy, probe_time=probe_time)
@@ -115,8 +118,12 @@ class DataPlane:
             on_node_answered=lambda address, mac, name: self._away.answered(Target(address, mac), name),
         )
         self.checks: VipChecks | None = None
+        self._unheard: UnheardOwner | None = None
+        self._unheard_nodes: AbstractSet[tuple[str, int]] = frozenset()
         if self._monitor is not None:
+            self._unheard = UnheardOwner(self.announcer, self._monitor)
             self.checks = VipChecks(self._monitor, self.announcer, self.l2, self._on_finding)
+            self.checks.evaluated = self._on_queries_evaluated
             self.checks.answered = lambda: self.reports.outbox.mark("vip_changes")
         self.gossip = self._make_gossip(config) if config is not None else None
         self._handover_dialogue = HandoverDialogue(
@@ -181,6 +188,7 @@ class DataPlane:
             joined=self._on_joined,
             on_event=self._on_gossip_event,
             hooks=self,
+            failed=lambda: self.reports.outbox.mark("members"),
         )
 
     # ------------------------------------------------------------------------ from the control plane
@@ -195,6 +203,10 @@ class DataPlane:
                     self.gossip.set_seeds(addresses)
             case AskLan(addresses) if self.checks is not None:
                 self.checks.ask(addresses, trio.current_time())
+            case KubeProxyState(works):
+                self._kube_proxy = Ability.HAS_KUBE_PROXY if works else Ability.LACKS_KUBE_PROXY
+                if self._update_metadata():
+                    self._update_members()
             case ConnectionRules():
                 self._rules = message
                 self._update_metadata()
@@ -335,9 +347,13 @@ class DataPlane:
         """Let the announcer decide the owners again, with the members and nodes that work now."""
         assert self.gossip is not None
         nodes = self.gossip.nodes()
-        unable = {node.name: frozenset(member_metadata.read(node.meta).unable) for node in nodes}
-        unable[self._node] = frozenset(self._metadata.unable)  # gossip gets it later
-        if len(self._away.present) < self._minimum_members:
+        metadata = {node.name: member_metadata.read(node.meta) for node in nodes}
+        metadata[self._node] = self._metadata  # gossip gets it later
+        unable = {name: frozenset(each.unable) for name, each in metadata.items()}
+        unheard = self._unheard_nodes = {
+            (name, one) for name, each in metadata.items() for one in each.unheard
+        }
+        if len(self._away.present) < self._minimum_members or self.gossip.lost_address:
             unable[self._node] = frozenset(self._decoded.restrictions)
         away = {name: macs.keys() for name, macs in self._away.nodes.items()}
         speakers = {
@@ -345,9 +361,10 @@ class DataPlane:
             for node in nodes
             if member_metadata.is_crier(node.meta)
         }
+        speakers[self._node] = Ability(self._metadata.abilities)
         now = trio.current_time()
         self.reports.outbox.mark("members")  # before the VIPs: the kernel's rules depend on it
-        self._perform(self.announcer.update_members(self._away.present, now, unable, away, speakers))
+        self._perform(self.announcer.update_members(self._away.present, now, unable, away, speakers, unheard))
         if self._away.addresses != self._queried:  # after the take-over, because it takes 0.3 ms
             self._queried = self._away.addresses
             self.l2.layer2.set_queried_nodes(self._queried)
@@ -381,6 +398,28 @@ class DataPlane:
         if finding.result is CheckResult.UNANSWERED:
             self._report_stand_in(owner)
         self.reports.outbox.mark("vips")
+
+    def _on_queries_evaluated(self) -> None:
+        """Tell the owners whose answers are missing, and give VIPs away if those of this node are."""
+        assert self._monitor is not None
+        assert self._unheard is not None
+        for query in self._monitor.unanswered:
+            if query.owner in self._away.present:
+                self._handover_dialogue.report_unheard(query.owner, pack(query.address))
+        if address := self._unheard.decide(self._away.present, self._unheard_nodes, trio.current_time()):
+            self._report("unheard", address, ADVICE)
+            self._update_metadata()
+            self._update_members()
+
+    def on_unheard(self, vip: bytes, speaker: str) -> None:
+        """See `handover_messages.Unheard`."""
+        address, now = self._decoded.texts.get(vip), trio.current_time()
+        if address is None or self.checks is None or self._unheard is None:
+            return
+        if self.announcer.owns(address):
+            for name in self._unheard.reported(address, speaker, self._away.present, now):
+                self._handover_dialogue.report_unheard(name, vip)
+        self.checks.ask([address], now)
 
     def _report_stand_in(self, owner: str | None) -> None:
         """Report to all speakers that no host answers for the VIPs of `owner`.
@@ -469,6 +508,9 @@ class DataPlane:
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
         if self._on_answering is not None:
             addresses = {address: name for address, name in addresses.items() if name != "lo"}
+        elif self.gossip is not None:
+            self.gossip.set_node_addresses(addresses)
+            self._members_changed = True
         self.reports.node_addresses = addresses
         self._perform(self.announcer.node_addresses(addresses, trio.current_time()))
         self.reports.outbox.mark("addresses")
@@ -499,7 +541,8 @@ class DataPlane:
             away_nodes=describe_away_nodes(self._node, self._away),
             ranks=self._ranks,
             follows_placement=not self._metallb_election,
-            abilities=int(member_metadata.ABILITIES | abilities),
+            abilities=int(member_metadata.ABILITIES | abilities | self._kube_proxy),
+            unheard=self._unheard.restrictions if self._unheard is not None else (),
         )
 
     def _report(self, what: str, subject: str, why: str, mac: str = "") -> None:

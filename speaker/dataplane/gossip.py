@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Collection
+import errno
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, Protocol
 
 import trio
@@ -29,6 +30,10 @@ log = logs.get(__name__)
 
 REOPEN_INTERVAL: Final = 0.5
 """Seconds between attempts to open the port while the previous speaker still has it."""
+ADDRESS_TIMEOUT: Final = 10.0
+"""Seconds for which gossip waits for its address at the start.  The node may just be getting it."""
+SETTLE_TIME: Final = 0.02
+"""Seconds in which the kernel reports the loss of all addresses of an interface, one after another."""
 
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
@@ -96,8 +101,18 @@ class Gossip:
         joined: Callable[[], None],
         on_event: Callable[[Event], None],
         hooks: Hooks,
+        failed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_event` is called for each event of memberlist, `joined` when the other members are known."""
+        """`on_event` is called for each event of memberlist, `joined` when the other members are known, and
+        `failed` when there is another `problem`."""
+        self.problem = "it has not started yet"
+        """Why gossip does not run; "" if it runs."""
+        self._failed = failed
+        self._interface = ""
+        """The interface that has the address of gossip, or had it last."""
+        self.lost_address = ""
+        """Says how the node has lost this address for good; "" if it has not."""
+        self._address_lost = Wakeup()
         self._config = config
         self._opened, self._joined, self._on_event = opened, joined, on_event
         self._wanted = trio.Event()
@@ -123,6 +138,30 @@ class Gossip:
         """Replace this node's metadata and send it to all members at once."""
         self._delegate.metadata = metadata
         self._metadata_changed.set()
+
+    def set_node_addresses(self, addresses: Mapping[str, str]) -> None:
+        """Notice if another address has replaced that of gossip.  `addresses`: the interface of each.
+
+        An address that is only missing may return, for example with the carrier.
+        """
+        own = self._config.bind[0]
+        self._interface = addresses.get(own, self._interface)
+        new = [
+            each
+            for each, name in addresses.items()
+            if name == self._interface and (":" in each) == (":" in own)
+        ]
+        self.lost_address = ""
+        if new and own not in addresses:
+            self.lost_address = f"{self._interface} has the address {new[0]} instead of {own}"
+            self._address_lost.set()
+
+    async def wait_for_lost_address(self) -> str:
+        """Wait until gossip cannot work any more, because the node lacks its address.  Return the details."""
+        while not self.lost_address:
+            await self._address_lost.wait()
+            await trio.sleep(SETTLE_TIME)
+        return self.lost_address
 
     def send(self, name: str, payload: bytes) -> None:
         """Send a user message to a member in one datagram, which can be lost."""
@@ -155,20 +194,26 @@ class Gossip:
     async def run(self) -> None:
         """Wait for `open`, then be a member until cancelled.  Retry while another program has the port."""
         await self._wanted.wait()
-        reported = False
+        began = trio.current_time()
         while True:
             try:
                 await self._be_member()
             except ConfigError as problem:
-                if not reported:
+                if self.problem != str(problem):
                     log.error("gossip_not_open", error=problem, retry_every=REOPEN_INTERVAL)
-                reported = True
+                    self.problem = str(problem)
+                    self._failed()
+                cause = problem.__context__
+                is_missing = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
+                if is_missing and trio.current_time() >= began + ADDRESS_TIMEOUT:
+                    self.lost_address = f"this node does not have the address {self._config.bind[0]}"
+                    self._address_lost.set()
                 await trio.sleep(REOPEN_INTERVAL)
 
     async def _be_member(self) -> None:
         self._metadata_changed = Wakeup()
         async with open_member(self._config, delegate=self._delegate) as member:
-            self._member = member
+            self._member, self.problem = member, ""
             host, port = member.address
             log.info("gossip_open", address=host, port=port, encrypted=bool(self._config.keyring))
             try:

@@ -75,7 +75,14 @@ class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
     groups: Annotated[tuple[RecordGroup, ...], msgspec.Meta(max_length=MAX_RECORDS)]
 
 
-HandoverMessage: TypeAlias = Question | Confirmation | Unanswered | SilentSpeaker | Records
+class Unheard(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """To the owner of a VIP: the sender's queries get no answer.  From the owner: send queries, too."""
+
+    sender: str
+    address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
+
+
+HandoverMessage: TypeAlias = Question | Confirmation | Unanswered | SilentSpeaker | Records | Unheard
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final[msgspec.msgpack.Decoder[HandoverMessage]] = msgspec.msgpack.Decoder(HandoverMessage)
@@ -112,6 +119,9 @@ class Listener(Protocol):
 
     def on_unanswered(self, owner: str) -> None:
         """Handle a report of another speaker: it hears no answer for the VIPs of this owner."""
+
+    def on_unheard(self, vip: bytes, speaker: str) -> None:
+        """Handle the message `Unheard` of another speaker."""
 
     def on_silent(self, name: str) -> None:
         """Handle a report of another speaker: it gets no answer from the speaker with this name."""
@@ -153,6 +163,10 @@ class HandoverDialogue:
         """Report to another speaker that the LAN gets no answer for the VIPs of `owner`."""
         self._send(speaker, encode(Unanswered(owner)))
 
+    def report_unheard(self, speaker: str, vip: bytes) -> None:
+        """Send the message `Unheard` to another speaker."""
+        self._send(speaker, encode(Unheard(self._me, vip)))
+
     def report_silent(self, speaker: str, name: str) -> None:
         """Report to `speaker` that the speaker with this name does not answer."""
         self._send(speaker, encode(SilentSpeaker(name)))
@@ -169,6 +183,8 @@ class HandoverDialogue:
                     self._send(sender, encode(Confirmation(number, tuple(answered))))
             case Unanswered(owner):
                 self._listener.on_unanswered(owner)
+            case Unheard(sender, address):
+                self._listener.on_unheard(address, sender)
             case SilentSpeaker(name):
                 self._listener.on_silent(name)
             case Records(sender, groups):

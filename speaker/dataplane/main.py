@@ -61,6 +61,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         if dataplane.gossip is not None:
             assert config is not None
             program.start_soon(_run_gossip, dataplane.gossip, config.keyring, settings.gossip_key_file)
+            program.start_soon(_end_without_address, dataplane.gossip)
         program.start_soon(controlplane.run)
         program.start_soon(dataplane.bfd.run)
         if settings.gratuitous_interval:
@@ -96,6 +97,16 @@ async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None
         if not keyring:
             log.warning("gossip_not_encrypted", why="no --ml-secret-key-path, or an empty key")
         nursery.start_soon(gossip.run)
+
+
+async def _end_without_address(gossip: Gossip) -> None:
+    """Raise OSError if the node has another address now.  The kubelet gives it to the next speaker.
+
+    No hand-over is possible, and the other speakers have the VIPs already.
+    """
+    why = f"--ml-bindaddr: {await gossip.wait_for_lost_address()}; start with the node's address"
+    log.error("address_lost", why=why)
+    raise OSError(why)
 
 
 async def _leave(dataplane: DataPlane, controlplane: Supervisor) -> None:

@@ -28,6 +28,7 @@ MAX_UNABLE: Final = 64
 MAX_AWAY_NODES: Final = 16
 MAX_RANKS: Final = 32
 MAX_PASSED_OVER: Final = 32
+MAX_UNHEARD: Final = 4
 
 _MAGIC: Final = b"\xc1crier\x01"
 """First bytes of the metadata, which distinguish it from that of other programs.  No msgpack value begins
@@ -56,6 +57,10 @@ class Ability(enum.IntFlag):
     """Its kernel says whether it has a connection (`speaker/connections`)."""
     BALANCES = 256
     """Its node serves new connections that the node with the VIP passes on."""
+    HAS_KUBE_PROXY = 512
+    """Its node's kube-proxy works, and has written its rules."""
+    LACKS_KUBE_PROXY = 1024
+    """The opposite.  Older speakers say neither."""
 
 
 ABILITIES: Final = (
@@ -127,6 +132,10 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """Only older speakers use this."""
     abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(UNNAMED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
+    unheard: Annotated[
+        tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
+    ] = ()
+    """Values of `Vip.restriction` for which other speakers got no answers from this node (`unheard`)."""
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

@@ -27,9 +27,11 @@ class MembershipChange:
     """Nodes whose working interfaces have changed."""
     silent: AbstractSet[str]
     """Nodes that had kept their VIPs without their speaker, and have lost them now."""
+    other_fitness: AbstractSet[str] = frozenset()
+    """Nodes for which `OwnerElection.is_fit` may have changed."""
 
     def __bool__(self) -> bool:
-        return bool(self.lost or self.returned or self.other_interfaces or self.silent)
+        return bool(self.lost or self.returned or self.other_interfaces or self.silent or self.other_fitness)
 
     @property
     def why(self) -> str:
@@ -39,6 +41,7 @@ class MembershipChange:
             ("a new answer from", self.returned),
             ("no answer from the kernel of", self.silent),
             ("other interfaces work at", self.other_interfaces),
+            ("kube-proxy or the answers to queries have changed at", self.other_fitness),
         ):
             if names:
                 return f"{text} {', '.join(sorted(names))}"
@@ -64,6 +67,8 @@ class OwnerElection:
         self.provisional = ProvisionalTakeOvers()
         self._members = Availability(frozenset({me}) if membership else None)
         self._speakers: Mapping[str, Ability] = {}
+        self._without_kube_proxy: AbstractSet[str] = frozenset()
+        self._unheard: AbstractSet[tuple[str, int]] = frozenset()
         self._since: dict[str, float] = {me: -float("inf")}
         """The time since which each node has worked, with or without its speaker."""
 
@@ -74,11 +79,12 @@ class OwnerElection:
         away: Mapping[str, AbstractSet[str]],
         speakers: Mapping[str, Ability],
         now: float,
+        unheard: AbstractSet[tuple[str, int]] = frozenset(),
     ) -> MembershipChange:
         """Store which members are available.  This node always counts as reachable.  See `Availability`.
 
         `speakers`: the abilities of all of Crier's speakers that gossip knows, including those that have
-        failed recently.
+        failed recently.  `unheard`: pairs of a node and a value of its `MemberMetadata.unheard`.
         """
         none = frozenset[str]()
         if not self.membership:
@@ -90,6 +96,11 @@ class OwnerElection:
         self._since = {name: self._since.get(name, now) for name in names | away.keys()}
         unable = {name: restrictions for name, restrictions in unable.items() if restrictions}
         self._members = Availability(names, unable, frozenset(away))
+        lacking = none
+        if any(self.can(name, Ability.HAS_KUBE_PROXY) for name in names):  # some clusters have none
+            lacking = frozenset(name for name in names if self.can(name, Ability.LACKS_KUBE_PROXY))
+        other_fitness = lacking ^ self._without_kube_proxy | {name for name, _ in unheard ^ self._unheard}
+        self._without_kube_proxy, self._unheard = lacking, unheard
         return MembershipChange(
             lost=known - names,
             returned=names - known,
@@ -99,6 +110,7 @@ class OwnerElection:
                 if before.unable.get(name) != unable.get(name)
             },
             silent=silent,
+            other_fitness=other_fitness,
         )
 
     def had_majority(self, now: float) -> bool:
@@ -137,24 +149,48 @@ class OwnerElection:
         """Return whether an interface of this node works for one of these entries."""
         return any(self._members.has_interface(self.me, entry.restriction) for entry in entries)
 
+    def is_fit(self, node: str, vip: Vip, *, has_it: bool = False) -> bool:
+        """Return False if a node should get the VIP only if no other can, because it may not serve it.
+
+        `has_it`: True for the node in the record.  It needs no kube-proxy, whose rules outlive it.
+        """
+        if not vip.tiers:  # MetalLB's election knows no such reasons
+            return True
+        lacks = node in self._without_kube_proxy and not has_it
+        return not lacks and (node, vip.restriction) not in self._unheard
+
     def find_speaker(self, vip: Vip, without: str = "") -> str:
-        """Return the first candidate whose speaker can answer for the VIP; "" if there is none."""
-        return next((name for name in vip.candidates if name != without and self.can_answer(name, vip)), "")
+        """Return the first candidate whose speaker can answer for the VIP, if possible a fit one; or ""."""
+        first = ""
+        for name in vip.candidates:
+            if name != without and self.can_answer(name, vip):
+                if self.is_fit(name, vip):
+                    return name
+                first = first or name
+        return first
 
     def find_place(self, state: VipState) -> str:
         """Return the node that should have a VIP; "" if none can.
 
         It is the one in the record, unless this node has failed, is no candidate any more, has it only
-        provisionally, or the API now names another one.  Then it is the first candidate that works.
+        provisionally, or the API now names another one.  Then it is the first candidate that works.  Nodes
+        that are not fit count only if no other one works, and then the VIP moves only if it must.
         """
         vip, node = state.entry, state.record.node if state.record is not None else ""
+        if found := self._find_fit_place(state, node):
+            return found
+        return node if node in vip.candidates and self.works(node, vip) else self.find_speaker(vip)
+
+    def _find_fit_place(self, state: VipState, node: str) -> str:
+        vip = state.entry
         first = vip.candidates[0]
         for tier in split(vip.candidates, vip.tiers) if vip.tiers else ((name,) for name in vip.candidates):
-            if node in tier and self.works(node, vip):
+            if node in tier and self.works(node, vip) and self.is_fit(node, vip, has_it=True):
                 moves = first != state.wish or (node == self.me and state.address in self.provisional)
-                return first if moves and first in tier and self.can_answer(first, vip) else node
+                moves = moves and first in tier and self.is_fit(first, vip)
+                return first if moves and self.can_answer(first, vip) else node
             # Without a record, a node may have the VIP although its speaker does not run.
             works = self.works if state.record is None else self.can_answer
-            if found := next((name for name in tier if works(name, vip)), ""):
+            if found := next((name for name in tier if works(name, vip) and self.is_fit(name, vip)), ""):
                 return found
         return ""

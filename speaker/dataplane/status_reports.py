@@ -248,7 +248,8 @@ class StatusReports:
         joined = self._announcer.may_answer
         members = tuple(sorted(statuses, key=lambda member: member.name))
         macs = {_to_text(node.name): member_metadata.read(node.meta).macs for node in nodes}
-        return Members(members, joined, joined or self.knows_members, macs)
+        problem = self._gossip.problem if self._gossip is not None else ""
+        return Members(members, joined, joined or self.knows_members, macs, problem)
 
     async def _addresses(self) -> NodeAddresses:
         addresses = (InterfaceAddress(address, name) for address, name in self.node_addresses.items())

@@ -34,6 +34,8 @@ class VipChecks:
         """The VIPs of `ask` without a result, and when they were asked for."""
         self.answered: Callable[[], None] = lambda: None
         """Called when there is a result for a VIP of `ask`."""
+        self.evaluated: Callable[[], None] = lambda: None
+        """Called after each round of answers."""
         self._check_soon = Wakeup()
         self._claimed: frozenset[str] = frozenset()
         self._owners: dict[str, str | None] = {}
@@ -49,6 +51,7 @@ class VipChecks:
                 continue  # the pause is shorter now
             for finding in self._monitor.evaluate(now, self._expected_owner):
                 self._found(finding, self._expected_owner(finding.address))
+            self.evaluated()
             for address, asked_at in [*self._asked.items()]:
                 if (self._monitor.answered_at(address) or 0.0) > asked_at:
                     self.answered()

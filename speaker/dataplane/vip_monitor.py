@@ -110,6 +110,8 @@ class VipMonitor:
         self._histories: dict[str, _History] = {}
         self.changed: set[str] = set()
         """VIPs that were queried since the set was last cleared."""
+        self.unanswered: list[Query] = []
+        """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
 
     def pause(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
@@ -163,6 +165,7 @@ class VipMonitor:
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to answer has ended."""
         findings: list[Finding] = []
+        self.unanswered = []
         for address, waiting in [*self._open.items()]:
             if waiting.until <= now:
                 del self._open[address]
@@ -208,6 +211,8 @@ class VipMonitor:
             history.count += 1
         else:
             history.latest, history.count = result, 1
+        if result is CheckResult.UNANSWERED and history.count >= CONFIRMATIONS:
+            self.unanswered.append(query)
         if result is not CheckResult.OK and history.count < CONFIRMATIONS:
             self._recheck_at[address] = now + RECHECK_AFTER
         elif result is not history.reported:

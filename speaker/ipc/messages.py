@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-PROTOCOL: Final = 13
+PROTOCOL: Final = 14
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -201,6 +201,13 @@ class ConnectionRules(_Message, frozen=True):
     """True if this node also serves new connections that other nodes pass on."""
 
 
+class KubeProxyState(_Message, frozen=True):
+    """Says whether this node's kube-proxy works and has written its rules.  Before the first message, it
+    does not."""
+
+    works: bool
+
+
 class AskLan(_Message, frozen=True):
     """Asks the data plane to query the LAN soon for some VIPs, because a user wants to see who answers."""
 
@@ -258,6 +265,8 @@ class Members(_Message, frozen=True):
     """True as soon as the list is complete.  This node may then wait for `ConnectionRules.ready`."""
     macs: dict[str, tuple[bytes, ...]] = {}
     """The MAC addresses that each member reports."""
+    problem: str = ""
+    """Why gossip does not run, so that this node answers for no VIP; "" if it runs or is disabled."""
 
 
 class VipStatus(msgspec.Struct, frozen=True, gc=False):
@@ -428,7 +437,7 @@ class DataPlaneEvent(_Message, frozen=True):
     `member_joined`, `member_left`, `member_unreachable`, `member_reachable`, `interface_added`,
     `interface_removed`, `conflict` (another host uses the VIP), `contradicted` (another speaker announced a
     VIP of this node), `unanswered`, `answered_twice`, `answered_by_wrong_host`, `answered_well` (changed
-    results of queries), `name_conflict`, ..."""
+    results of queries), `unheard` (other speakers get no answers from this node), `name_conflict`, ..."""
     subject: str
     """The VIP, member, interface or router that the event is about."""
     why: str = ""
@@ -436,8 +445,8 @@ class DataPlaneEvent(_Message, frozen=True):
     """Hardware address of the other sender in a conflict, or of a host that should not have answered."""
 
 
-ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | AskLan
-LazyControlPlaneMessage: TypeAlias = LazyDesiredState | Seeds | ConnectionRules | AskLan
+ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan
+LazyControlPlaneMessage: TypeAlias = LazyDesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan
 DataPlaneMessage: TypeAlias = (
     Hello
     | Members
@@ -455,7 +464,7 @@ _decoder: msgspec.msgpack.Decoder[ControlPlaneMessage | DataPlaneMessage] = msgs
     ControlPlaneMessage | DataPlaneMessage
 )
 _lazy_decoder: msgspec.msgpack.Decoder[LazyControlPlaneMessage] = msgspec.msgpack.Decoder(
-    LazyDesiredState | Seeds | ConnectionRules | AskLan
+    LazyControlPlaneMessage
 )
 _vip_decoder: msgspec.msgpack.Decoder[Vip] = msgspec.msgpack.Decoder(Vip)
 _grouped_vip_decoder: msgspec.msgpack.Decoder[GroupedVip] = msgspec.msgpack.Decoder(GroupedVip)

@@ -120,6 +120,16 @@ def test_without_gossip_no_speaker_misses_another() -> None:
     assert overview(replace(state, speakers=tuple(speakers))).problems == ()
 
 
+def test_a_speaker_says_why_its_gossip_does_not_run() -> None:
+    state = cluster()
+    first, *others = state.speakers
+    assert first.document
+    dataplane = msgspec.structs.replace(first.document.dataplane, gossip_problem="the port is in use")
+    first = replace(first, document=msgspec.structs.replace(first.document, dataplane=dataplane))
+    (problem,) = overview(replace(state, speakers=(first, *others))).problems
+    assert "its gossip does not run: the port is in use" in problem.text
+
+
 def test_another_host_with_the_address_is_a_conflict() -> None:
     state = cluster()
     first, *others = state.speakers

@@ -31,6 +31,7 @@ from speaker.ipc.messages import (
     DataPlaneMessage,
     DesiredState,
     Hello,
+    KubeProxyState,
     Members,
     MemberStatus,
     Seeds,
@@ -223,7 +224,7 @@ class FakeDataPlane:
                 if len(buffer) < messages.HEADER + size:
                     break
                 message = messages.decode(bytes(buffer[messages.HEADER : messages.HEADER + size]))
-                assert isinstance(message, DesiredState | Seeds)
+                assert isinstance(message, DesiredState | Seeds | KubeProxyState)
                 if isinstance(message, DesiredState):
                     message = DesiredState(
                         message.generation,

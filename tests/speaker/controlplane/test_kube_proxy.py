@@ -1,4 +1,4 @@
-"""Tests how often the speaker asks this node's kube-proxy."""
+"""Tests how often the speaker asks this node's kube-proxy, and what it concludes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ async def test_few_questions_while_kube_proxy_works_and_a_failure_is_known_soon(
     state, asked = "works", []
 
     async def ask(host, port, path):
-        asked.append(trio.current_time())
+        if path == "/healthz":
+            asked.append(trio.current_time())
         return Reply(state)
 
     monkeypatch.setattr(kube_proxy, "ask", ask)
@@ -31,3 +32,39 @@ async def test_few_questions_while_kube_proxy_works_and_a_failure_is_known_soon(
         assert not watch.problem
         nursery.cancel_scope.cancel()
     assert asked[1] - asked[0] == pytest.approx(REST_INTERVAL)
+
+
+SYNC = "kubeproxy_sync_proxy_rules_"
+PENDING = f"{SYNC}endpoint_changes_pending 0\n{SYNC}last_queued_timestamp_seconds 1.7e+09\n"
+
+
+@pytest.mark.parametrize(
+    ("metrics", "has_rules"),
+    [
+        (f"{PENDING}{SYNC}last_timestamp_seconds 0\n", False),
+        (PENDING, False),
+        (f"{PENDING}{SYNC}last_timestamp_seconds 1.7e+09\n", True),
+        (f'{PENDING}{SYNC}last_timestamp_seconds{{ip_family="IPv6"}} 1.7e+09\n', True),
+        ("", True),
+        ("another_program 1\n", True),
+        (PENDING + "#" * kube_proxy.MAX_METRICS, True),
+    ],
+    ids=["zero", "no series", "synced", "with labels", "no metrics", "other metrics", "cut off"],
+)
+async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkeypatch, metrics, has_rules):
+    paths, told = [], []
+
+    async def ask(host, port, path):
+        paths.append(path)
+        return Reply("works", metrics if path == "/metrics" else "")
+
+    monkeypatch.setattr(kube_proxy, "ask", ask)
+    watch = KubeProxyWatch("a", changed=told.append)
+    await watch.check()
+    assert (watch.works, watch.problem) == (has_rules, "")
+    metrics = f"{SYNC}last_timestamp_seconds 1.7e+09\n"
+    await watch.check()
+    assert told == ([True] if has_rules else [False, True])
+    paths.clear()
+    await watch.check()
+    assert paths == ["/healthz"], "the metrics are long"

@@ -16,10 +16,11 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.node import EXCLUDE_LABEL
 from crier.kube.model.states import MINORITY_ANNOTATION
 from lab.api.faults import FaultRule
+from speaker.controlplane import kube_proxy, probes
 from speaker.controlplane import main as controlplane
-from speaker.controlplane import probes
 from speaker.ipc.messages import (
     DesiredState,
+    KubeProxyState,
     Members,
     MemberStatus,
     NodeAddresses,
@@ -99,6 +100,37 @@ async def test_a_speaker_without_gossip_key_is_not_ready(cluster: Cluster, tmp_p
         assert body.decode().startswith(f"waiting for the gossip key {tmp_path}/secretkey")
         (tmp_path / "secretkey").write_bytes(b"secret")
         await speaker.until_ready()
+
+
+@on_virtual_clock
+async def test_a_speaker_that_can_answer_for_nothing_is_not_ready() -> None:
+    async with open_cluster() as cluster:
+        await cluster.make_service("web", "10.20.30.2")
+        async with running(cluster, node="iris3") as speaker:
+            await cluster.rest()
+            assert await speaker.fetch("/readyz") == (503, b"waiting for the Node iris3: check --node-name\n")
+        async with running(cluster) as speaker:
+            await speaker.dataplane.tell(Members((), False, problem="the port is in use"))
+            await speaker.dataplane.tell(NodeAddresses(()))
+            await cluster.rest()
+            assert await speaker.fetch("/readyz") == (503, b"waiting for gossip: the port is in use\n")
+            status = json.loads((await speaker.fetch("/status"))[1])
+            assert status["dataplane"]["gossip_problem"] == "the port is in use"
+            await speaker.settle("10.20.30.2")
+            await cluster.rest()
+            assert b"interface that is up and not excluded" in (await speaker.fetch("/readyz"))[1]
+            await cluster.api.delete(resources.L2_ADVERTISEMENTS, "all", namespace=SPACE)
+            await speaker.until_ready()  # BGP needs none
+
+
+@on_virtual_clock
+async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ask(*_: object) -> kube_proxy.Reply:
+        return kube_proxy.Reply("works")
+
+    monkeypatch.setattr(kube_proxy, "ask", ask)
+    async with open_cluster() as cluster, running(cluster) as speaker:
+        await until(lambda: KubeProxyState(works=True) in speaker.dataplane.down)
 
 
 async def test_the_startup_probe_waits_for_the_gossip_key(

@@ -78,8 +78,8 @@ async def test_a_kube_proxy_is_broken_after_several_questions(monkeypatch: pytes
     """A busy one may answer late."""
     replies = [Reply("works"), *[Reply("silent")] * kube_proxy.MAX_FAILURES, Reply("works")]
 
-    async def ask(*_: object) -> Reply:
-        return replies.pop(0)
+    async def ask(_host: str, _port: int, path: str) -> Reply:
+        return replies.pop(0) if path == "/healthz" else Reply("absent")
 
     monkeypatch.setattr(kube_proxy, "ask", ask)
     recorded: list[Event] = []
