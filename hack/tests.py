@@ -84,6 +84,7 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
 
 
 def main(parts: Sequence[str], given: Sequence[str]) -> int:
+    os.environ.setdefault("PYTHONHASHSEED", "0")  # the order of sets must not change what a seed does
     notes: Notes = defaultdict(dict)
     for part in parts:
         for what, tests in run_part(part, given).items():

@@ -123,7 +123,7 @@ class Cluster:
                 "sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.conf.all.rp_filter=0"
             )
             for vip in VIPS:
-                node.station.ip("address", "add", f"{vip}/{128 if ':' in vip else 32}", "dev", "lo")
+                node.station.ip("address", "add", vip, "dev", "lo", *["nodad"] * (":" in vip))
                 for port in (PORT, PORT + 1):
                     self._bind(node, vip, port, socket.SOCK_STREAM, self._listeners).listen(200)
                 self._bind(node, vip, PORT, socket.SOCK_DGRAM, self._receivers)
