@@ -186,7 +186,7 @@ def main() -> None:
         )
     print("the same with members that are late")
     for size, lateness in ((3, 0.05), (3, 0.1), (3, 0.2), (3, 0.5), (10, 0.2)):
-        times, missed, wrong = detection(size, 0.0, args.trials // 4, args.seed, lateness)
+        times, missed, wrong = detection(size, 0.0, max(1, args.trials // 4), args.seed, lateness)
         at = {share: times[int((len(times) - 1) * share)] for share in (0.5, 0.99, 1.0)}
         print(
             f"{size:4} members, {lateness:4.2f} s late: median {at[0.5]:.3f}  p99 {at[0.99]:.3f}"
