@@ -83,7 +83,7 @@ class Table:
                 self._writer.commit(*self._create(rules, egress=False), frames, strays)
         self._rules, self._written = rules, {**before, **contents}
 
-    def _create(self, rules: Rules, *, egress: bool) -> tuple[Transaction, Transaction]:
+    def _create(self, rules: Rules, *, egress: bool) -> tuple[Transaction, ...]:
         """Create the tables, or replace their rules.  The elements of the sets stay."""
         frames, strays = Transaction(TABLE), Transaction(TABLE, INET)
         for transaction in (frames, strays):
@@ -98,7 +98,9 @@ class Table:
             frames.add_counter(name)
         ruleset.add_rules(frames, rules, egress=egress)
         ruleset.add_stray_rules(strays)
-        return frames, strays
+        older = Transaction(_OLDER_TABLE)  # it would go on with old shares, also to dead nodes
+        older.delete_table()
+        return older, frames, strays
 
     def delete(self) -> None:
         """Delete the tables, also that of older versions.  Raises OSError."""

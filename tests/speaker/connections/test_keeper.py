@@ -101,10 +101,14 @@ async def test_a_node_attracts_packets_only_when_it_can_ask_the_others(cluster, 
             == speaker.metric("crier_keep_set_limit").keys()
         )
     before = cluster["a"].table.read("next")
+    netns.nft(
+        cluster["a"].station.namespace, "add table netdev crier-balance"
+    )  # an older speaker ran meanwhile
     async with running(cluster) as speaker:
         await trio.sleep(2.0)
         assert speaker.told == [READY], "the next speaker finds the rules"
         assert cluster["a"].table.read("next") == before
+        assert "crier-balance" not in cluster["a"].station.run("nft", "list", "tables")
 
 
 @on_node_a
