@@ -4,8 +4,8 @@
     bench/open_connections.py [--count 300] [--runs 20] [--seconds 8] [--then 'crier undrain node-1']
                               'crier drain node-1' 192.0.2.200:80 [2001:db8::200]:80
 
-Keeps `--count` HTTP connections open to each address, and sends a request on each twice a second.  Opens 50
-new connections a second to the first address.  A run lasts until `--seconds` after the command, and until no
+Keeps `--count` HTTP connections open to each address, and sends a request on each twice a second.  Opens new
+connections to the first address.  A run lasts until `--seconds` after the command, and until no
 connection waits.  Then the command `--then` runs, ended connections are opened again, and the next run
 begins.  The shell variable RUN has its number.  Needs no packages.
 """
@@ -28,8 +28,6 @@ INTERVAL = 0.5
 """Seconds between two requests on one connection."""
 TIMEOUT = 10.0
 """Seconds without an answer after which a connection counts as ended."""
-NEW_RATE = 50
-"""New connections per second."""
 NEW_TIMEOUT = 1.0
 CALM = 1.5
 """Seconds before each command in which no connection may end or wait."""
@@ -93,7 +91,7 @@ class Client:
                 self.open[address] -= 1
                 writer.transport.abort()
 
-    async def open_new(self, address: str) -> None:
+    async def open_new(self, address: str, rate: int) -> None:
         """Open new connections regularly.  Never returns."""
         tasks = set()
         begin, number = time.monotonic(), 0
@@ -101,7 +99,7 @@ class Client:
             tasks.add(task := asyncio.create_task(self._try(address)))
             task.add_done_callback(tasks.discard)
             number += 1
-            await asyncio.sleep(max(0.0, begin + number / NEW_RATE - time.monotonic()))
+            await asyncio.sleep(max(0.0, begin + number / rate - time.monotonic()))
 
     async def _try(self, address: str) -> None:
         at, writer = time.monotonic(), None
@@ -161,7 +159,7 @@ async def measure(options: argparse.Namespace) -> None:
         for address in options.addresses
         for number in range(options.count)
     ]
-    tasks.append(asyncio.create_task(client.open_new(options.addresses[0])))
+    tasks.append(asyncio.create_task(client.open_new(options.addresses[0], options.rate)))
     for run in range(1, options.runs + 1):
         await client.wait_until_calm()
         client.window = window = Window()
@@ -196,6 +194,7 @@ def main() -> None:
     parser.add_argument("command", help="shell command")
     parser.add_argument("addresses", nargs="+", metavar="ADDRESS:PORT")
     parser.add_argument("--count", type=int, default=300, help="open connections to each address")
+    parser.add_argument("--rate", type=int, default=50, help="new connections a second")
     parser.add_argument("--runs", type=int, default=20)
     parser.add_argument("--seconds", type=float, default=8.0, help="time to wait after the command")
     parser.add_argument("--then", help="shell command after each run, which is not measured")

@@ -114,9 +114,7 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
 
 
 def _add_balance_flag(flags: argparse.ArgumentParser) -> None:
-    flags.add_argument(
-        "--balance", action="store_true", help="all nodes serve each VIP, and open connections survive a move"
-    )
+    flags.add_argument("--balance", action="store_true", help="all nodes serve each VIP")
 
 
 def _add_report_flags(flags: argparse.ArgumentParser) -> None:
