@@ -271,6 +271,7 @@ class ControlPlane:
             await trio.lowlevel.checkpoint()
             await trio.lowlevel.checkpoint()
             self.bgp.report(view)
+            self._update_condition()
             self.plan = self._planner.plan(view)
             self.metrics.plans.add()
             self._bgp_statuses.wake()
@@ -292,7 +293,10 @@ class ControlPlane:
         if self._config.in_use is not before:
             self._wake_fact_writers()  # only addresses and subnets that lie in a pool are published
         self.bgp.update(self._config.in_use, watches.nodes.objects)
-        assert self._config.condition is not None
+
+    def _update_condition(self) -> None:
+        if self._config.condition is None:
+            return
         condition = configstate.with_problems(self._config.condition, self.bgp.problems)
         if condition != self._condition:
             self._condition = condition

@@ -29,7 +29,10 @@ class BgpBackend(Protocol):
         """Run the sessions until cancelled.  Routers with graceful restart then keep the routes."""
 
     async def close(self) -> None:
-        """End the sessions, because the speaker stops.  Routers with graceful restart keep the routes."""
+        """End the sessions, because the speaker stops.
+
+        Routers with graceful restart keep the routes, unless the node leaves the cluster.
+        """
 
     def sessions(self) -> Sequence[SessionView]:
         """Return the sessions with all peers of the last `apply`, sorted by name."""

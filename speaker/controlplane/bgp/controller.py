@@ -94,6 +94,8 @@ class BgpController:
         """The peers of this node as they are configured."""
         self._peers: tuple[BgpPeer, ...] = ()
         """The same with the settings that their sessions have now."""
+        self._overruled: tuple[Fault, ...] = ()
+        """The errors of BGPAdvertisements that only the Services show."""
         self._reported_faults: frozenset[Fault] = frozenset()
         self._drain_fault = ""
         self._knows_passwords = False
@@ -149,13 +151,14 @@ class BgpController:
         """Plan the routes for the present state of the cluster, and pass them to the backend."""
         if view.configuration is None or self._config.active is None:
             return
-        node = view.nodes.get(self._me, Node(name=self._me))
+        node = view.nodes.get(self._me, Node(name=self._me, leaving=True))
         routes = self._route_planner.plan(view, self._config.active)
         if routes is not self.routes:
             self.routes = routes
             self._announced_to = {
                 key: decision.peers for key, decision in routes.decisions.items() if decision.peers
             }
+            self._overruled = _find_overruled(routes)
         self._node, self._wanted = node, self._config.active.peers_of(node)
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
@@ -198,6 +201,7 @@ class BgpController:
 
     def report(self, view: ClusterView) -> None:
         """Write log lines and events for the last plan.  Call it after `replan`, which is more urgent."""
+        self._report_faults()
         for change in self._announced.update(self.routes, view.services):
             match change:
                 case Assigned(key, addresses):
@@ -246,7 +250,7 @@ class BgpController:
     @property
     def problems(self) -> str:
         """The errors of the newest configuration, or ""."""
-        return "; ".join(dict.fromkeys(fault.text for fault in self._config.faults))
+        return "; ".join(dict.fromkeys(fault.text for fault in (*self._config.faults, *self._overruled)))
 
     @property
     def summary(self) -> str:
@@ -259,7 +263,7 @@ class BgpController:
         return self._announced_to if self.planned else None
 
     def _report_faults(self) -> None:
-        faults = frozenset(self._config.faults)
+        faults = frozenset((*self._config.faults, *self._overruled))
         for fault in sorted(faults - self._reported_faults, key=lambda fault: fault.text):
             log.error("bgp_object_not_used", kind=fault.kind, name=fault.name, why=fault.text)
             if (reference := self._reference(fault.kind, fault.name)) is not None:
@@ -291,3 +295,13 @@ class BgpController:
             (resources.COMMUNITIES, watches.communities),
         )
         return {kind.kind: (kind, mirror) for kind, mirror in kinds}
+
+
+def _find_overruled(routes: Routes) -> tuple[Fault, ...]:
+    """Return each error of the decisions once, with one of its Services as an example."""
+    found = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
+    examples = dict(sorted(found, reverse=True))
+    return tuple(
+        config.make_fault(config.ADVERTISEMENT, f"{why} for Service {key}")
+        for why, key in sorted(examples.items())
+    )

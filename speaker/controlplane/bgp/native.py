@@ -57,10 +57,12 @@ class NativeBackend:
         self._sessions: dict[str, _PeerSession] = {}
         self._nursery: trio.Nursery | None = None
         self._closing = False
+        self._leaving = False
 
     def apply(self, peers: Sequence[BgpPeer], routes: Mapping[str, PeerRoutes], node: Node) -> None:
         if self._closing:
             return
+        self._leaving = node.leaving or node.without_speaker
         wanted = {peer.name: peer for peer in peers}
         for name in wanted.keys() - self._sessions.keys():
             # If a BGPPeer was renamed, its session goes on.
@@ -94,7 +96,7 @@ class NativeBackend:
         with trio.move_on_after(CLOSE_TIMEOUT, shield=True):
             async with trio.open_nursery() as nursery:
                 for session in self._sessions.values():
-                    nursery.start_soon(session.stop)
+                    nursery.start_soon(session.stop, self._leaving)
         log.info("bgp_closed", sessions=len(self._sessions))
 
     def sessions(self) -> Sequence[SessionView]:
@@ -241,13 +243,14 @@ class _PeerSession:
             self._scope.cancel()
             self.ended.set()
 
-    async def stop(self) -> None:
+    async def stop(self, leaving: bool) -> None:
         """End the session, because the speaker stops.
 
         With graceful restart the connection is closed without a NOTIFICATION, so that the router keeps the
-        routes until the next speaker of this node connects (RFC 4724 §4).
+        routes until the next speaker of this node connects (RFC 4724 §4).  `leaving`: True if there may be
+        no next speaker.  Then the routes are withdrawn.
         """
-        if self._driver is not None and self.peer.graceful_restart:
+        if self._driver is not None and self.peer.graceful_restart and not leaving:
             await self._driver.stop(None)
         elif self._driver is not None:
             await self._driver.stop(Cease.ADMIN_SHUTDOWN, "speaker stopped", graceful=GRACEFUL_SHUTDOWN)

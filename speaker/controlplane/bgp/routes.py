@@ -18,9 +18,10 @@ from crier.election.candidates import ServiceOptions, find_only_nodes
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.election.reasons import NotAnnounceable, Obstacle, Reason, locate_pool
 from crier.kube.model.addresses import Address
-from crier.kube.model.bgpadvertisement import BgpAdvertisement, conflicting
+from crier.kube.model.bgpadvertisement import BgpAdvertisement
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.errors import by_age
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
@@ -33,12 +34,11 @@ V = TypeVar("V")
 class NotRouted(Reason):
     """Reasons why this node announces a valid Service to no peer.
 
-    The names of the reasons are MetalLB's, except those of the last two, which MetalLB does not have.
+    The names of the reasons are MetalLB's, except that of the last one, which MetalLB does not have.
     """
 
     NOT_SELECTED = "notOwner", "no BGPAdvertisement of its pool selects this node"
     NO_ADVERTISEMENT = "noMatchingAdvertisement", "no BGPAdvertisement of its pool selects its labels"
-    CONFLICT = "conflictingAdvertisements", "BGPAdvertisements disagree about its localPref or asPathPrepend"
     NETWORK_UNAVAILABLE = "nodeNetworkUnavailable", "the node's condition NetworkUnavailable is True"
     EXCLUDED = (
         "nodeLabeledExcludeBalancers",
@@ -50,7 +50,6 @@ class NotRouted(Reason):
     )
     NO_ENDPOINT = "noEndpoints", "no endpoint is ready or serving"
     WAITING = "waitingForCommunity", "its BGPAdvertisements name communities that are not defined"
-    TOO_MANY_COMMUNITIES = "tooManyCommunities", "a prefix would have more communities than a route can carry"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +60,8 @@ class RouteDecision:
     objection: Obstacle | NotRouted | None = None
     peers: tuple[str, ...] = ()
     """Sorted names of the peers, including peers without an established session."""
+    overruled: tuple[str, ...] = ()
+    """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
 
 
 class RouteTable(dict[Prefix, Path]):
@@ -208,20 +209,31 @@ class RoutePlanner:
             return RouteDecision(key, result), ()
         ips, ads = result
         is_draining = _drains(self._node, ips)
+        is_local = find_only_nodes(service, view.slices.get(key, ())) is not None
+        overruled: set[str] = set()
         grouped_routes: dict[tuple[tuple[Prefix, Path], ...], list[str]] = {}
         for peer in self._peers:
             paths: dict[Prefix, Path] = {}
+            oldest: dict[Prefix, BgpAdvertisement] = {}
+            host_routes: dict[Prefix, Prefix] = {}
             for ad, ip in itertools.product(ads, ips):
                 if ad.selects_peer(peer.name) and ip.version in peer.versions:
                     prefix = prefix_of(ip, ad.length(ip.version))
                     path = self._path(ad, is_draining=is_draining, internal=peer.is_internal)
-                    paths[prefix] = _merged(paths.get(prefix), path)
-            if not all(map(fits_into_message, paths.values())):
-                return RouteDecision(key, NotRouted.TOO_MANY_COMMUNITIES), ()
+                    path, first = _merged(paths.get(prefix), path), oldest.setdefault(prefix, ad)
+                    if first is not ad and (why := _find_conflict(ad, first, path)):
+                        overruled.add(why)
+                        continue
+                    paths[prefix] = path
+                    if is_local:
+                        host_routes.setdefault(prefix_of(ip, ip.max_prefixlen), prefix)
+            # Nodes without an endpoint may announce the same aggregate, so only a host route avoids them.
+            for host_route, prefix in host_routes.items():
+                paths.setdefault(host_route, paths[prefix])
             if paths:
                 grouped_routes.setdefault(tuple(paths.items()), []).append(peer.name)
         peers = tuple(sorted(name for names in grouped_routes.values() for name in names))
-        return RouteDecision(key, peers=peers), tuple(
+        return RouteDecision(key, peers=peers, overruled=tuple(sorted(overruled))), tuple(
             (tuple(names), items) for items, names in grouped_routes.items()
         )
 
@@ -319,7 +331,7 @@ def _applicable(
 ) -> tuple[tuple[Address, ...], tuple[BgpAdvertisement, ...]] | Obstacle | NotRouted:
     """Return a Service's addresses and advertisements, or the reason why this node does not announce it.
 
-    The order of the checks is MetalLB's, so that the reasons are the same.
+    The oldest advertisement is first.  The checks have MetalLB's order, so that the reasons are the same.
     """
     result = locate_pool(
         service, view.configuration if bgp is not None else None, view.node_addresses, rules.lb_class
@@ -334,9 +346,6 @@ def _applicable(
     ads = tuple(ad for ad in mine if ad.selects_service(service.labels))
     if not ads:
         return NotRouted.NO_ADVERTISEMENT
-    versions = frozenset(ip.version for ip in ips)
-    if any(conflicting(one, other, versions) for one, other in itertools.combinations(ads, 2)):
-        return NotRouted.CONFLICT
     if node.network_unavailable:
         return NotRouted.NETWORK_UNAVAILABLE
     # A drained node with the label has finished its drain, so `ignore_exclude_lb` does not apply.
@@ -347,8 +356,21 @@ def _applicable(
         return NotRouted.NO_LOCAL_ENDPOINT
     if not _has_endpoint(slices):
         return NotRouted.NO_ENDPOINT
-    usable = tuple(ad for ad in ads if not ad.unknown)
+    usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=by_age))
     return (ips, usable) if usable else NotRouted.WAITING
+
+
+def _find_conflict(ad: BgpAdvertisement, older: BgpAdvertisement, merged: Path) -> str:
+    """Return why an advertisement cannot share a route with an older one, or ""."""
+    if ad.local_pref != older.local_pref:
+        why = f"localPref: invalid local preference {ad.local_pref}: {older.name} has {older.local_pref}"
+    elif ad.prepend != older.prepend:
+        why = f"asPathPrepend: invalid as path prepend {ad.prepend}: {older.name} has {older.prepend}"
+    elif not fits_into_message(merged):
+        why = "communities: too many for one route, together with those of older BGPAdvertisements"
+    else:
+        return ""
+    return f"{ad.name}: spec.{why}"
 
 
 def _has_endpoint(slices: Iterable[EndpointSlice], on: str | None = None) -> bool:

@@ -152,3 +152,21 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
         assert "metallb_k8s_client_config_stale_bool 1" in metrics
         await cluster.api.delete(resources.BGP_PEERS, "bad", namespace=SPACE)
         await until(lambda: state(cluster), lambda found: found.get("result") == "Valid")
+
+
+async def test_a_label_that_makes_advertisements_contradict_is_reported(cluster: Cluster) -> None:
+    await cluster.make_service("web", "10.20.30.2")
+    await cluster.make(resources.BGP_PEERS, "router", SPACE, spec=peer_spec())
+    await cluster.make(resources.BGP_ADVERTISEMENTS, "all", SPACE, spec={})
+    gold = {"localPref": 500, "serviceSelectors": [{"matchLabels": {"tier": "gold"}}]}
+    await cluster.make(resources.BGP_ADVERTISEMENTS, "gold", SPACE, spec=gold)
+    async with running(cluster) as speaker:
+        await until(lambda: speaker.program.bgp.announced)
+        for tier, result in (("gold", "Invalid"), ("iron", "Valid")):
+            labels = {"metadata": {"labels": {"tier": tier}}}
+            await cluster.api.patch(resources.SERVICES, "web", labels, namespace="default")
+            await cluster.rest()
+            found = await state(cluster)
+            assert found["result"] == result
+            assert ("all has 0 for Service default/web" in found.get("errorSummary", "")) is (tier == "gold")
+            assert list(speaker.program.bgp.announced) == ["default/web"]

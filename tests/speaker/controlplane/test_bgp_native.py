@@ -213,6 +213,15 @@ async def test_with_graceful_restart_close_sends_no_notification() -> None:
     assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
 
 
+@pytest.mark.parametrize("node", [replace(NODE, leaving=True), replace(NODE, without_speaker=True)])
+async def test_a_node_that_leaves_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, node)
+        await until(lambda: router.prefixes() == {WEB})
+        await routers.close()
+        await until(lambda: router.goodbye(0) == (6, 2))
+
+
 async def test_bfd_ends_the_session_and_it_tries_again() -> None:
     async with running() as (routers, router):
         routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)

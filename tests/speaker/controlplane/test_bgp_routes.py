@@ -257,10 +257,6 @@ def test_services_of_another_class_have_no_decision() -> None:
         ([ad(ipAddressPools=["another"])], NotRouted.NOT_SELECTED),
         ([ad(serviceSelectors=with_labels(app="db"))], NotRouted.NO_ADVERTISEMENT),
         ([ad(serviceSelectors=with_labels(app="web"))], None),
-        (
-            [ad("x", localPref=1, serviceSelectors=with_labels(app="web")), ad("y", localPref=2)],
-            NotRouted.CONFLICT,
-        ),
         ([ad("x", localPref=1, serviceSelectors=with_labels(app="db")), ad("y", localPref=2)], None),
     ],
 )
@@ -320,7 +316,40 @@ def test_no_configuration_no_routes() -> None:
 def test_more_communities_than_a_route_carries() -> None:
     ads = [ad(f"ad{n}", communities=[f"{n}:{m}" for m in range(60)]) for n in range(5)]
     found = routes(bgp(peer(), *ads), look())
-    assert (objection(found), shown(found)) == (NotRouted.TOO_MANY_COMMUNITIES, {})
+    assert set(shown(found)[f"{WEB4}/32"].communities) >= set(range(60))
+    assert found.decisions["default/web"].overruled[-1].startswith("ad4: spec.communities: too many")
+
+
+@pytest.mark.parametrize(
+    ("spec", "errors"),
+    [
+        ({"localPref": 500}, ("a-new: spec.localPref: invalid local preference 500: old has 0",)),
+        ({"asPathPrepend": 2}, ("a-new: spec.asPathPrepend: invalid as path prepend 2: old has 0",)),
+        ({"localPref": 500, "communities": ["undefined"]}, ()),
+    ],
+)
+def test_a_new_advertisement_leaves_a_route_as_it_is(spec: dict[str, Any], errors: tuple[str, ...]) -> None:
+    metadata = {"name": "old", "namespace": "lb", "creationTimestamp": "2020-01-01T00:00:00Z"}
+    old = BgpAdvertisementObject.decode(
+        msgspec.json.encode({"metadata": metadata, "spec": {"peers": ["tor"]}})
+    )
+    new = ad("a-new", serviceSelectors=with_labels(app="web"), **spec)
+    found = routes(bgp(peer(), peer("y"), old, new), look(service("web", WEB4, labels={"app": "web"})))
+    assert shown(found) == {f"{WEB4}/32": Path()}
+    assert found.decisions["default/web"].overruled == errors
+    assert bool(shown(found, "y")) is bool(errors), "it applies to the peer that the old one does not name"
+
+
+def test_only_nodes_with_an_endpoint_attract_a_local_service_in_an_aggregate() -> None:
+    wide = ad(aggregationLength=24, aggregationLengthV6=64)
+    configured = bgp(peer(dualStackAddressFamily=True), wide)
+    at = [slice_of("web", endpoint("a")), slice_of("shop", endpoint("a"))]
+    seen = look(service("web", WEB4, WEB6, local=True), service("shop", "10.20.30.2"), at=at)
+    assert set(shown(routes(configured, seen, "b"))) == {"10.20.30.0/24"}
+    hosts = {f"{WEB4}/32", f"{WEB6}/128"}
+    assert set(shown(routes(configured, seen))) == {"10.20.30.0/24", "fc00:f853:ccd:e799::/64", *hosts}
+    own = bgp(peer(), wide, ad("hosts", localPref=7))
+    assert shown(routes(own, seen))[f"{WEB4}/32"] == Path(local_pref=7)
 
 
 # -- the configuration
