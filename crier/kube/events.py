@@ -116,7 +116,7 @@ class Aggregator:
             self._serial += 1
             # The serial number makes the name unique in this process, and the time makes it unique among all
             # processes.
-            name = f"{about.name[:200]}.{int(now * 1e6):x}{self._serial:x}"
+            name = f"{about.name[:200].rstrip('.-')}.{int(now * 1e6):x}{self._serial:x}"
             event = Event(name, about, kind, reason, message, now, annotations)
         self._known[same] = event
         if len(self._known) > MAX_REMEMBERED:

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 from crier.election.subnets import LOST
 from crier.kube.model import node_subnets
 from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.names import fit_label, name_annotation, speaker_name
 from crier.kube.model.node_addresses import format_annotation
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.pool import PoolIndex
@@ -34,10 +35,6 @@ from speaker.ipc.messages import NodeAddresses
 CONDITION: Final = "configReconcilerValid"
 FIELD_MANAGER: Final = "configReconciler"
 RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
-
-
-def object_name(node: str) -> str:
-    return f"speaker-{node}"
 
 
 def with_problems(condition: Condition, problems: str) -> Condition:
@@ -118,10 +115,11 @@ def metadata_patch(
 
 def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) -> dict[str, Any]:
     metadata: dict[str, Any] = {
-        "name": object_name(node),
-        "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: node},
+        "name": speaker_name(node),
+        "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: fit_label(node)},
     }
-    if values := {name: value for name, value in (wanted or {}).items() if value is not None}:
+    facts = {name: value for name, value in (wanted or {}).items() if value is not None}
+    if values := facts | name_annotation(node):
         metadata["annotations"] = values
     if pod is not None:
         metadata["ownerReferences"] = [pod.to_json()]

@@ -19,9 +19,9 @@ from crier.kube.errors import Forbidden, NotFound
 from crier.kube.model.addresses import Address
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
+from crier.kube.model.names import speaker_name
 from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
 from crier.kube.model.node_record import NodeRecord, record_document
-from crier.kube.model.node_report import PREFIX
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
 from crier.ops import logs
 from crier.ops.clock import unix_time
@@ -141,7 +141,7 @@ class NodeRecordWriter(Writer):
         if facts is None or node is None or not self._records.synced:
             return check_at
         records, now = self._records.objects, unix_time()
-        existing = records.get(f"{self._namespace}/{PREFIX}{self._node}")
+        existing = records.get(f"{self._namespace}/{speaker_name(self._node)}")
         former = find_former(existing, self._facts.list_addresses(), now)
         confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
         wanted = (dict(facts), former, confirmed)

@@ -16,8 +16,9 @@ from crier.kube.access import SHORT_PATIENCE
 from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import speaker_name
 from crier.kube.model.node import Node
-from crier.kube.model.node_report import PREFIX, NodeReport, report_document
+from crier.kube.model.node_report import NodeReport, report_document
 from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.clock import unix_time
@@ -103,7 +104,7 @@ class NodeReportWriter(Writer):
 
     async def _read(self) -> dict[str, float]:
         try:
-            lease = await self._api.get(resources.LEASES, PREFIX + self._node, namespace=self._namespace)
+            lease = await self._api.get(resources.LEASES, speaker_name(self._node), namespace=self._namespace)
             return dict(NodeReport.decode(lease).down)
         except NotFound:
             return {}

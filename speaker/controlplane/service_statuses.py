@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+from crier.kube.model.names import fit_label, name_annotation
 from crier.kube.model.states import (
     NODE_LABEL,
     SERVICE_NAME_LABEL,
@@ -139,8 +140,10 @@ def new_object(kind: StatusKind[S], service: str, node: str, pod: PodReference |
     namespace, _, name = service.partition("/")
     metadata: dict[str, Any] = {
         "generateName": kind.prefix,
-        "labels": {NODE_LABEL: node, SERVICE_NAME_LABEL: name, SERVICE_NAMESPACE_LABEL: namespace},
+        "labels": {NODE_LABEL: fit_label(node), SERVICE_NAME_LABEL: name, SERVICE_NAMESPACE_LABEL: namespace},
     }
+    if annotations := name_annotation(node):
+        metadata["annotations"] = annotations
     if pod is not None:
         metadata["ownerReferences"] = [pod.to_json()]
     return {"metadata": metadata, "spec": {}}

@@ -19,6 +19,7 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import speaker_name
 from crier.kube.model.pod import Pod
 from crier.kube.model.states import Condition, ConfigurationState, condition_document
 from crier.kube.watch import Mirror
@@ -235,7 +236,7 @@ class ConfigurationStateWriter(Writer):
         condition = self._condition()
         if condition is None or not self._states.synced:
             return math.inf
-        name = configstate.object_name(self._node)
+        name = speaker_name(self._node)
         state = self._states.objects.get(f"{self._namespace}/{name}")
         annotations = self._annotations()
         if state is None:

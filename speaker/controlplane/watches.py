@@ -22,6 +22,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
 from crier.kube.model.configmap import ConfigMap
 from crier.kube.model.endpoints import EndpointNodes
+from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
 from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
@@ -146,7 +147,7 @@ class Watches:
         self._listeners, settings = listeners, self._settings
         follow = functools.partial(watch, api)
         ours = functools.partial(watch, api, namespace=settings.namespace)
-        own_label = f"{NODE_LABEL}={settings.node_name}"
+        own_label = f"{NODE_LABEL}={fit_label(settings.node_name)}"
         async with trio.open_nursery() as nursery:
             start = nursery.start_soon
             for kind, mirror in self._bgp_kinds():

@@ -5,7 +5,7 @@ docs/security.md has the table of these rights.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,6 +14,7 @@ import pytest
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, Forbidden
 from crier.kube.kubeconfig import from_kubeconfig
+from crier.kube.model.names import speaker_name
 from crier.kube.model.node_record import record_document
 from crier.kube.model.states import NODE_LABEL, SERVICE_NAME_LABEL, SERVICE_NAMESPACE_LABEL
 from crier.kube.resources import (
@@ -27,6 +28,7 @@ from crier.kube.resources import (
 from crier.kube.transport import Transport
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
+from speaker.controlplane import configstate, service_statuses
 from tests.waiting import wait_until
 
 OWN, OTHER = "node-1", "node-2"
@@ -76,7 +78,7 @@ def is_refused(request: Any) -> bool:
 def publish(api: Api, node: str) -> None:
     """Publish that a node has the address of a Service."""
     body = record_document(node, f"uid-{node}", {"crier.dev/node-addresses": "192.0.2.200=eth0"}, {}, ())
-    path, query = LEASES.path(SYSTEM, f"speaker-{node}"), {"fieldManager": "test", "force": "true"}
+    path, query = LEASES.path(SYSTEM, speaker_name(node)), {"fieldManager": "test", "force": "true"}
     api.call("PATCH", path, query=query, body=body, content_type=PatchType.APPLY.value)
 
 
@@ -130,6 +132,33 @@ def test_a_speaker_writes_only_bgp_statuses_of_its_own_node(stolen: Stolen) -> N
             stolen.speaker.call("PATCH", f"{path}/x-{OTHER}{subresource}", body=change, content_type=merge)
     with pytest.raises(Forbidden, match="of its own node"):
         stolen.speaker.call("DELETE", f"{path}/x-{OTHER}")
+
+
+@pytest.mark.parametrize("size", [64, 253])
+def test_a_long_name_gives_the_same_rights(stolen: Stolen, size: int) -> None:
+    own, other = "n" * (size - 1) + "1", "n" * (size - 1) + "2"
+    stolen.kube.rest.create("/api/v1/nodes", {"metadata": {"name": own}})
+    spec = {"nodeName": own, "serviceAccountName": "speaker", "containers": [{"name": "c", "image": "c"}]}
+    stolen.kube.rest.create(
+        f"/api/v1/namespaces/{SYSTEM}/pods", {"metadata": {"name": f"p{size}"}, "spec": spec}
+    )
+    api = Api(Transport(from_kubeconfig(str(stolen.kube.kubeconfig_of(SYSTEM, "speaker", pod=f"p{size}")))))
+
+    def create(kind: Resource, body: dict[str, Any]) -> None:
+        api.call("POST", kind.path(SYSTEM), body=head(kind) | body)
+
+    writes: tuple[Callable[[str], None], ...] = (
+        lambda node: publish(api, node),
+        lambda node: create(CONFIGURATION_STATES, configstate.new_object(node, None, None)),
+        lambda node: create(
+            SERVICE_BGP_STATUSES, service_statuses.new_object(service_statuses.BGP_STATUS, "a/b", node, None)
+        ),
+    )
+    for write in writes:
+        write(own)
+        with pytest.raises(Forbidden, match="of its own node"):
+            write(other)
+    api.close()
 
 
 def test_a_stand_in_writes_the_l2_status_of_another_node(stolen: Stolen) -> None:

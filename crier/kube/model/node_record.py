@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final
 
 from crier.kube.model.addresses import Address, parse_address, valid_addresses
-from crier.kube.model.node_report import PREFIX, lease_document, read_lease
+from crier.kube.model.node_report import lease_document, read_lease, read_node
 from crier.kube.model.states import (
     NODE_SUBNETS_ANNOTATION,
     UNKNOWN,
@@ -58,7 +58,7 @@ class NodeRecord(PublishedFacts, Namespaced):
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
-            node=meta.name.removeprefix(PREFIX),
+            node=read_node(meta),
             **read_facts(annotations),
             former=_parse_former(annotations.get(FORMER_ADDRESSES_ANNOTATION, "")),
             confirmed=_parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from crier.kube.model import wire
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import find_node, name_annotation, speaker_name
 from crier.kube.model.timestamps import format_micro_time, parse_time
 from crier.kube.model.wire import MetaWire, Namespaced
 from crier.kube.resources import LEASES
@@ -32,6 +33,11 @@ def read_lease(data: bytes) -> MetaWire:
     return meta
 
 
+def read_node(meta: MetaWire) -> str:
+    """Return the name of the node to which a speaker's Lease belongs."""
+    return find_node(meta.name, meta.annotations, speaker_name) or meta.name.removeprefix(PREFIX)
+
+
 def lease_document(
     node: str, uid: str, labels: Mapping[str, str], annotations: Mapping[str, str]
 ) -> dict[str, Any]:
@@ -43,9 +49,9 @@ def lease_document(
         "apiVersion": LEASES.api_version,
         "kind": LEASES.kind,
         "metadata": {
-            "name": PREFIX + node,
+            "name": speaker_name(node),
             "labels": labels,
-            "annotations": annotations,
+            "annotations": {**annotations, **name_annotation(node)},
             "ownerReferences": [{"apiVersion": "v1", "kind": "Node", "name": node, "uid": uid}],
         },
     }
@@ -69,7 +75,7 @@ class NodeReport(Namespaced):
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
-            speaker=meta.name.removeprefix(PREFIX),
+            speaker=read_node(meta),
             down=_parse((meta.annotations or {}).get(ANNOTATION, "")),
         )
 

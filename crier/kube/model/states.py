@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from crier.kube.model.names import find_node, fit_label
 from crier.kube.model.timestamps import format_time
 from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, OwnerWire, Skipped
 
@@ -153,7 +154,7 @@ class ConfigurationState(PublishedFacts, Namespaced):
             error_summary=status.error_summary or "",
             conditions=status.conditions or (),
             owner_uids=_uids(meta.owner_references),
-            node=(meta.labels or {}).get(NODE_NAME_LABEL, ""),
+            node=_read_node(meta, NODE_NAME_LABEL),
             **read_facts(meta.annotations or {}),
         )
 
@@ -202,7 +203,7 @@ def _common(meta: MetaWire, status: _ServiceStatusWire) -> dict[str, Any]:
         "namespace": meta.namespace or "",
         "name": meta.name,
         "uid": meta.uid or "",
-        "node_label": labels.get(NODE_LABEL, ""),
+        "node_label": _read_node(meta, NODE_LABEL),
         "service_key": _key(labels.get(SERVICE_NAMESPACE_LABEL), labels.get(SERVICE_NAME_LABEL)),
         "node": status.node or "",
         "status_service_key": _key(status.service_namespace, status.service_name),
@@ -255,6 +256,11 @@ class ServiceBgpStatus(ServiceStatus):
         """Decode the JSON of a ServiceBGPStatus. Raises DecodeError if it is invalid."""
         meta, _, status = _BGP_DECODER.decode(data)
         return cls(**_common(meta, status), peers=status.peers or ())
+
+
+def _read_node(meta: MetaWire, label: str) -> str:
+    value = (meta.labels or {}).get(label, "")
+    return find_node(value, meta.annotations, fit_label) or value
 
 
 def _key(namespace: str | None, name: str | None) -> str:

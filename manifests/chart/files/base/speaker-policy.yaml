@@ -37,11 +37,19 @@ spec:
         request.operation == "DELETE" ? dyn(oldObject).metadata.name : dyn(object).?metadata.name.orValue("")
     - name: isOfService
       expression: request.resource.resource in ["servicel2statuses", "servicebgpstatuses"]
+    # A name that is too long for a label, or for the name of an object, is cut. Then an annotation has all of it.
+    - name: isAnnotated
+      expression: >-
+        [dyn(object), dyn(oldObject)].all(each, each == null ||
+        each.?metadata.annotations["crier.dev/node-name"].orValue("") == variables.node)
   validations:
     - expression: variables.node != ""
       message: the token of a speaker must name its node
       reason: Forbidden
-    - expression: variables.isOfService || variables.name == "speaker-" + variables.node
+    - expression: >-
+        variables.isOfService || variables.name == "speaker-" + variables.node ||
+        (size(variables.node) > 245 && variables.isAnnotated && size(variables.name) == 253 &&
+        variables.name.startsWith("speaker-" + variables.node.substring(0, 229)))
       message: a speaker may write only the Lease and the ConfigurationState with the name of its own node
       reason: Forbidden
     # While a speaker is away, another one writes the ServiceL2Status of its node. The new owner of a VIP deletes that of
@@ -49,7 +57,9 @@ spec:
     - expression: >-
         !variables.isOfService || request.resource.resource == "servicel2statuses" ||
         [dyn(object), dyn(oldObject)].all(each, each == null ||
-        (each.?metadata.labels["metallb.io/node"].orValue("") == variables.node &&
+        ((each.?metadata.labels["metallb.io/node"].orValue("") == variables.node ||
+        (size(variables.node) > 63 && variables.isAnnotated &&
+        each.?metadata.labels["metallb.io/node"].orValue("").startsWith(variables.node.substring(0, 46) + "_"))) &&
         each.?status.node.orValue(variables.node) == variables.node))
       message: a speaker may write only ServiceBGPStatuses of its own node
       reason: Forbidden

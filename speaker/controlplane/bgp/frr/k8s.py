@@ -17,6 +17,7 @@ from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
@@ -88,6 +89,8 @@ class FrrK8sBackend:
         """The last written spec, and the spec that the API server stored, with defaults and without unknown
         fields."""
         self._written_at = float("-inf")
+        self._hostname = fit_label(self._me)
+        """The label by which FRR-K8s selects this node.  It can differ from the node's name."""
         self._closing = False
         self._writing = trio.Lock()
         self._problem = ""
@@ -103,8 +106,11 @@ class FrrK8sBackend:
         if self._closing:
             return
         ordered = tuple(sorted(peers, key=lambda peer: peer.name))
-        if self._wanted is not None and ordered == self._peers and same_tables(self._routes, routes):
+        hostname = node.labels.get(document.HOSTNAME, self._hostname)
+        is_same = (ordered, hostname) == (self._peers, self._hostname)
+        if self._wanted is not None and is_same and same_tables(self._routes, routes):
             return
+        self._hostname = hostname
         if ordered != self._peers:
             self._unknown = frozenset()  # FRR-K8s may be newer than at the last try
         self._peers, self._routes = ordered, dict(routes)
@@ -119,7 +125,7 @@ class FrrK8sBackend:
             if why := document.unsupported_setting(peer, self._unknown):
                 self._refused.setdefault(peer.name, why)
         supported = [peer for peer in self._peers if peer.name not in self._refused]
-        self._wanted = document.spec(supported, self._routes, self._me, secrets=self._finds_secrets)
+        self._wanted = document.spec(supported, self._routes, self._hostname, secrets=self._finds_secrets)
         self._update_views()
 
     def sessions(self) -> Sequence[SessionView]:
@@ -130,7 +136,7 @@ class FrrK8sBackend:
 
     async def run(self) -> None:
         mine = f"metadata.name={document.object_name(self._me)}"
-        label = f"{document.NODE_LABEL}={self._me}"
+        label = f"{document.NODE_LABEL}={fit_label(self._me)}"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_session_states, label)
             nursery.start_soon(self._poll_node_state)

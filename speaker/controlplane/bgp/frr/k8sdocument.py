@@ -15,6 +15,7 @@ from bgp_lite.prefix import Prefix
 from crier.kube.model import wire
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
+from crier.kube.model.names import fit_name
 from crier.kube.model.wire import MetaWire
 from crier.kube.resources import Resource
 from speaker.controlplane.bgp.frr.render import CONNECT_TIME, peer_id, vrf_of
@@ -39,7 +40,7 @@ Routes = Mapping[str, Mapping[Prefix, Path]]
 
 def object_name(node: str) -> str:
     """Return the name of a node's FRRConfiguration.  It is MetalLB's, so that Crier replaces that object."""
-    return f"metallb-{node}"
+    return fit_name(f"metallb-{node}")
 
 
 def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
@@ -84,7 +85,7 @@ def _has_local_asn(peer: BgpPeer) -> bool:
     return peer.local_asn is not None and peer.local_asn != peer.my_asn
 
 
-def spec(peers: Sequence[BgpPeer], routes: Routes, node: str, *, secrets: bool) -> dict[str, Any]:
+def spec(peers: Sequence[BgpPeer], routes: Routes, hostname: str, *, secrets: bool) -> dict[str, Any]:
     """Build the `spec` of the FRRConfiguration.
 
     `secrets`: if True, the spec refers to the peers' Secrets and contains no passwords.  This works only if
@@ -99,7 +100,7 @@ def spec(peers: Sequence[BgpPeer], routes: Routes, node: str, *, secrets: bool) 
     profiles = {peer.bfd.name: _profile(peer.bfd) for peer in peers if peer.bfd is not None}
     if profiles:
         bgp["bfdProfiles"] = [profiles[name] for name in sorted(profiles)]
-    return {"bgp": bgp, "nodeSelector": {"matchLabels": {HOSTNAME: node}}}
+    return {"bgp": bgp, "nodeSelector": {"matchLabels": {HOSTNAME: hostname}}}
 
 
 def body(namespace: str, node: str, wanted: Mapping[str, Any], version: str | None = None) -> dict[str, Any]:

@@ -1,0 +1,45 @@
+"""Fits the name of a node, which has up to 253 characters, into labels and into the names of other objects.
+
+A text that fits stays as it is.  A longer one ends with a hash, and an annotation has the whole name.  The
+speakers' admission policy knows these rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from hashlib import sha256
+from typing import Final
+
+NODE_ANNOTATION: Final = "crier.dev/node-name"
+MAX_LABEL: Final = 63
+MAX_NAME: Final = 253
+
+
+def fit_label(node: str) -> str:
+    """Return the value of a label for a node.  No node's name has a `_`, so the values of nodes differ."""
+    return node if len(node) <= MAX_LABEL else f"{node[:46]}_{_hash(node)}"
+
+
+def fit_name(name: str) -> str:
+    """Return a name that is short enough for an object."""
+    return name if len(name) <= MAX_NAME else name[:237] + _hash(name)
+
+
+def speaker_name(node: str) -> str:
+    """Return the name of the Lease and of the ConfigurationState of a node's speaker."""
+    return fit_name(f"speaker-{node}")
+
+
+def name_annotation(node: str) -> dict[str, str]:
+    """Return the annotation with the node's whole name; {} if the name fits everywhere."""
+    return {NODE_ANNOTATION: node} if len(node) > MAX_LABEL else {}
+
+
+def find_node(text: str, annotations: Mapping[str, str] | None, fit: Callable[[str], str]) -> str:
+    """Return the node from whose name `fit` has made `text`; "" if the annotation names no such node."""
+    node = (annotations or {}).get(NODE_ANNOTATION, "")
+    return node if MAX_LABEL < len(node) <= MAX_NAME and fit(node) == text else ""
+
+
+def _hash(text: str) -> str:
+    return sha256(text.encode("utf-8", "surrogatepass")).hexdigest()[:16]
