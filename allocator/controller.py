@@ -205,7 +205,8 @@ class Controller:
     def _reconcile(self) -> None:
         services, now = self.services.objects, self._now()
         received = self.services.take_change_times()
-        changed = received.keys() | self._queue.take_finished(received.keys()) | self._end_pauses(now)
+        finished = self._queue.take_finished(received.keys(), self.services.restores)
+        changed = received.keys() | finished | self._end_pauses(now)
         for key in received.keys() - services.keys():
             self.overwrites.forget(key)
         busy = self._queue.busy

@@ -1,10 +1,10 @@
-"""Creates the Secret with the gossip key of the speakers, and never changes it."""
+"""Creates the Secret with the gossip key, restores it after a deletion, and never changes it."""
 
 from __future__ import annotations
 
 import base64
 import secrets
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import msgspec
 import trio
@@ -12,6 +12,7 @@ import trio
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, NotFound
 from crier.kube.model.errors import DecodeError
+from crier.kube.model.secret import Secret
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
 from crier.ops import logs
@@ -21,6 +22,10 @@ log = logs.get(__name__)
 
 KEY: Final = "secretkey"
 KEY_OCTETS: Final = 16
+CHECK_INTERVAL: Final = 30.0
+"""Seconds between two reads of the Secret."""
+RESTORE_DELAY: Final = 10.0
+"""Seconds for which a deleted Secret stays away, because someone may be replacing it or removing Crier."""
 
 
 def new_key() -> bytes:
@@ -35,34 +40,45 @@ def secret_object(namespace: str, name: str, value: bytes, owner: dict[str, Any]
     return {"metadata": metadata, "type": "Opaque", "data": {KEY: base64.b64encode(value).decode()}}
 
 
-async def ensure_secret(api: Api, namespace: str, name: str, deployment: str) -> None:
-    """Create the Secret if it does not exist.  Repeat this until the API confirms that it exists.
+async def keep_secret(api: Api, namespace: str, name: str, deployment: str) -> NoReturn:
+    """Create the Secret whenever it is missing, with its last key: running speakers still use that."""
+    key = b""
+    while True:
+        key = await ensure_secret(api, namespace, name, deployment, key)
+        await trio.sleep(CHECK_INTERVAL)
+
+
+async def ensure_secret(api: Api, namespace: str, name: str, deployment: str, key: bytes = b"") -> bytes:
+    """Create the Secret if it does not exist, and return its key.  Repeat this until the API answers.
 
     The Secret's owner is the controller's Deployment, so that Kubernetes deletes both together.  If there is
-    no such Deployment, the Secret has no owner.
+    no such Deployment, the Secret has no owner.  `key`: the key that the Secret had before, if any.
     """
     failures = 0
     while True:
         try:
-            await _ensure(api, namespace, name, deployment)
-        except ApiError as problem:
+            return await _ensure(api, namespace, name, deployment, key)
+        except (ApiError, DecodeError) as problem:
             failures += 1
             log.warning("gossip_secret_not_created", object=name, error=problem, attempt=failures)
             await trio.sleep(backoff(failures))
-        else:
-            return
 
 
-async def _ensure(api: Api, namespace: str, name: str, deployment: str) -> None:
+async def _ensure(api: Api, namespace: str, name: str, deployment: str, key: bytes) -> bytes:
     try:
-        await api.get(SECRETS, name, namespace=namespace)
+        found = await api.get(SECRETS, name, namespace=namespace)
     except NotFound:
+        if key:
+            log.warning("gossip_secret_deleted", object=name)
+            await trio.sleep(RESTORE_DELAY)
         owner = await _owner(api, namespace, deployment) if deployment else None
+        body = secret_object(namespace, name, key or new_key(), owner)
         try:
-            await api.create(SECRETS, secret_object(namespace, name, new_key(), owner), namespace=namespace)
+            found = await api.create(SECRETS, body, namespace=namespace)
+            log.info("gossip_secret_created", object=name, owner=deployment if owner else "")
         except AlreadyExists:
-            return
-        log.info("gossip_secret_created", object=name, owner=deployment if owner else "")
+            found = await api.get(SECRETS, name, namespace=namespace)
+    return Secret.decode(found).data.get(KEY) or key
 
 
 async def _owner(api: Api, namespace: str, deployment: str) -> dict[str, Any] | None:

@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from allocator import page
-from allocator.gossip_secret import ensure_secret
+from allocator.gossip_secret import keep_secret
 from allocator.pod_failover import PodFailover
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
@@ -86,7 +86,7 @@ async def run(api: Api, settings: Settings) -> None:
             nursery.start_soon(run_webhook, api, settings)
         if settings.ml_secret_name and not only_webhook:
             nursery.start_soon(
-                ensure_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment
+                keep_secret, api, settings.namespace, settings.ml_secret_name, settings.deployment
             )
         nursery.start_soon(metrics_server.serve_metrics, documents, settings, PROGRAM, api)
         if failover is not None:

@@ -75,6 +75,7 @@ class WriteQueue:
         """Services that stay busy after their write, until the watch delivers this resourceVersion; "": any
         version."""
         self._finished: set[str] = set()
+        self._restores = 0
         self._to_write, self._writes = trio.open_memory_channel[_Attempt](inf)
 
     @property
@@ -92,11 +93,14 @@ class WriteQueue:
         self._busy.add(write.service)
         self._to_write.send_nowait(_Attempt(write, received_at))
 
-    def take_finished(self, changed: Collection[str]) -> set[str]:
+    def take_finished(self, changed: Collection[str], restores: int) -> set[str]:
         """Return the Services that are no longer busy since the last call.
 
-        `changed`: the Services that the watch has delivered since then.
+        `changed`: the Services that the watch has delivered since then.  `restores`: see `Mirror`.
         """
+        if restores != self._restores:  # the awaited versions are lost
+            self._restores = restores
+            changed = self._awaited = dict.fromkeys(self._awaited, "")
         for service in self._awaited.keys() & changed:
             self._end_waiting(service)
         finished, self._finished = self._finished, set()

@@ -76,6 +76,12 @@ class Pager:
         self._timeout = timeout
         self._limit = self._count = limit
 
+    def fetch_version(self) -> str:
+        """Fetch the API's present resourceVersion. Blocks the thread. Raises ApiError."""
+        query = {"limit": "1", **self.selection}
+        data = self._transport.request("GET", self.path, query=query, timeout=self._timeout)
+        return decode_page(data).resource_version
+
     def fetch(self, token: str = "") -> Page:
         """Fetch the page with this `continue` token, or the first one. Blocks the thread. Raises ApiError."""
         while True:

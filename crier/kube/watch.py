@@ -25,7 +25,7 @@ from crier.kube.errors import ApiError, Forbidden, Gone, TooManyRequests
 from crier.kube.pages import Pager
 from crier.kube.resources import Resource
 from crier.kube.transport import Stream
-from crier.kube.watch_events import Change, EventDecoder
+from crier.kube.watch_events import Change, EventDecoder, version_number
 from crier.ops.backoff import backoff
 from crier.ops.clock import monotonic
 
@@ -67,6 +67,8 @@ class Mirror(Generic[T]):
         """Number of calls of `read_again`."""
         self.is_complete = False
         """True if all objects were listed since the last call of `read_again`."""
+        self.restores = 0
+        """Number of lists whose version was lower than a known one, as after a restore of etcd."""
         self._objects: dict[str, T] = {}
         self._errors: dict[str, str] = {}
         self._changes: dict[str, float] | None = {} if keep_changes else None
@@ -213,7 +215,7 @@ async def watch(
     while True:
         try:
             with mirror.watched() as watching:
-                if not mirror.resource_version:
+                if not mirror.resource_version or await watcher.was_restored():
                     await watcher.list_all()
                     if not started:
                         started = True
@@ -249,12 +251,17 @@ class _Watcher(Generic[T]):
         self._changed = changed
         self._max_silence = max_silence
         self._opened_at = 0.0
+        self._confirmed_at = -math.inf
+        """The time at which a watch has last received something, if there was no error since."""
+        self._newest = 0
+        """The last version that the API has reported."""
         self._decoder = EventDecoder(mirror.decode)
         self._limiter = trio.CapacityLimiter(1)
 
     async def handle(self, problem: ApiError, failures: int) -> int:
         """Log a failure, and prepare the next attempt. Return the number of failures in a row."""
         failures = 1 if self.worked else failures + 1
+        self._confirmed_at = -math.inf
         if isinstance(problem, Gone):  # the API server no longer has all events since our version
             self._mirror.resource_version = ""
             log.info("relist", extra={"kind": self._resource.kind, "reason": problem.reason})
@@ -272,6 +279,19 @@ class _Watcher(Generic[T]):
         return failures
 
     # ------------------------------------------------------------------------ listing
+
+    async def was_restored(self) -> bool:
+        """Return True if the API's version has gone back. Raises ApiError.
+
+        The API server accepts a watch from a version that it has not reached, and then sends nothing.
+        """
+        if monotonic() - self._confirmed_at < self._max_silence / 2:
+            return False
+        self.worked = False
+        version = await trio.to_thread.run_sync(
+            self._pager.fetch_version, abandon_on_cancel=True, limiter=self._limiter
+        )
+        return 0 < version_number(version) < self._newest
 
     async def list_all(self) -> None:
         """List all objects, and update the local copy with them. Raises ApiError."""
@@ -292,7 +312,11 @@ class _Watcher(Generic[T]):
         different |= self._mirror.remove_except(seen, received_at=monotonic())
         if reading != self._mirror.readings:
             return  # `read_again` was called meanwhile
-        self._mirror.resource_version = version
+        if 0 < version_number(version) < self._newest:
+            log.warning("api_version_went_back", extra={"kind": self._resource.kind, "version": version})
+            self._mirror.restores += 1
+            different = True
+        self._mirror.resource_version, self._newest = version, version_number(version)
         self.worked = self._mirror.synced = True
         first, self._mirror.is_complete = not self._mirror.is_complete, True
         if different or first:
@@ -355,10 +379,10 @@ class _Watcher(Generic[T]):
     def _received(self, reading: int, changes: list[Change[T]], version: str, received_at: float) -> None:
         if reading != self._mirror.readings:
             return  # `decode` kept less of these objects than it does now
-        self.worked = True
+        self.worked, self._confirmed_at = True, received_at
         different = self._apply(changes, received_at)
         if version:
-            self._mirror.resource_version = version
+            self._mirror.resource_version, self._newest = version, version_number(version)
         if different:
             self._changed()
 

@@ -6,7 +6,14 @@ import re
 
 import trio
 
-from allocator.gossip_secret import ensure_secret, new_key
+from allocator.gossip_secret import (
+    CHECK_INTERVAL,
+    RESTORE_DELAY,
+    ensure_secret,
+    keep_secret,
+    new_key,
+    secret_object,
+)
 from crier.kube.model.secret import Secret
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
@@ -84,3 +91,21 @@ async def test_failures_are_retried() -> None:
         assert cluster.faults.counted["create secrets"] == 1, (
             "the first request had an effect although it failed"
         )
+
+
+@on_virtual_clock
+async def test_a_deleted_secret_returns_with_its_last_key() -> None:
+    async with open_cluster() as cluster, trio.open_nursery() as nursery:
+        api = cluster.api
+        nursery.start_soon(keep_secret, api, SYSTEM, "memberlist", "")
+        await trio.sleep(1)
+        await api.delete(SECRETS, "memberlist", namespace=SYSTEM)
+        await trio.sleep(CHECK_INTERVAL)  # the controller has noticed it, but leaves time to replace it
+        await api.create(SECRETS, secret_object(SYSTEM, "memberlist", b"my own", None), namespace=SYSTEM)
+        await trio.sleep(RESTORE_DELAY)
+        await api.delete(SECRETS, "memberlist", namespace=SYSTEM)
+        await trio.sleep(CHECK_INTERVAL + RESTORE_DELAY + 1)
+        assert Secret.decode(await api.get(SECRETS, "memberlist", namespace=SYSTEM)).data == {
+            "secretkey": b"my own"
+        }
+        nursery.cancel_scope.cancel()

@@ -160,13 +160,51 @@ async def test_a_new_list_after_410_gone_keeps_the_objects() -> None:
         assert seen.faults.counted["list namespaces"] >= 2
 
 
-async def test_a_broken_watch_continues_from_its_version() -> None:
+@pytest.fixture
+def listed(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The tokens of the pages that were fetched.  Questions for the API's version are not among them."""
+    tokens: list[str] = []
+    fetch = pages.Pager.fetch
+
+    def record(pager: pages.Pager, token: str = "") -> pages.Page:
+        tokens.append(token)
+        return fetch(pager, token)
+
+    monkeypatch.setattr(pages.Pager, "fetch", record)
+    return tokens
+
+
+@pytest.mark.parametrize("is_reset", [True, False], ids=["reset", "a proxy keeps the connection"])
+@on_virtual_clock
+async def test_a_restored_database_is_read_again(is_reset: bool) -> None:
+    async with open_embedded() as lab, trio.open_nursery() as nursery:
+        seen = Seen(lab.connect(), lab.faults)
+        await nursery.start(
+            functools.partial(watch, max_silence=10.0), seen.api, NAMESPACES, seen.mirror, seen.changed
+        )
+        backup = lab.back_up()
+        lab.store.revision += 1000
+        await seen.make("later")
+        await seen.has("later")
+        lab.restore(backup)
+        if is_reset:
+            lab.faults.drop_watches()
+        await seen.make("new")
+        await trio.sleep(2 if is_reset else 12)
+        assert seen.mirror.objects.keys() & {"later", "new"} == {"new"}
+        await seen.make("later")
+        await seen.has("later")
+        assert seen.mirror.restores == 1
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_broken_watch_continues_from_its_version(listed: list[str]) -> None:
     async with open_seen() as seen:
         for number in range(5):
             seen.faults.drop_watches()
             await seen.make(f"n{number}")
         await seen.has(*(f"n{number}" for number in range(5)))
-        assert seen.faults.counted["list namespaces"] == 1, "nothing was listed again"
+        assert listed == [""], "nothing was listed again"
 
 
 async def test_a_restarted_watch_has_a_new_connection_and_misses_nothing() -> None:
@@ -211,22 +249,22 @@ async def test_retry_after_is_respected() -> None:
 
 
 @on_virtual_clock
-async def test_a_quiet_watch_is_opened_again_without_delay() -> None:
+async def test_a_quiet_watch_is_opened_again_without_delay(listed: list[str]) -> None:
     """An API server sends no bookmarks if its etcd sends no progress notifications."""
     async with open_seen(max_silence=10.0) as seen:
         await trio.sleep(201)
         assert seen.faults.counted["watch namespaces"] == 21
         await seen.make("still-here")
         await seen.has("still-here")
-        assert seen.faults.counted["list namespaces"] == 1
+        assert listed == [""]
 
 
-async def test_a_real_connection_without_data_is_opened_again() -> None:
+async def test_a_real_connection_without_data_is_opened_again(listed: list[str]) -> None:
     async with open_seen(max_silence=0.05) as seen:
         await until(lambda: seen.faults.counted.get("watch namespaces", 0) >= 3)
         await seen.make("still-here")
         await seen.has("still-here")
-        assert seen.faults.counted["list namespaces"] == 1
+        assert listed == [""]
 
 
 @on_virtual_clock

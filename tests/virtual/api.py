@@ -49,6 +49,17 @@ class Embedded:
     def connect(self) -> Api:
         return Api(Transport(self.access), timeout=REQUEST_TIMEOUT if chance.get() else PATIENCE)
 
+    def back_up(self) -> Store:
+        backup = Store()
+        backup.revision = self.store.revision
+        backup._objects = {resource: dict(objects) for resource, objects in self.store._objects.items()}
+        return backup
+
+    def restore(self, backup: Store) -> None:
+        """Return to the objects and the revision of a backup.  Open watches get no more events."""
+        vars(self.store).update(vars(backup))
+        self.store.forget()
+
     async def rest(self, quiet: float = QUIET) -> None:
         """Wait until no object has changed for `quiet` seconds.  Then all watches have delivered everything.
 

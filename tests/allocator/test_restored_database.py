@@ -1,0 +1,37 @@
+"""Tests a controller that goes on running while the API's database is restored from a backup."""
+
+from __future__ import annotations
+
+import trio
+
+from crier.kube.resources import SERVICES
+from lab.api import FaultRule
+from tests.allocator.clusters import open_cluster, open_controller
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
+
+
+@on_virtual_clock
+async def test_a_write_that_the_backup_lacks_is_made_again() -> None:
+    """The controller waits for the watch to deliver its write, but that version never comes."""
+    async with open_cluster() as cluster, open_controller(cluster):
+
+        async def has_address() -> bool:
+            return b"192.0.2." in await cluster.api.get(SERVICES, "web", namespace="default")
+
+        await cluster.add_service("web")
+        await cluster.rest()
+        backup = cluster.server.back_up()
+        cluster.server.store.revision += 1000
+        await cluster.add_service("later")
+        await cluster.rest()
+        cluster.faults.set(FaultRule(verb="watch", resource="services", status=503))
+        cluster.faults.drop_watches()
+        await cluster.add_pool("lan", "192.0.2.0/29")
+        await until(has_address)
+        await trio.sleep(1)
+        cluster.server.restore(backup)
+        cluster.faults.set()
+        cluster.faults.drop_watches()
+        await cluster.add_pool("lan", "192.0.2.0/29")
+        await until(has_address)
