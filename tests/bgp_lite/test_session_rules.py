@@ -1,0 +1,466 @@
+"""Tests the small rules of a BGP session, as its router and its operator see them."""
+
+from __future__ import annotations
+
+import errno
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from bgp_lite.attributes import Path
+from bgp_lite.config import PeerConfig
+from bgp_lite.errors import Cease, PeerError, UsageError
+from bgp_lite.fsm import State
+from bgp_lite.messages import AS_TRANS, GracefulRestart, Keepalive, Notification, Open, RouteRefresh, Update
+from bgp_lite.prefix import Family, parse_prefix
+from bgp_lite.session import (
+    BATCH,
+    FIRST_RETRY,
+    MIN_SEND_HOLD,
+    OPEN_HOLD,
+    REFUSAL_LASTS,
+    RETRY_EARLY,
+    RETRY_EARLY_CAP,
+    RETRY_REJECTED,
+    Close,
+    Counters,
+    Flush,
+)
+from bgp_lite.wire import encode
+from tests.bgp_lite.test_collision import HIGH, meet
+from tests.bgp_lite.test_session import LOCAL, ROUTER_OPEN, US, Router
+
+ROUTE = parse_prefix("203.0.113.1")
+MOVED = {Family.IPV4: bytes((10, 0, 0, 9))}
+SIX = ip_address("2001:db8::2").packed
+
+
+def offering(**capabilities: Any) -> Open:
+    return replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, **capabilities))
+
+
+def established(config: PeerConfig = US, theirs: Open = ROUTER_OPEN) -> Router:
+    """Return a router that has got one route, and has forgotten all messages until now."""
+    router = Router(config)
+    router.session.rib.announce(ROUTE, Path())
+    router.establish(theirs)
+    router.received_messages.clear()
+    router.effects.clear()
+    return router
+
+
+def accept(router: Router, theirs: Open = ROUTER_OPEN, more: bytes = b"") -> None:
+    """Let the router open a connection to another address of this host."""
+    router.do(router.session.accepted(router.now, MOVED, *meet(router.session, theirs, more)))
+
+
+def pause(router: Router) -> float:
+    """Wait for the next attempt to connect, and return the seconds until then."""
+    before, router.now = router.now, router.session.next_deadline()
+    router.do(router.session.tick(router.now))
+    assert router.session.state is State.CONNECT
+    return router.now - before
+
+
+def fail(router: Router, attempts: int) -> list[float]:
+    """Let attempts to connect fail, and return the pauses after them."""
+    router.do(router.session.start(router.now))
+    pauses = []
+    for _ in range(attempts):
+        router.do(router.session.failed(router.now, "refused"))
+        pauses.append(pause(router))
+    return pauses
+
+
+def updates(router: Router) -> list[Update]:
+    return [each for each in router.received_messages if isinstance(each, Update) and each.announced]
+
+
+def next_hops(router: Router) -> set[bytes]:
+    return {each.value for update in updates(router) for each in update.attributes if each.type == 3}
+
+
+def begin_long_update(router: Router) -> None:
+    """Write only the first of many UPDATEs."""
+    for number in range(BATCH + 5):
+        router.session.rib.announce(parse_prefix(f"198.51.100.{number}"), Path(communities=[number]))
+    assert router.session.next_octets(router.now)
+    assert not router.session.synced
+
+
+# ------------------------------------------------------------------------------------------------- pauses
+
+
+@pytest.mark.parametrize(("connect_time", "early"), [(30.0, RETRY_EARLY_CAP), (2.0, 2.0)])
+def test_pauses_are_short_in_the_first_minute_and_never_exceed_the_connect_time(
+    connect_time: float, early: float
+) -> None:
+    pauses = fail(Router(replace(US, connect_time=connect_time)), 2000)
+    assert 0.75 * early <= max(pauses[:16]) <= early
+    assert 0.75 * connect_time <= min(pauses[100:]) < max(pauses[100:]) <= connect_time
+
+
+@pytest.mark.parametrize("reason", ["stop", "stable session", "stable session without hold timer"])
+def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: str) -> None:
+    router = Router()
+    fail(router, 30)
+    assert router.now > RETRY_EARLY
+    if reason == "stop":
+        router.do(router.session.stop(router.now))
+    else:
+        router.establish(replace(ROUTER_OPEN, hold_time=0 if "without" in reason else 9))
+        router.now += OPEN_HOLD + 1 if "without" in reason else 10
+        router.do(router.session.lost(router.now))
+        pause(router)
+    pauses = fail(router, 15)
+    assert pauses[0] <= 2 * FIRST_RETRY
+    assert 0.75 * RETRY_EARLY_CAP <= max(pauses) <= RETRY_EARLY_CAP
+
+
+@pytest.mark.parametrize(
+    ("code", "subcode"), [*((6, subcode) for subcode in range(1, 11)), (2, 2), (3, 1), (3, 5)]
+)
+def test_only_a_rejection_causes_a_long_pause(code: int, subcode: int) -> None:
+    router = established()
+    router.send(Notification(code, subcode))
+    assert (pause(router) >= RETRY_REJECTED) == ((code, subcode) in {(6, 1), (6, 2), (6, 3), (6, 5)})
+
+
+def test_a_rejection_does_not_shorten_long_pauses() -> None:
+    router = Router(replace(US, connect_time=200))
+    fail(router, 30)
+    router.connect()
+    router.send(Notification(6, 5))
+    assert pause(router) >= 150
+
+
+def test_a_stopped_session_has_no_timer_and_closes_only_a_connection_that_exists() -> None:
+    router = Router()
+    router.do(router.session.start(0.0))
+    assert Close(b"") in router.session.failed(0.0, "refused")
+    assert Close(b"") not in router.session.stop(0.0)
+    assert router.session.next_deadline() == float("inf")
+    assert router.session.stop(0.0, None) == []
+
+
+def test_a_passive_session_never_connects() -> None:
+    router = Router(replace(US, passive=True))
+    router.do(router.session.start(0.0))
+    accept(router, more=encode(Keepalive()))
+    assert router.session.start(0.0) == [], "a second start changes nothing"
+    router.do(router.session.lost(1.0))
+    assert (router.session.state, router.session.next_deadline()) == (State.ACTIVE, float("inf"))
+
+
+def test_a_connection_of_the_router_ends_the_pause() -> None:
+    router = established()
+    router.send(Notification(6, 2))
+    accept(router, more=encode(Keepalive()))
+    router.do(router.session.lost(0.0))
+    assert pause(router) < 1
+
+
+# ------------------------------------------------------------------------------------------------- timers
+
+
+@pytest.mark.parametrize(("keepalive_time", "longest"), [(1, 1), (8, 3)])
+def test_keepalives_are_written_as_configured_but_three_times_in_the_hold_time(
+    keepalive_time: int, longest: int
+) -> None:
+    session = established(replace(US, keepalive_time=keepalive_time)).session
+    assert 0.75 * longest <= session.next_deadline() <= longest
+    assert session.tick(session.next_deadline()) == [Flush()]
+
+
+@pytest.mark.parametrize(("hold_time", "patience"), [(0, MIN_SEND_HOLD), (9, MIN_SEND_HOLD), (90, 180)])
+def test_a_router_may_read_nothing_for_twice_the_hold_time(hold_time: int, patience: float) -> None:
+    router = established(replace(US, hold_time=hold_time), replace(ROUTER_OPEN, hold_time=hold_time))
+    session = router.session
+    begin_long_update(router)
+    while session.state is State.ESTABLISHED:
+        router.now = session.next_deadline()
+        session.received(encode(Keepalive()), router.now)
+        session.tick(router.now)
+    assert router.now == patience
+    assert "send hold timer" in session.last_error
+
+
+@pytest.mark.parametrize(
+    ("messages", "seconds", "text"),
+    [(0, OPEN_HOLD, "sent no OPEN in 30 s"), (1, OPEN_HOLD, "nothing for 30 s"), (2, 9, "nothing for 9 s")],
+)
+def test_each_message_of_the_handshake_restarts_the_hold_timer(
+    messages: int, seconds: float, text: str
+) -> None:
+    router = Router()
+    router.connect()
+    for message in (ROUTER_OPEN, Keepalive())[:messages]:
+        router.wait(20)
+        router.send(message)
+    router.wait(seconds - 0.1)
+    assert router.notifications() == []
+    router.wait(0.2)
+    assert router.notifications() == [(4, 0)]
+    assert text in router.session.last_error
+
+
+# ----------------------------------------------------------------------------------------------- settings
+
+
+@pytest.mark.parametrize(
+    ("fields", "stays"),
+    [
+        ({"peer_as": "external"}, True),
+        ({"hold_time": 90}, True),
+        ({"keepalive_time": 1}, True),
+        ({"source": "10.0.0.2"}, True),
+        ({"connect_time": 7}, True),
+        ({"multihop": True}, True),
+        ({"restarted": True}, True),
+        ({"peer_as": 64999}, False),
+        ({"hold_time": 3}, False),
+        ({"source": "10.0.0.9"}, False),
+        ({"port": 1179}, False),
+        ({"local_as": 65002}, False),
+    ],
+)
+def test_new_settings_need_a_new_connection_only_if_the_router_would_notice(
+    fields: dict[str, Any], stays: bool
+) -> None:
+    old = replace(US, restart_time=60)
+    session, new = established(old).session, replace(old, **fields)
+    assert session.change(new) is stays
+    assert session.config == (new if stays else old)
+
+
+def test_only_an_established_session_takes_new_settings() -> None:
+    router = Router()
+    router.connect()
+    router.send(ROUTER_OPEN)
+    assert not router.session.change(replace(US, connect_time=7))
+
+
+@pytest.mark.parametrize(("asn", "field"), [(65535, 65535), (65536, AS_TRANS)])
+def test_the_open_has_as_trans_only_for_a_long_as_number(asn: int, field: int) -> None:
+    message = Router(replace(US, local_as=asn)).session.open_message()
+    assert (message.asn, message.real_asn) == (field, asn)
+
+
+@pytest.mark.parametrize(
+    ("fields", "offered"),
+    [
+        ({"next_hops": MOVED}, False),
+        ({"next_hops": {Family.IPV4: SIX}}, True),
+        ({"peer": "2001:db8::1"}, True),
+        ({"peer": "", "interface": "eth0"}, True),
+        ({"peer": "2001:db8::1", "families": frozenset({Family.IPV6})}, False),
+    ],
+)
+def test_extended_next_hops_are_offered_if_ipv4_routes_may_need_them(
+    fields: dict[str, Any], offered: bool
+) -> None:
+    assert Router(replace(US, **fields)).session.open_message().capabilities.extended_next_hop is offered
+
+
+def test_a_first_start_is_no_restart() -> None:
+    restart = Router(replace(US, restart_time=60)).session.open_message().capabilities.graceful_restart
+    assert restart == GracefulRestart(restart_time=60, restarting=False, forwarding=US.families)
+
+
+@pytest.mark.parametrize(
+    ("cease", "text", "data"),
+    [
+        (Cease.ADMIN_RESET, "bye", b"\x03bye"),
+        (Cease.ADMIN_RESET, "", b""),
+        (Cease.REJECTED, "bye", b""),
+        (Cease.ADMIN_SHUTDOWN, "é" * 200, b"\xfe" + "é".encode() * 127),
+    ],
+    ids=["reset", "no text", "other subcode", "long text"],
+)
+def test_only_shutdown_and_reset_carry_a_text(cease: Cease, text: str, data: bytes) -> None:
+    router = established()
+    with pytest.raises(UsageError):
+        router.session.stop(0.0, text)  # type: ignore[arg-type]
+    router.do(router.session.stop(0.0, cease, text))
+    assert router.received_messages == [Notification(6, cease, data)]
+    assert router.session.last_error == (text or "stopped")
+
+
+# ------------------------------------------------------------------------------------------------- routes
+
+
+def test_routes_are_sent_again_only_if_their_next_hop_has_changed() -> None:
+    router = established()
+    router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
+    router.do([])
+    router.received_messages.clear()
+    assert router.session.moved(LOCAL) == []
+    router.do(router.session.moved(MOVED))
+    assert router.effects == [Flush()]
+    assert [each.announced for each in updates(router)] == [(ROUTE,)]
+    assert next_hops(router) == {MOVED[Family.IPV4]}
+
+
+def test_no_route_gets_the_old_next_hop_after_a_move_during_a_long_update() -> None:
+    router = established()
+    begin_long_update(router)
+    router.do(router.session.moved(MOVED))
+    assert next_hops(router) == {MOVED[Family.IPV4]}
+    assert sum(len(each.announced) for each in updates(router)) == BATCH + 6
+
+
+def test_the_next_connection_gets_nothing_that_was_meant_for_the_last_one() -> None:
+    router = established()
+    begin_long_update(router)
+    router.session.received(encode(Keepalive())[:10], 0.0)
+    session = router.session
+    router.do(session.lost(0.0))
+    assert (session.peer_open, session.hold_time, session.synced) == (None, 0, False)
+    assert "without a NOTIFICATION" in session.last_error
+    pause(router)
+    router.connect()
+    assert session.moved(MOVED) == []
+    router.send(ROUTER_OPEN, Keepalive())
+    assert next_hops(router) == {MOVED[Family.IPV4]}
+    assert sum(len(each.announced) for each in updates(router)) == BATCH + 6
+    assert session.last_error == ""
+
+
+def test_a_session_that_is_down_is_not_synced() -> None:
+    router = established(theirs=offering(families=frozenset({Family.IPV6})))
+    assert router.session.withheld_families() == (Family.IPV4,)
+    router.do(router.session.lost(0.0))
+    assert (router.session.synced, router.session.withheld()) == (False, "")
+
+
+@pytest.mark.parametrize("message", [RouteRefresh(1, 2), RouteRefresh(1, 1, 1), RouteRefresh(1, 1, 2)])
+def test_only_a_request_for_unicast_routes_gets_an_answer(message: RouteRefresh) -> None:
+    router = established()
+    router.send(message)
+    assert router.received_messages == []
+
+
+def test_a_router_without_enhanced_refresh_gets_the_routes_without_markers() -> None:
+    router = established(theirs=offering(enhanced_refresh=False))
+    router.send(RouteRefresh(1, 1))
+    assert router.effects == [Flush()]
+    assert [each.announced for each in updates(router)] == [(ROUTE,)]
+    assert not any(isinstance(each, RouteRefresh) for each in router.received_messages)
+
+
+# ----------------------------------------------------------------------------------------------- messages
+
+
+@pytest.mark.parametrize(
+    ("extended", "body", "errors"),
+    [(True, bytes(5000), []), (False, bytes(5000), [(1, 2)]), (True, b"\0\x09\0\0", [(3, 1)])],
+    ids=["extended", "too long", "malformed"],
+)
+def test_the_lengths_of_an_update_are_checked(
+    extended: bool, body: bytes, errors: list[tuple[int, int]]
+) -> None:
+    router = established(theirs=offering(extended_message=extended))
+    router.do(router.session.received(b"\xff" * 16 + (19 + len(body)).to_bytes(2) + b"\x02" + body, 0.0))
+    assert router.notifications() == errors
+
+
+def test_a_second_open_is_out_of_turn_whatever_it_says() -> None:
+    router = established()
+    router.send(offering(asn=64999))
+    assert router.notifications() == [(5, 3)]
+
+
+def test_as_0_is_no_external_as() -> None:
+    with pytest.raises(PeerError, match="AS 0"):
+        Router(replace(US, peer_as="external")).session.check(offering(asn=0))
+
+
+def test_messages_after_the_end_of_a_connection_have_no_effect() -> None:
+    router = established()
+    router.send(Notification(6, 4), Notification(6, 2))
+    assert pause(router) < 1
+
+
+def test_the_counters_include_all_connections() -> None:
+    router = Router()
+    router.connect()
+    accept(router, replace(ROUTER_OPEN, router_id=HIGH), encode(Keepalive()))
+    router.send(Notification(6, 4))
+    pause(router)
+    router.establish()
+    router.send(RouteRefresh(1, 1), Update())
+    router.do(router.session.stop(router.now))
+    assert router.session.counters == Counters(
+        opens_sent=3,
+        opens_received=2,
+        updates_sent=sum(isinstance(each, Update) for each in router.received_messages),
+        updates_received=1,
+        keepalives_sent=2,
+        keepalives_received=2,
+        notifications_sent=2,
+        notifications_received=1,
+        refreshes_received=1,
+        established=2,
+    )
+
+
+# --------------------------------------------------------------------------------------------- collisions
+
+
+def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> None:
+    router = Router()
+    fail(router, 1)
+    accept(router)
+    accept(router, more=encode(Keepalive()))
+    router.session.rib.announce(ROUTE, Path())
+    assert MOVED[Family.IPV4] in router.session.next_octets(router.now), "the next hop of that connection"
+    router.do(router.session.lost(router.now))
+    pause(router)
+    router.connect()
+    with pytest.raises(PeerError, match="preferred"):
+        accept(router)
+
+
+@pytest.mark.parametrize(("ours", "theirs"), [(60, None), (None, GracefulRestart(restart_time=60))])
+def test_a_session_is_kept_unless_both_ends_have_graceful_restart(
+    ours: int | None, theirs: GracefulRestart | None
+) -> None:
+    router = established(replace(US, restart_time=ours), offering(graceful_restart=theirs))
+    with pytest.raises(PeerError, match="preferred"):
+        accept(router, offering(graceful_restart=GracefulRestart(restart_time=60)))
+
+
+# ------------------------------------------------------------------------------------------------ reasons
+
+
+@pytest.mark.parametrize(
+    ("problem", "distant", "bfd_awaited", "text"),
+    [
+        (errno.ETIMEDOUT, False, True, "does not answer the OPEN"),
+        (errno.ECONNRESET, False, False, "it has no neighbor 2001:db8::2"),
+        (errno.ECONNRESET, True, False, "several hops away"),
+        (errno.ECONNRESET, False, True, "its BFD session with this host is down"),
+    ],
+)
+def test_a_connection_that_ends_before_the_open_is_explained(
+    problem: int, distant: bool, bfd_awaited: bool, text: str
+) -> None:
+    session = Router(replace(US, peer="2001:db8::1")).session
+    session.start(0.0)
+    session.connected(0.0, {**LOCAL, Family.IPV6: SIX}, distant=distant)
+    session.lost(0.0, OSError(problem, ""), bfd_awaited=bfd_awaited)
+    assert text in session.last_error
+
+
+@pytest.mark.parametrize("seconds", [1, REFUSAL_LASTS + 1])
+def test_a_refusal_of_this_end_explains_the_connections_that_the_router_closes_then(seconds: float) -> None:
+    router = Router()
+    router.connect()
+    router.send(offering(asn=64999))
+    router.wait(seconds)
+    router.connect()
+    router.do(router.session.lost(router.now))
+    assert "the router is AS 64999" in router.session.last_error
+    assert ("Since then" in router.session.last_error) == (seconds > REFUSAL_LASTS)
