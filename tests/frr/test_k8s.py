@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+import dataclasses
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from ipaddress import ip_address
@@ -194,6 +195,15 @@ async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: tr
     with trio.CancelScope(shield=True):
         await routers.close()
         assert await cluster.configuration() is None
+
+
+async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nursery: trio.Nursery) -> None:
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(routers.run)
+    labels = {document.HOSTNAME: "worker"}
+    routers.apply([peer()], {}, dataclasses.replace(NODE, labels=labels))
+    await cluster.wait_for_neighbors("10.9.0.1")
+    assert (await cluster.configuration() or {})["spec"]["nodeSelector"] == {"matchLabels": labels}
 
 
 async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(
