@@ -21,7 +21,7 @@ GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Start here": ("status", "why", "verify"),
     "When something is wrong": ("doctor", "events", "pools", "support-bundle"),
     "Maintenance": ("simulate", "drain", "undrain", "rebalance"),
-    "Without a cluster": ("demo", "manifest", "decode"),
+    "Without a cluster": ("check", "demo", "manifest", "decode"),
 }
 """The verbs in the order in which a user needs them."""
 

@@ -1,0 +1,206 @@
+"""Reads YAML and JSON as kubectl does, and remembers the line of each value.
+
+PyYAML parses the text.  Its loaders are not used: they lose the lines, accept a key twice, have no limits,
+and read the community 64512:10 as a number.
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+import yaml
+
+MAX_BYTES: Final = 64 * 1024 * 1024
+"""Limit for the size of one file.  It also limits the characters that its aliases repeat."""
+MAX_DEPTH: Final = 100
+_VALUE_SIZE: Final = 64
+"""Characters that a value counts as, besides its text.  So a file has at most four million values, and
+its aliases repeat at most one million."""
+_WORDS: Final[dict[str, bool | None]] = {
+    spelling: value
+    for value, words in ((True, "y yes on true"), (False, "n no off false"), (None, "null ~ "))
+    for word in words.split(" ")
+    for spelling in (word, word.title(), word.upper())
+}
+_NUMBER: Final = re.compile(
+    r"[-+]?(0[xob][0-9a-fA-F]{1,16}|[0-9_]{0,30}\.?[0-9]{1,30}([eE][-+]?[0-9]{1,2})?)"
+)
+_FIELD: Final = re.compile(r"(?:apiVersion|kind|metadata|spec)\b[^ :]*")
+_FIXES: Final = {
+    "{{": "if this is a template, check its result: helm template . | crier check -",
+    "```": "remove the lines with ```",
+    "\t": "replace the tabs with spaces",
+    "\xa0": "replace the no-break spaces (U+00A0) in this line or the one before with spaces",
+}
+"""The fix for invalid YAML that has this text in its last two lines."""
+
+
+class Unreadable(ValueError):
+    """The rest of a file cannot be read.  The text never shows a value, which can be a password."""
+
+    def __init__(self, line: int, cause: str, fix: str) -> None:
+        super().__init__(cause)
+        self.line, self.fix = line, fix
+
+
+class Fields(dict[str, Any]):
+    """A mapping, with the line of each key."""
+
+    __slots__ = ("lines", "repeated")
+    lines: dict[str, int]
+    repeated: list[tuple[str, int]]
+    """Each key that the mapping has again, with that line."""
+
+
+class Entries(list[Any]):
+    """A list, with the line of each entry."""
+
+    __slots__ = ("lines",)
+    lines: list[int]
+
+
+def find_line(document: Fields, text: str) -> int:
+    """Return the line of the field that starts `text`, as in `spec.peers[1]: ...`, or that of its parent."""
+    value: Any = document
+    line = document.lines.get("kind") or min(document.lines.values(), default=1)
+    path = _FIELD.match(text)
+    with suppress(LookupError, AttributeError, TypeError):
+        for index, key, name in re.findall(r'\[(\d+)\]|\["?([^]"]*)"?\]|([^.[]+)', path[0] if path else ""):
+            step = int(index) if index else key or name
+            line, value = value.lines[step], value[step]
+    return line
+
+
+def read_documents(data: bytes) -> Iterator[Any]:
+    """Yield the documents of a file.  Raises Unreadable."""
+    text = _decode(data)
+    try:
+        yield from _Reader(text).read()
+    except yaml.MarkedYAMLError as problem:
+        line = problem.problem_mark.line + 1 if problem.problem_mark else 1
+        start = (
+            f" ({problem.context} in line {problem.context_mark.line + 1})" if problem.context_mark else ""
+        )
+        fix = "indent with spaces, close quotes and brackets, and put --- between objects"
+        raise _invalid(text, line, f"{problem.problem}{start}", fix) from None
+    except yaml.reader.ReaderError as problem:
+        line = text.count("\n", 0, max(text.find(chr(int(problem.character))), 0)) + 1
+        raise Unreadable(line, "the line has a control character", "remove it, and save as UTF-8") from None
+
+
+def _invalid(text: str, line: int, cause: str, fix: str) -> Unreadable:
+    lines = "".join(text.split("\n", line)[:line][-2:])
+    fix = next((fix for sign, fix in _FIXES.items() if sign in lines), fix)
+    return Unreadable(line, f"invalid YAML: {cause}", fix)
+
+
+def _decode(data: bytes) -> str:
+    if len(data) > MAX_BYTES:
+        raise Unreadable(1, f"the file has more than {MAX_BYTES >> 20} MiB", "split it")
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8"
+    try:
+        text = data.decode(encoding)
+    except UnicodeDecodeError as problem:
+        line = data.count(b"\n", 0, problem.start) + 1
+        raise Unreadable(line, f"the text is not {encoding.upper()}", "save the file as UTF-8") from None
+    # Files that were joined have a byte order mark each.  JSON documents need no --- between them.
+    text = re.sub(r"\r\n?", "\n", text).removeprefix("\ufeff").replace("\n\ufeff", "\n")
+    return text.replace("}\n{", "}\n--- {") if text.startswith("{") else text
+
+
+def _resolve(text: str) -> Any:
+    """Return the value of a text without quotes."""
+    if text in _WORDS:
+        return _WORDS[text]
+    if _NUMBER.fullmatch(text):
+        with suppress(ValueError):
+            return int(text, 8 if text.startswith("0") and text.isdigit() else 0)
+        with suppress(ValueError):
+            return int(number) if (number := float(text)).is_integer() else number
+    return text
+
+
+class _Reader:
+    """Builds values from the parser's events."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+        self._next: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)(text).get_event
+        self._anchors: dict[str, tuple[Any, int, int]] = {}
+        """The value, the size and the depth of each anchor."""
+        self._size = self._repeated = self._deepest = 0
+
+    def read(self) -> Iterator[Any]:
+        while (event := self._next()) is not None:
+            if isinstance(event, yaml.DocumentStartEvent):
+                self._anchors.clear()
+                yield self._value(self._next(), 0)
+
+    def _value(self, event: Any, depth: int) -> Any:
+        kind, size, deepest = type(event), self._size, self._deepest
+        value: Any
+        if kind is yaml.AliasEvent:
+            return self._alias(event, depth)
+        self._size += _VALUE_SIZE
+        if size > 4 * MAX_BYTES:
+            raise self._fault(event, "the file has too many values", "split it")
+        self._deepest = depth
+        if kind is yaml.ScalarEvent:
+            self._size += len(event.value)
+            is_plain = event.implicit[0] or (event.tag or "").endswith((":int", ":bool", ":null"))
+            value = _resolve(event.value) if is_plain else event.value
+        elif depth > MAX_DEPTH:
+            raise self._fault(event, f"more than {MAX_DEPTH} levels", "nest less deeply")
+        elif kind is yaml.MappingStartEvent:
+            value = self._fields(depth + 1)
+        else:
+            value = Entries()
+            value.lines = []
+            while type(entry := self._next()) is not yaml.SequenceEndEvent:
+                value.lines.append(entry.start_mark.line + 1)
+                value.append(self._value(entry, depth + 1))
+        if event.anchor:
+            self._anchors[event.anchor] = value, self._size - size, self._deepest - depth
+        if deepest > self._deepest:
+            self._deepest = deepest
+        return value
+
+    def _alias(self, event: Any, depth: int) -> Any:
+        if event.anchor not in self._anchors:
+            raise self._fault(event, "an alias has no anchor", "put a text that starts with * in quotes")
+        value, size, height = self._anchors[event.anchor]
+        self._size += size
+        self._repeated += size
+        self._deepest = max(self._deepest, depth + height)
+        if self._repeated > MAX_BYTES or depth + height > MAX_DEPTH:
+            raise self._fault(event, "the aliases make the file too large", "use fewer aliases")
+        return value
+
+    def _fields(self, depth: int) -> Fields:
+        fields = Fields()
+        fields.lines, fields.repeated = {}, []
+        own: set[str] = set()
+        while type(event := self._next()) is not yaml.MappingEndEvent:
+            key, line = self._value(event, depth), event.start_mark.line + 1
+            if isinstance(key, dict | list):
+                raise self._fault(event, "a key is a list or a mapping", "put the text in quotes")
+            key, value = str(key), self._value(self._next(), depth)
+            if key == "<<":
+                for other in value if isinstance(value, list) else [value]:
+                    if not isinstance(other, Fields):
+                        raise self._fault(event, "<< needs a mapping", "write <<: *anchor")
+                    for name in other.keys() - fields.keys():
+                        fields[name], fields.lines[name] = other[name], other.lines[name]
+                continue
+            if key in own:
+                fields.repeated.append((key, line))
+            own.add(key)
+            fields[key], fields.lines[key] = value, line
+        return fields
+
+    def _fault(self, event: Any, cause: str, fix: str) -> Unreadable:
+        return _invalid(self._text, event.start_mark.line + 1, cause, fix)
