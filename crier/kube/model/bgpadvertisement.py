@@ -96,10 +96,13 @@ def attach_bgp_advertisements(
     """
     problems: list[str] = []
     attached: dict[str, tuple[BgpAdvertisement, ...]] = {}
-    ordered = sorted(ads, key=by_age)
+    by_pool: dict[str | None, list[BgpAdvertisement]] = {}  # None: it can select any pool
+    for ad in ads:
+        for name in set(ad.pools) if ad.pools and not ad.pool_selectors else (None,):
+            by_pool.setdefault(name, []).append(ad)
     for pool in pools:
         used: list[BgpAdvertisement] = []
-        for ad in ordered:
+        for ad in sorted((*by_pool.get(pool.name, ()), *by_pool.get(None, ())), key=by_age):
             if ad.selects_pool(pool):
                 fitting = _fit_lengths(ad, pool, problems)
                 if fitting is not ad and by_age(ad) > by_age(pool):
