@@ -369,7 +369,8 @@ def _node_roles(
     receivers = RouteReceivers(cluster.speakers)
     addresses = [ip for ip in service.ingress_ips if ip]
     reports = cluster.placements(service.key)
-    shares = next((report.shares for report in reports.values() if report.shares), {})
+    # Each speaker tests the others itself, so only the shares of the VIP's node count.
+    shares = next((reports[vip.owner].shares for vip in vips if vip.owner in reports), {})
     names = [*decision.candidates, *sorted(decision.excluded)]
     names += sorted({*cluster.nodes, *answering, *peers} - set(names))
     ranks = {name: rank for rank, name in enumerate(decision.candidates, 1)}

@@ -177,7 +177,7 @@ def _vip_line(seen: Observations, layer2: Sequence[str], verdict: Verdict) -> Vi
         bgp_nodes=tuple(seen.announced_by),
         health=verdict.health,
         note=verdict.note or _explain_routes(seen),
-        shares=next((report.shares for report in reports if report.shares), {}),
+        shares=seen.reports[owner].shares if owner in seen.reports else {},
         seen=verdict.seen,
         cause=verdict.cause,
     )

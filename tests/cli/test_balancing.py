@@ -57,3 +57,18 @@ def test_nodes_with_the_same_reason_are_one_problem() -> None:
 def test_nothing_is_said_if_all_nodes_balance_or_none() -> None:
     for status in (WORKS, OFF):
         assert not any(find_warnings(balancing(status, status, status)).values())
+
+
+def test_the_shares_are_those_of_the_node_with_the_vip() -> None:
+    """Its tests of the others can fail while theirs succeed."""
+    state = cluster()
+
+    def keeps_all(speaker):
+        vips = tuple(
+            msgspec.structs.replace(vip, shares={speaker.node: 1.0}) for vip in speaker.document.vips
+        )
+        return replace(speaker, document=msgspec.structs.replace(speaker.document, vips=vips))
+
+    for order in (state.speakers, state.speakers[::-1]):
+        vip = overview(replace(state, speakers=tuple(map(keeps_all, order)))).vips[0]
+        assert vip.shares == {vip.owner: 1.0}
