@@ -52,6 +52,20 @@ def moved() -> SimulatedCluster:
 # ------------------------------------------------------------------------------------------ removed pools
 
 
+@pytest.mark.parametrize("how", ["deleted", "no load balancer"])
+def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
+    cluster.wait(KEEP_WITHOUT_POOL).put(service("b", load_balancer_ip=FIRST)).set_pools(MAIN, OTHER).settle()
+    assert cluster.ips("a") == cluster.ips("b") == ()
+    (cluster.delete("a") if how == "deleted" else cluster.change("a", type="ClusterIP")).settle()
+    assert cluster.ips("b") == (FIRST,)
+
+
+def test_an_address_that_the_pool_now_avoids_is_replaced_at_once() -> None:
+    cluster = simulate([MAIN], service("a")).settle()
+    assert cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).settle().ips("a") == (SECOND,)
+
+
 def test_the_time_without_a_pool_begins_anew_with_each_removal() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle()
     for _ in range(2):
@@ -101,12 +115,14 @@ def test_the_former_address_returns_unless_the_service_asks_for_something_else(
     annotations: dict[str, str], address: str
 ) -> None:
     cluster = moved().annotate("a", **annotations).settle()
-    assert cluster.set_pools(MAIN, OTHER).settle().ips("a") == (address,)
+    cluster.set_pools(MAIN, OTHER).settle()
+    assert {write.addresses[0] for write in cluster.writes[1:]} == {SPARE, address}
+    assert cluster.ips("a") == (address,)
 
 
 def test_a_former_address_of_another_family_does_not_return() -> None:
     cluster = moved().change("a", cluster_ips=("fd00::1",))
-    assert cluster.set_pools(DUAL, OTHER).settle().ips("a") == (SIX,)
+    assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(SIX,)]
 
 
 def test_a_waiting_service_gets_an_address_when_its_reservation_for_another_one_ends() -> None:
@@ -123,6 +139,12 @@ def test_a_new_service_of_the_same_name_gets_no_time_without_a_pool() -> None:
 # ------------------------------------------------------------------------------------------- reservations
 
 
+def test_an_address_is_reserved_for_ten_minutes() -> None:
+    cluster = simulate([MAIN], service("a")).settle().delete("a").wait(599)
+    assert cluster.put(service("b")).settle().ips("b") == (SECOND,)
+    assert cluster.wait(1).put(service("c")).settle().ips("c") == (FIRST,)
+
+
 def test_a_service_that_is_no_load_balancer_for_a_moment_gets_its_address_again() -> None:
     cluster = simulate([MAIN], service("a")).settle().change("a", labels={"new": "label"}).settle()
     assert not cluster.allocator.table.reservations, "it has lost nothing"
@@ -134,6 +156,7 @@ def test_a_service_that_is_no_load_balancer_for_a_moment_gets_its_address_again(
 def test_a_service_that_has_moved_on_request_does_not_move_back() -> None:
     cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool="other").settle()
     assert ANNOTATION not in cluster.services["default/a"].annotations
+    assert cluster.put(service("b")).settle().ips("b") == (SECOND,), "clients may still use the first one"
     assert cluster.annotate("a", pool="").settle().ips("a") == (SPARE,)
 
 
@@ -183,6 +206,46 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
 # ---------------------------------------------------------------------------------------------- conflicts
 
 
+@pytest.mark.parametrize("status", [(), (FIRST,)])
+def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: tuple[str, ...]) -> None:
+    created = {"a": "3", "d": "1", "c": "1", "b": "2"}
+    cluster = simulate([MAIN], *(service(name, "v4", *status, created=at) for name, at in created.items()))
+    cluster.settle()
+    assert [cluster.ips(name) for name in "cdba"] == [(f"192.0.2.{host}",) for host in range(4)]
+
+
+def test_services_that_had_an_address_are_written_first() -> None:
+    cluster = simulate([MAIN], service("a"), service("b", "v4", FIRST, document=b"{}"))
+    writes = [(write.service, write.document) for write in cluster.reconcile().writes]
+    assert writes == [("default/b", b"{}"), ("default/a", b"")]
+
+
+def test_a_write_of_another_address_pool_or_node_is_no_repetition() -> None:
+    (write,) = simulate([MAIN], service("a")).reconcile().writes
+    others = replace(write, addresses=(SECOND,)), replace(write, pool="other"), replace(write, node="b")
+    assert all(other.content != write.content for other in others)
+    assert replace(write, resource_version="9").content == write.content
+
+
+def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
+    table, address = AllocationTable(), ip_address(FIRST)
+    table.set_leaving("a", [address])
+    table.set_node_addresses({ip_address(SECOND): NodeAddress("node")})
+    table.configure(pools(MAIN))
+    assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
+    table.configure(pools(pool("main", "192.0.2.0/31")))
+    assert table.lowest("main", 4, "b", frozenset(), NO_KEY) == address
+    assert [table.is_leaving([address], name) for name in "ab"] == [False, True]
+
+
+def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster.change("a", type="ClusterIP").reconcile()
+    cluster.finish_write("a")
+    cluster.allocator.set_node_addresses({ip_address(SPARE): NodeAddress("node")})
+    assert cluster.settle().ips("b") == (FIRST,)
+
+
 def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
     older = service("a", "v4", FIRST, "", created="1")
     cluster = simulate([DUAL], older, service("b", "dual", FIRST, SIX, created="2")).settle()
@@ -230,6 +293,18 @@ def test_a_status_that_another_client_has_emptied_gets_the_same_address() -> Non
 
 
 # ----------------------------------------------------------------------------------------------- requests
+
+
+@pytest.mark.parametrize("spec", [{}, {"serviceAllocation": {"priority": 1}}])
+def test_equal_pools_are_used_in_the_order_of_their_names(spec: dict[str, Any]) -> None:
+    objects = [pool("b", "192.0.2.0/30", **spec), pool("a", "198.51.100.0/30", **spec)]
+    assert simulate(objects, service("a")).settle().ips("a") == (SPARE,)
+
+
+def test_a_former_address_that_the_pool_now_avoids_does_not_return() -> None:
+    cluster = simulate([MAIN], service("a")).settle().delete("a").settle()
+    cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).put(service("a"))
+    assert cluster.settle().ips("a") == (SECOND,)
 
 
 @pytest.mark.parametrize("wanted", [FIRST, "nonsense"])
@@ -285,6 +360,13 @@ def test_a_write_of_the_pool_name_leaves_the_status_alone_and_repeats_no_warning
 # ------------------------------------------------------------------------------------------------- events
 
 
+@pytest.mark.parametrize("spec", [{}, {"serviceAllocation": ELSEWHERE}])
+def test_if_the_named_pool_cannot_serve_the_remedy_changes_the_pool(spec: dict[str, Any]) -> None:
+    cluster = simulate([pool("main", "192.0.2.0/30", **spec)], service("a", "v6")).annotate("a", pool="main")
+    (event,) = cluster.settle().events
+    assert "ipaddresspool" in event.remedy
+
+
 def test_a_misspelt_annotation_gets_one_warning_for_each_service() -> None:
     typo = service("a", annotations={"metallb.io/adress-pool": "main"})
     cluster = simulate([MAIN], typo).settle().delete("a").settle().put(typo).settle()
@@ -314,6 +396,7 @@ def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
     ("objects", "family", "change", "name"),
     [
         ([pool("a", "2001:db8::/126"), pool("b", f"{FIRST}/32", "fd01::/126")], "v4", "add addresses", "b"),
+        ([pool("a", f"{FIRST}/32", serviceAllocation={"priority": 1})], "v4", "add addresses", "a"),
         ([MAIN], "v6", "add ipv6 addresses", "main"),
         ([MAIN], "dual", "add IPv4 and IPv6 addresses", "main"),
         (

@@ -9,11 +9,21 @@ from typing import Any
 
 import pytest
 
+from bgp_lite import capabilities
 from bgp_lite.attributes import Path
 from bgp_lite.config import PeerConfig
-from bgp_lite.errors import Cease, PeerError, UsageError
+from bgp_lite.errors import Cease, Code, PeerError, UsageError
 from bgp_lite.fsm import State
-from bgp_lite.messages import AS_TRANS, GracefulRestart, Keepalive, Notification, Open, RouteRefresh, Update
+from bgp_lite.messages import (
+    AS_TRANS,
+    Capabilities,
+    GracefulRestart,
+    Keepalive,
+    Notification,
+    Open,
+    RouteRefresh,
+    Update,
+)
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import (
     BATCH,
@@ -23,7 +33,6 @@ from bgp_lite.session import (
     REFUSAL_LASTS,
     RETRY_EARLY,
     RETRY_EARLY_CAP,
-    RETRY_REJECTED,
     Close,
     Counters,
     Flush,
@@ -37,8 +46,8 @@ MOVED = {Family.IPV4: bytes((10, 0, 0, 9))}
 SIX = ip_address("2001:db8::2").packed
 
 
-def offering(**capabilities: Any) -> Open:
-    return replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, **capabilities))
+def offering(**fields: Any) -> Open:
+    return replace(ROUTER_OPEN, capabilities=replace(ROUTER_OPEN.capabilities, **fields))
 
 
 def established(config: PeerConfig = US, theirs: Open = ROUTER_OPEN) -> Router:
@@ -125,7 +134,7 @@ def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: s
 def test_only_a_rejection_causes_a_long_pause(code: int, subcode: int) -> None:
     router = established()
     router.send(Notification(code, subcode))
-    assert (pause(router) >= RETRY_REJECTED) == ((code, subcode) in {(6, 1), (6, 2), (6, 3), (6, 5)})
+    assert (pause(router) >= 30) == ((code, subcode) in {(6, 1), (6, 2), (6, 3), (6, 5)})
 
 
 def test_a_rejection_does_not_shorten_long_pauses() -> None:
@@ -291,6 +300,20 @@ def test_only_shutdown_and_reset_carry_a_text(cease: Cease, text: str, data: byt
 # ------------------------------------------------------------------------------------------------- routes
 
 
+def test_a_family_that_only_the_router_offers_is_not_sent() -> None:
+    router = established(replace(US, families=frozenset({Family.IPV6})))
+    assert "does not exchange this family" in router.session.withheld()
+
+
+@pytest.mark.parametrize("supported", [False, True])
+def test_an_ipv4_route_with_an_ipv6_next_hop_needs_the_support_of_the_router(supported: bool) -> None:
+    router = established(theirs=offering(extended_next_hop=supported))
+    router.session.rib.announce(parse_prefix("203.0.113.2"), Path(next_hop=SIX))
+    router.do([])
+    assert [each.next_hop for each in updates(router)] == ([SIX] if supported else [])
+    assert ("RFC 8950" in router.session.withheld()) is not supported
+
+
 def test_routes_are_sent_again_only_if_their_next_hop_has_changed() -> None:
     router = established()
     router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
@@ -353,6 +376,46 @@ def test_a_router_without_enhanced_refresh_gets_the_routes_without_markers() -> 
 # ----------------------------------------------------------------------------------------------- messages
 
 
+def test_each_step_of_the_handshake_is_written_at_once() -> None:
+    session = Router().session
+    session.start(0.0)
+    assert Flush() in session.connected(0.0, LOCAL)
+    assert Flush() in session.received(encode(ROUTER_OPEN), 0.0)
+    assert Flush() in session.received(encode(Keepalive()), 0.0)
+
+
+def test_the_open_says_what_this_end_can_do() -> None:
+    assert Router(replace(US, hostname="node")).session.open_message().capabilities == Capabilities(
+        families=US.families,
+        asn=US.local_as,
+        route_refresh=True,
+        enhanced_refresh=True,
+        extended_message=True,
+        hostname="node",
+    )
+
+
+def test_a_router_without_our_family_learns_which_one_is_missing() -> None:
+    router = Router(replace(US, families=frozenset({Family.IPV6})))
+    router.connect()
+    router.send(offering(families=frozenset({Family.IPV4})))
+    missing = capabilities.encode(Capabilities(families=frozenset({Family.IPV6})))
+    assert router.received_messages[-1] == Notification(Code.OPEN, 7, missing)
+
+
+def test_a_long_as_number_counts_and_not_as_trans() -> None:
+    asn = 4_200_000_000
+    router = Router(replace(US, local_as=asn, peer_as="internal"))
+    router.session.rib.announce(ROUTE, Path())
+    router.establish(replace(offering(asn=asn), asn=AS_TRANS))
+    as_paths = [each.value for each in updates(router)[0].attributes if each.type == 2]
+    assert as_paths == [b""], "the router is in the same AS"
+    assert router.session.change(replace(router.session.config, connect_time=7))
+    other = Router()
+    other.connect()
+    assert other.session.prefers(replace(offering(asn=asn), asn=AS_TRANS, router_id=0x0A000002))
+
+
 @pytest.mark.parametrize(
     ("extended", "body", "errors"),
     [(True, bytes(5000), []), (False, bytes(5000), [(1, 2)]), (True, b"\0\x09\0\0", [(3, 1)])],
@@ -409,6 +472,11 @@ def test_the_counters_include_all_connections() -> None:
 # --------------------------------------------------------------------------------------------- collisions
 
 
+def test_a_connection_is_refused_if_the_session_stops_before_its_open_arrives() -> None:
+    with pytest.raises(PeerError, match="preferred"):
+        Router().session.choose(ROUTER_OPEN)
+
+
 def test_a_router_with_the_lower_id_can_replace_only_its_own_connection() -> None:
     router = Router()
     fail(router, 1)
@@ -435,6 +503,15 @@ def test_a_session_is_kept_unless_both_ends_have_graceful_restart(
 # ------------------------------------------------------------------------------------------------ reasons
 
 
+@pytest.mark.parametrize("local", [{}, {Family.IPV6: SIX + SIX}])
+def test_a_reason_needs_no_single_address_of_this_host(local: dict[Family, bytes]) -> None:
+    session = Router(replace(US, peer="2001:db8::1")).session
+    session.start(0.0)
+    session.connected(0.0, local)
+    session.lost(0.0)
+    assert "before it sent an OPEN" in session.last_error
+
+
 @pytest.mark.parametrize(
     ("problem", "distant", "bfd_awaited", "text"),
     [
@@ -457,6 +534,7 @@ def test_a_connection_that_ends_before_the_open_is_explained(
 @pytest.mark.parametrize("seconds", [1, REFUSAL_LASTS + 1])
 def test_a_refusal_of_this_end_explains_the_connections_that_the_router_closes_then(seconds: float) -> None:
     router = Router()
+    router.wait(1000)
     router.connect()
     router.send(offering(asn=64999))
     router.wait(seconds)

@@ -135,6 +135,33 @@ def reasons(effects: list[Effect]) -> str:
 # ----------------------------------------------------------------------------------------------- failures
 
 
+def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_see() -> None:
+    node = settled("b")
+    node.sees("bd")
+    node.sees("abd")
+    node.wait(2)
+    for _ in range(2):
+        assert node.learns("c", "c") + node.wait(0.9 * NEXT_DELAY) == []
+        assert acts(node.wait(2)) == [Announce(VIP, None)]
+        assert node.holders == ("b", "b")
+
+
+def test_a_candidate_without_a_speaker_gets_no_turn() -> None:
+    node = settled("d")
+    node.sees("bd", away="c")
+    assert acts(node.wait(0.5)) == [STARTS]
+
+
+@pytest.mark.parametrize("loses", [False, True])
+def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
+    node = settled("a")
+    node.heard(OTHER_HOST)
+    if loses:
+        node.learns("c", "d")
+    assert acts(node.wait(1)) == ([] if loses else [Announce(VIP, 1)])
+    assert node.vip.owner == ("c" if loses else "a")
+
+
 def test_a_later_candidate_reminds_the_one_whose_turn_it_is() -> None:
     node = settled("d")
     node.sees("bcd")
@@ -199,7 +226,12 @@ def test_the_status_follows_each_change_of_the_owner() -> None:
 
 
 def test_the_event_names_the_change_that_caused_a_take_over() -> None:
-    assert reasons(settled("b").sees("abcd", unable={"a": {0}})) == "other interfaces work at a"
+    node = settled("b")
+    node.sees("abcd", unable={"d": {0}})
+    assert reasons(node.sees("abcd", unable={"a": {0}, "c": set(), "d": {0}})) == "other interfaces work at a"
+    node = stand_in()
+    node.sees("b", away="ad")
+    assert reasons(node.sees("b", away="d")) == "no answer from the kernel of a"
 
 
 @pytest.mark.parametrize("leaves", [False, True])
@@ -221,6 +253,42 @@ def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
+
+
+def test_a_stand_in_that_stops_asks_another_speaker() -> None:
+    node = stand_in()
+    assert acts(node.announcer.leave(node.now)) == asks("d")
+
+
+def test_the_take_over_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
+    node = stand_in()
+    assert node.announcer.count_at == inf
+    node.sees("bd")
+    assert node.announcer.count_at < inf
+
+
+def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> None:
+    node = Node("a", joined=False)
+    node.sees("acd")
+    node.learns("a", "b")
+    node.wants("abcd")
+    assert acts(node.announcer.joined(node.now)) == [STARTS]
+
+
+def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> None:
+    node = settled("b")
+    node.learns("a", "c")
+    node.sees("bcd", away="a")
+    assert node.wait(2) == []
+    node.sees("bcd")
+    assert node.wait(0.5) == [TellRecord(VIP, "c")]
+
+
+def test_a_restart_of_a_speaker_is_no_partition() -> None:
+    node = stand_in()
+    node.sees("abd")
+    node.wants("dabc")
+    assert acts(node.learns("a", "a", sender="a")) == [STOPS]
 
 
 def test_a_stand_in_uses_its_own_address_at_once_when_the_node_fails() -> None:
@@ -287,14 +355,29 @@ def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_d
     assert acts(node.wants("abcd", tiers=())) == [STARTS, *asks("a")]
 
 
-def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node() -> None:
+@pytest.mark.parametrize("staying", [False, True])
+def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool) -> None:
     node = settled("b")
-    node.announcer.leave(node.now, staying=True)
+    node.announcer.leave(node.now, staying=staying)
     assert node.learns("b", "b") == []
     assert node.holders == ("b", "b")
 
 
 # --------------------------------------------------------------------------------------------- hand-overs
+
+
+def test_only_the_reply_of_an_older_successor_ends_the_hand_over() -> None:
+    node = handing_over(OLDER)
+    node.heard(SPEAKER_B)
+    assert set(node.wait(10)) == {AskSuccessor(VIP, "b")}
+
+
+def test_an_offer_ends_when_the_node_gets_the_address_itself() -> None:
+    node = settled("b")
+    node.wants("bacd")
+    node.asked("a")
+    node.announcer.node_addresses({VIP: "eth0"}, node.now)
+    assert acts(node.wait(1)) == []
 
 
 @pytest.mark.parametrize(
@@ -363,9 +446,10 @@ def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> 
     node.wait(MIN_ASK_INTERVAL / 2)
     node.heard(SPEAKER_B)
     assert acts(node.wait(MIN_ASK_INTERVAL / 2)) == [STOPS]
+    written = node.record
     node.wants("bacd", tiers=())
     node.wait(5)
-    assert node.announcer.next_deadline() == inf, "the record is written once"
+    assert node.record == written
     assert acts(node.wants("abcd", tiers=())) == [STARTS], "MetalLB stops without a question"
 
 
@@ -386,6 +470,7 @@ def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterward
     node = settled("b")
     node.wants("bacd", interfaces=("eth1",))
     node.asked("a")
+    assert node.wait(OFFER_TIME / 2) == []
     assert acts(node.wait(2)) == [StartAnswering(VIP, frozenset({"eth1"}))]
     assert node.announcer.next_deadline() == inf
 
@@ -394,6 +479,7 @@ def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_c
     node = Node("b")
     node.learns("b", "c")
     node.wants("abcd")
+    assert node.wait(1) == [TellRecord(VIP, "c")] * 2
     node.asked("c")
     assert acts(node.wait(OFFER_TIME)) == [STARTS]
 
@@ -424,7 +510,7 @@ def test_the_kernel_answers_for_an_address_of_the_node() -> None:
 
 def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None:
     node = Node("a", OLDER)
-    node.sees("abc")
+    node.sees("abc", away="d")
     assert node.wants("abcd") == [AskPredecessor(VIP, "b"), AskPredecessor(VIP, "c")]
     assert node.replied("b", answers=False) == []
     assert acts(node.sees("ab")) == [STARTS]
@@ -497,6 +583,29 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 # ----------------------------------------------------------------------------------------------- election
 
 
+def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:
+    node = settled("a")
+    node.sees("acd", away="b")
+    assert node.wants("bacd") == []
+    assert acts(node.sees("abcd")) == asks("b")
+
+
+def test_a_node_without_a_speaker_keeps_its_vip_if_no_node_is_fit() -> None:
+    assert acts(settled("b").sees("bcd", away="a", unheard={(name, 0) for name in "abcd"})) == [STANDS_IN]
+
+
+@pytest.mark.parametrize("reason", ["queries", "kube-proxy"])
+def test_a_vip_moves_as_soon_as_the_wanted_node_is_fit(reason: str) -> None:
+    node, fit = settled("a"), ABILITIES | Ability.HAS_KUBE_PROXY
+    node.speakers = dict.fromkeys("abcd", fit)
+    if reason == "kube-proxy":
+        node.speakers["b"] = ABILITIES | Ability.LACKS_KUBE_PROXY
+    node.sees("abcd", unheard={("b", 0)} if reason == "queries" else set())
+    assert node.wants("bacd") == []
+    node.speakers = dict.fromkeys("abcd", fit)
+    assert acts(node.sees("abcd")) == asks("b")
+
+
 @pytest.mark.parametrize(("unfit", "successor"), [("", "b"), ("b", "c"), ("bcd", "b")])
 def test_a_speaker_that_stops_prefers_a_successor_that_can_serve(unfit: str, successor: str) -> None:
     node = settled("a")
@@ -505,7 +614,10 @@ def test_a_speaker_that_stops_prefers_a_successor_that_can_serve(unfit: str, suc
 
 
 def test_a_failed_node_loses_its_vip_even_if_no_other_one_is_fit() -> None:
-    assert acts(settled("b").sees("bcd", unheard={(name, 0) for name in "bcd"})) == [STARTS]
+    first, last, unheard = settled("b"), settled("d"), {(name, 0) for name in "bcd"}
+    assert acts(first.sees("bcd", unheard=unheard)) == [STARTS]
+    last.sees("bcd", unheard=unheard)
+    assert last.vip.owner == "b"
 
 
 def test_a_node_without_speaker_and_interface_does_not_keep_its_vip() -> None:
