@@ -206,6 +206,19 @@ def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: py
 # ---------------------------------------------------------------------------------------------- conflicts
 
 
+def test_a_lost_address_gives_no_right_to_a_new_one() -> None:
+    lost = service("b", "v4", SPARE, created="1")
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a", created="1"), lost).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((FIRST,), ())
+
+
+def test_a_service_stops_waiting_when_another_client_empties_the_old_status() -> None:
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster.change("a", type="ClusterIP").reconcile()
+    cluster.change("a", ingress_ips=(), annotations={}).finish_write("a")
+    assert cluster.settle().ips("b") == (FIRST,)
+
+
 @pytest.mark.parametrize("status", [(), (FIRST,)])
 def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: tuple[str, ...]) -> None:
     created = {"a": "3", "d": "1", "c": "1", "b": "2"}

@@ -366,6 +366,13 @@ def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool
 # --------------------------------------------------------------------------------------------- hand-overs
 
 
+def test_the_time_between_two_questions_doubles() -> None:
+    node = handing_over()
+    for factor in (1, 2, 4):
+        assert node.wait(0.9 * factor * ASK_INTERVAL) == []
+        assert node.wait(0.1 * factor * ASK_INTERVAL) == [AskSuccessor(VIP, "b")]
+
+
 def test_only_the_reply_of_an_older_successor_ends_the_hand_over() -> None:
     node = handing_over(OLDER)
     node.heard(SPEAKER_B)
@@ -508,6 +515,13 @@ def test_the_kernel_answers_for_an_address_of_the_node() -> None:
 # ----------------------------------------------------------------------------------------- older speakers
 
 
+def test_a_later_hand_over_asks_only_the_successor() -> None:
+    node = Node("a", OLDER)
+    node.wants("abc")
+    node.learns("", "")
+    assert acts(node.wants("bac")) == asks("b")
+
+
 def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None:
     node = Node("a", OLDER)
     node.sees("abc", away="d")
@@ -581,6 +595,18 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 
 
 # ----------------------------------------------------------------------------------------------- election
+
+
+def test_a_hand_over_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
+    node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
+    node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
+    assert acts(node.sees("abcd")) == [STARTS, Announce(VIP, None)]
+
+
+def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
+    node = settled("a")
+    node.sees("a", away="bd")
+    assert acts(node.learns("c", "c", sender="c")) == [Announce(VIP, None)]
 
 
 def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:
