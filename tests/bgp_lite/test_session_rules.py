@@ -326,6 +326,16 @@ def test_routes_are_sent_again_only_if_their_next_hop_has_changed() -> None:
     assert next_hops(router) == {MOVED[Family.IPV4]}
 
 
+def test_the_routes_of_both_families_are_sent_again_if_both_addresses_change() -> None:
+    both = frozenset(Family)
+    router = established(replace(US, families=both), offering(families=both))
+    router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
+    router.do(router.session.moved({**LOCAL, Family.IPV6: SIX}))
+    router.received_messages.clear()
+    router.do(router.session.moved({**MOVED, Family.IPV6: ip_address("2001:db8::9").packed}))
+    assert len(updates(router)) == 2
+
+
 def test_no_route_gets_the_old_next_hop_after_a_move_during_a_long_update() -> None:
     router = established()
     begin_long_update(router)
