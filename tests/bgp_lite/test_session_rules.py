@@ -327,8 +327,7 @@ def test_routes_are_sent_again_only_if_their_next_hop_has_changed() -> None:
 
 
 def test_the_routes_of_both_families_are_sent_again_if_both_addresses_change() -> None:
-    both = frozenset(Family)
-    router = established(replace(US, families=both), offering(families=both))
+    router = established(replace(US, next_hops={}))
     router.session.rib.announce(parse_prefix("2001:db8:1::1"), Path())
     router.do(router.session.moved({**LOCAL, Family.IPV6: SIX}))
     router.received_messages.clear()
