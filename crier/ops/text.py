@@ -1,10 +1,11 @@
-"""Removes control characters from text that comes from the cluster or the network.
+"""Prepares text that comes from the cluster or the network for people.
 
-Otherwise, a hostile name could change the terminal or the page on which it is shown.
+A hostile name must not change the terminal or the page on which it is shown.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 LIMIT: Final = 500
@@ -21,6 +22,13 @@ def printable(text: str, limit: int = LIMIT) -> str:
         return text
     shown = "".join(_shown(char) for char in text[: limit + 1])
     return shown if len(shown) <= limit else shown[: max(limit - 3, 0)] + "..."[:limit]
+
+
+def some(names: Iterable[str], most: int = 3) -> str:
+    """Join the first names with commas, and add how many more there are.  Each name counts once."""
+    ordered = list(dict.fromkeys(names))
+    more = len(ordered) - most
+    return ", ".join(ordered[:most]) + (f" and {more} more" if more > 0 else "")
 
 
 def escape(text: str) -> str:
