@@ -22,7 +22,8 @@ test) TOOLS+=([git]=git) ;;
 demo) extras=lab ;;
 release) extras=lab TOOLS+=([qemu-aarch64-static]=qemu-user-static [git]=git) ;;
 all) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [etcd]=etcd-server
-             [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium [runc]=runc [git]=git) ;;
+             [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium [runc]=runc [git]=git
+             [fish]=fish) ;;
 *) die "$purpose: demo, test or release expected" ;;
 esac
 [ "$purpose" = test ] || for tool in "${!LOOK[@]}"; do TOOLS[$tool]=${LOOK[$tool]}; done

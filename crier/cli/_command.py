@@ -7,6 +7,7 @@ import os
 import re
 import sys
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, Final, NoReturn, TypeVar
@@ -14,7 +15,8 @@ from typing import Any, Final, NoReturn, TypeVar
 import msgspec
 import trio
 
-from crier.cli._output import CannotWrite, Output, Styled, Table
+from crier.cli._names import find_crier
+from crier.cli._output import CannotWrite, Output, Styled, Table, has_reader
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
@@ -23,6 +25,12 @@ from crier.kube.transport import NoCluster, Transport
 DEFAULT_NAMESPACE: Final = "metallb-system"
 SLOW_AFTER: Final = 2.0
 """Seconds after which `crier`, on a terminal, names the pods that have not answered yet."""
+WATCH_INTERVAL: Final = 5.0
+"""Seconds between the end of one round of --watch and the start of the next."""
+FLAGS_WITH_VALUE: Final = frozenset(
+    {"-o", "--output", "--kubeconfig", "--context", "-n", "--namespace", "--via", "--timeout"}
+)
+"""The flags of `verb_parser` that take the next word, which therefore is not the verb."""
 VERSION: Final = "crier.dev/v1"
 """`apiVersion` of the JSON documents."""
 
@@ -60,25 +68,69 @@ class Parser(argparse.ArgumentParser):
         Output(sys.stderr).say(f"{self.prog}: {message}")
         raise SystemExit(Exit.USAGE)
 
+    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+        complete(self)
+        return super().parse_args(args, namespace)
 
-def verb_parser(verb: str, summary: str, *, epilog: str = "") -> Parser:
-    """Return a parser with the flags that all verbs share."""
+
+def complete(flags: argparse.ArgumentParser) -> None:
+    """Print the choices and exit, if a shell has started this process to complete a word.
+
+    A verb that does not use `Parser.parse_args` must call this before it does anything.
+    """
+    if "_ARGCOMPLETE" in os.environ:
+        from crier.cli.completion import offer
+
+        offer(flags)
+
+
+class _Format(argparse.Action):
+    """Reads -o.  `json` then says whether a document is printed, and `yaml` in which form."""
+
+    def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
+        options.json, options.yaml = value != "wide", value == "yaml"
+        if value == "wide":
+            options.all = True
+
+
+def usual_namespace() -> str:
+    """Return where Crier runs, unless -n says otherwise."""
+    return os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE
+
+
+def add_basic_flags(flags: Parser) -> None:
+    """Add the flags that need no cluster: the form of the output, and the namespace."""
+    flags.add_argument(
+        "-o", "--output", dest="yaml", default=False, action=_Format, choices=("json", "yaml", "wide"),
+        help="print one document instead of text; wide: text with all details",
+    )  # fmt: skip
+    flags.add_argument("--json", action="store_true", help="the same as -o json")
+    flags.add_argument(
+        "-n", "--namespace", default=usual_namespace(), metavar="NAMESPACE",
+        help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
+        "For why and events also that of the Service",
+    )  # fmt: skip
+
+
+def verb_parser(verb: str, summary: str, *, epilog: str = "", watch: bool = False) -> Parser:
+    """Return a parser with the flags that all verbs share.  `watch`: the verb only reads, and may repeat."""
     flags = Parser(
         prog=f"crier {verb}",
         description=summary,
         epilog=epilog,
         allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,
+        conflict_handler="resolve",  # --output of support-bundle names a file
     )
-    flags.add_argument("--json", action="store_true", help="print one JSON document instead of text")
+    add_basic_flags(flags)
+    flags.set_defaults(watch=False)
+    if watch:
+        flags.add_argument(
+            "-w", "--watch", action="store_true", help=f"repeat every {WATCH_INTERVAL:g} s, until Ctrl-C"
+        )
     flags.add_argument("--no-color", action="store_true", help="print without colours")
     flags.add_argument("--kubeconfig", metavar="FILE", help="default: KUBECONFIG, then ~/.kube/config")
     flags.add_argument("--context", metavar="NAME", help="default: the kubeconfig's current context")
-    flags.add_argument(
-        "-n", "--namespace",
-        default=os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE,
-        metavar="NAME", help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}",
-    )  # fmt: skip
     flags.add_argument(
         "--via", choices=[via.value for via in Via], default=Via.PROXY.value,
         help="connect to the speakers through the API server (proxy, the default) or directly (node)",
@@ -107,19 +159,21 @@ class Command:
     api: Api
     pods: PodClient
     out: Output
-    """Text for the user.  It goes to standard output, or to standard error if --json is given."""
+    """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
+    scope: str = ""
+    """The namespace of Services that -n selects; "" for all."""
 
     @property
     def namespace(self) -> str:
         return str(self.options.namespace)
 
     def document(self, kind: str, document: Any) -> None:
-        """Print the verb's JSON document."""
+        """Print the verb's document."""
         head = {"apiVersion": VERSION, "kind": kind}
-        Output(sys.stdout).document({**head, **msgspec.to_builtins(document)})
+        Output(sys.stdout).document({**head, **msgspec.to_builtins(document)}, as_yaml=self.options.yaml)
 
     def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
-        """Print the result of the verb: with `show`, or as a JSON document if --json is given."""
+        """Print the result of the verb: with `show`, or as the document that -o asks for."""
         if self.options.json:
             self.document(kind, result)
         else:
@@ -145,20 +199,53 @@ def run_verb(options: argparse.Namespace, prog: str, work: Callable[[Command], A
 
 async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
     api = connect(options)
-    pods = PodClient(api, options.namespace, Via(options.via), options.timeout)
     out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
     try:
-        async with trio.open_nursery() as nursery:
-            if sys.stderr.isatty():
-                nursery.start_soon(report_slow_pods, pods, Output(sys.stderr))
-            status = await work(Command(options, api, pods, out))
-            nursery.cancel_scope.cancel()
+        scope = await _apply_namespace(api, options)
+        with closing(PodClient(api, options.namespace, Via(options.via), options.timeout)) as pods:
+            command = Command(options, api, pods, out, scope)
+            async with trio.open_nursery() as nursery:
+                if sys.stderr.isatty():
+                    nursery.start_soon(report_slow_pods, pods, Output(sys.stderr))
+                status = await (repeat(command, work) if options.watch else work(command))
+                nursery.cancel_scope.cancel()
     except* Unavailable as group:
         raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, str(_first(group)))) from None
     finally:
-        pods.close()
         api.close()
     return status
+
+
+async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
+    """Decide what -n means to a verb with the argument `service`, and return `Command.scope`.
+
+    As for kubectl, it is the Service's namespace, unless Crier runs there.
+    """
+    given = str(options.namespace)
+    if "service" not in options or given == usual_namespace():
+        return ""
+    home = await find_crier(api, (given, usual_namespace()))
+    if not home:
+        Output(sys.stderr).say(f"Crier has no speakers in namespace {given}; set METALLB_NAMESPACE.")
+    if home in ("", given):
+        return ""
+    options.namespace = home
+    if options.service and "/" not in options.service:
+        options.service = f"{given}/{options.service}"
+    return given
+
+
+async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -> Exit:
+    """Run `work` again and again, also while the API server is away, until the output has no reader."""
+    while has_reader(sys.stdout):
+        if not command.options.json:
+            command.out.turn_page()
+        try:
+            await work(command)
+        except* Unavailable as group:
+            command.say(_explain_outage(command.api.transport.host, str(_first(group))))
+        await trio.sleep(WATCH_INTERVAL)
+    return Exit.OK
 
 
 async def report_slow_pods(pods: PodClient, out: Output) -> None:

@@ -1,4 +1,4 @@
-"""Writes lines, tables and JSON documents to standard output or standard error.
+"""Writes lines, tables and documents to standard output or standard error.
 
 Only this module of `crier.cli` writes to a terminal.  Most of what a verb prints comes from the cluster, so
 every text passes `printable`, and rich never reads a text as markup.
@@ -10,11 +10,13 @@ import io
 import json
 import os
 import sys
+import time
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TextIO
 
+import yaml
 from rich.cells import cell_len
 from rich.console import Console, RenderableType
 from rich.padding import Padding
@@ -34,6 +36,7 @@ STATE_WIDTH: Final = 8
 """Width of a state such as "warning" before a finding."""
 MAX_TEXT: Final = 16384
 """Longest cell or line, in characters."""
+CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
 
 
 class CannotWrite(Exception):
@@ -89,6 +92,7 @@ class Output:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")  # for terminals without UTF-8
         self._stream = stream
+        self._is_new_page = False
         is_terminal = stream.isatty()
         self._console = Console(
             file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
@@ -152,15 +156,25 @@ class Output:
                 line = Text.assemble(line, "  " if line.plain.strip() else "", part)
             self._render(line)
 
-    def document(self, document: Mapping[str, Any]) -> None:
-        """Write a JSON document on one line.  JSON escapes all control characters."""
-        self.write(json.dumps(document) + "\n")
+    def document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
+        """Write a document as JSON on one line, or as YAML.  Both escape all control characters."""
+        text = json.dumps(document)
+        self.write(
+            yaml.safe_dump(json.loads(text), sort_keys=False, explicit_start=True) if as_yaml else text + "\n"
+        )
+
+    def turn_page(self) -> None:
+        """Begin the next text with the time, on an empty screen.  The old text stays until then."""
+        self._is_new_page = True
 
     def write(self, text: str) -> None:
         """Write `text` unchanged.  The caller must have removed control characters.
 
         Raises CannotWrite, but not for standard error.
         """
+        if self._is_new_page:
+            self._is_new_page = False
+            text = f"{CLEAR_SCREEN if self._stream.isatty() else ''}--- {time.strftime('%H:%M:%S')}\n{text}"
         try:
             self._stream.write(text)
             self._stream.flush()
@@ -179,6 +193,14 @@ class Output:
         if not self._stream.isatty():
             text = "".join(f"{line.rstrip()}\n" for line in text.splitlines())  # rich fills lines with spaces
         self.write(text)
+
+
+def has_reader(stream: TextIO) -> bool:
+    """Return False if the stream leads to /dev/null, as it does after its reader has closed the pipe."""
+    try:
+        return not os.path.samestat(os.fstat(stream.fileno()), os.stat(os.devnull))
+    except io.UnsupportedOperation:  # not a file
+        return True
 
 
 def replace_closed_streams() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import difflib
 import gc
-import os
 import re
 import sys
 from collections import Counter, defaultdict
@@ -23,7 +22,7 @@ from allocator.request import AddressRequest, read_request
 from allocator.speaker_config_validation import LIKELY_MISTAKE, UNKNOWN_REFERENCE, ConfigObjects, validate
 from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
-from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser
+from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete
 from crier.cli._documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
 from crier.cli._output import MAX_TEXT, Output
 from crier.kube import resources as api
@@ -376,12 +375,9 @@ def _read_all(checker: Checker, names: list[str]) -> None:
 def main(argv: list[str]) -> int:
     flags = Parser(prog="crier check", description=SUMMARY, allow_abbrev=False)
     flags.add_argument("files", nargs="+", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
-    flags.add_argument("--json", action="store_true", help="print one JSON document instead of text")
-    flags.add_argument(
-        "-n", "--namespace", default=os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE,
-        metavar="NAME", help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}",
-    )  # fmt: skip
+    add_basic_flags(flags)
     flags.add_argument("--lb-class", default="", metavar="NAME", help="the controller's --lb-class")
+    complete(flags)
     options = flags.parse_intermixed_args(argv)
     checker = Checker(options.namespace, options.lb_class)
     gc.disable()  # it would search the objects again and again, and find nothing to free
@@ -399,7 +395,8 @@ def main(argv: list[str]) -> int:
     out = Output(sys.stdout)
     if options.json:
         result = {"objects": checker.checked, "errors": counts["error"], "warnings": counts["warning"]}
-        out.document({"apiVersion": VERSION, "kind": "Check", **result, "findings": [*map(asdict, findings)]})
+        document = {"apiVersion": VERSION, "kind": "Check", **result, "findings": [*map(asdict, findings)]}
+        out.document(document, as_yaml=options.yaml)
     else:
         for each in findings:
             parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 
+from crier.cli._command import complete
 from memberlist.cli import decode
 from memberlist.cli.parser import Parser
 
@@ -12,7 +13,9 @@ SUMMARY = "show the content of captured gossip packets, from a capture or hexade
 
 def main(argv: list[str]) -> int:
     parser: argparse.ArgumentParser = Parser(prog="crier")
-    decode.add_parser(parser.add_subparsers(required=True))
+    verbs = parser.add_subparsers(required=True)
+    decode.add_parser(verbs)
+    complete(verbs.choices["decode"])
     options = parser.parse_args(["decode", *argv])
     options.program = "crier decode"
     return int(options.run(options))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from crier.cli._command import Exit
+from crier.cli._command import Exit, complete
 from crier.cli._output import Output
 
 SUMMARY = "run the failover demo on a LAN of network namespaces; needs root"
@@ -14,9 +14,11 @@ def main(argv: list[str]) -> int:
     """Run the demo.  Return 2 if the package `lab` is not installed, as in the production image."""
     try:
         from lab.command_line import main as run_demo
+        from lab.command_line import parser
     except ModuleNotFoundError as error:
         if error.name != "lab":
             raise
         Output(sys.stderr).say("crier demo: the demo is not in this image; run `make demo` in a checkout")
         return Exit.USAGE
+    complete(parser())
     return run_demo(argv)

@@ -24,7 +24,7 @@ On a narrower terminal, each message is on a line of its own.
 
 def main(argv: list[str]) -> int:
     flags = verb_parser("events", SUMMARY)
-    flags.add_argument("about", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
+    flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
     flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
     return run_verb(flags.parse_args(argv), flags.prog, show)
 
@@ -33,11 +33,12 @@ async def show(command: Command) -> Exit:
     cluster = await read_cluster(command, OPTIONS)
     if reason := cluster.gaps.get("events"):
         raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
-    about: str | None = command.options.about
+    about: str | None = command.options.service
     events = [
         event
         for event in cluster.events
         if (about is None or about in (event.about, event.about.partition("/")[2]))
+        and (about is not None or command.scope in ("", event.about.partition("/")[0]))
         and (not command.options.warnings or event.type == "Warning")
     ]
     if command.options.json:

@@ -7,13 +7,14 @@ imported, so a verb may need packages that another installation does not have.
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 from collections.abc import Mapping
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Any, Final
 
 from crier import __version__
-from crier.cli._command import Exit
+from crier.cli._command import FLAGS_WITH_VALUE, Exit
 from crier.cli._output import CannotWrite, Output, replace_closed_streams
 from crier.ops.flags import restore_dashes
 
@@ -21,7 +22,7 @@ GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Start here": ("status", "why", "verify"),
     "When something is wrong": ("doctor", "events", "pools", "support-bundle"),
     "Maintenance": ("simulate", "drain", "undrain", "rebalance"),
-    "Without a cluster": ("check", "demo", "manifest", "decode"),
+    "Without a cluster": ("check", "demo", "manifest", "decode", "completion"),
 }
 """The verbs in the order in which a user needs them."""
 
@@ -64,23 +65,34 @@ def _flush(status: int) -> int:
     return status
 
 
+def split_verb(arguments: list[str]) -> tuple[str, list[str]]:
+    """Return the verb, or "", and the other arguments.  As for kubectl, flags may stand before the verb."""
+    for place, (before, word) in enumerate(pairwise(["", *arguments])):
+        if not word.startswith("-") and before not in FLAGS_WITH_VALUE:
+            return word, arguments[:place] + arguments[place + 1 :]
+    return "", arguments
+
+
 def _run(arguments: list[str]) -> int:
-    if not arguments or arguments[0] in ("-h", "--help"):
-        _usage(Output(sys.stdout if arguments else sys.stderr))
-        return Exit.OK if arguments else Exit.USAGE
-    if arguments[0] == "--version":
+    if "_ARGCOMPLETE" in os.environ:
+        module_of("completion").complete_line()
+    verb, rest = split_verb(restore_dashes(arguments))
+    if arguments[:1] == ["--version"]:
         Output(sys.stdout).say(__version__)
         return Exit.OK
-    verb, rest = arguments[0], arguments[1:]
+    if not verb and {"-h", "--help"} & set(rest):
+        _usage(Output(sys.stdout))
+        return Exit.OK
     if verb not in verbs():
         errors = Output(sys.stderr)
-        errors.say(f"crier: there is no verb {verb}")
+        if verb:
+            errors.say(f"crier: there is no verb {verb}")
         _usage(errors)
         return Exit.USAGE
-    return int(_module(verb).main(restore_dashes(rest)))
+    return int(module_of(verb).main(rest))
 
 
-def _module(verb: str) -> Any:
+def module_of(verb: str) -> Any:
     return importlib.import_module(f"crier.cli.{verb.replace('-', '_')}")
 
 
@@ -93,7 +105,7 @@ def _usage(out: Output) -> None:
         out.say()
         out.say(f"{title}:")
         for verb in group:
-            out.say(f"  {verb:<16}{_module(verb).SUMMARY}")
+            out.say(f"  {verb:<16}{module_of(verb).SUMMARY}")
     out.say()
     out.say("crier VERB --help shows the options of a verb.")
 

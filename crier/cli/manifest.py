@@ -12,7 +12,7 @@ import yaml
 
 from bgp_lite.health_checks import CommandCheck
 from crier import __version__
-from crier.cli._command import Exit, Parser
+from crier.cli._command import Exit, Parser, complete
 from crier.cli._output import Output
 from crier.ops.flags import SettingsError, flag_names, restore_dashes
 from speaker.standalone.settings import Settings, VipSettings, parse
@@ -45,6 +45,7 @@ def main(argv: list[str]) -> int:
     parser.add_argument(
         "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
     )
+    complete(parser)
     options, flags = parser.parse_known_args(restore_dashes(argv))
     is_pod = options.kind == "api-server"
     given = flag_names(argv)

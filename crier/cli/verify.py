@@ -43,7 +43,7 @@ class Verification(Report):
 def main(argv: list[str]) -> int:
     flags = verb_parser("verify", SUMMARY, epilog=EPILOG)
     flags.add_argument(
-        "--pool", action="append", default=[], metavar="NAME", help="test only this pool; can be repeated"
+        "--pool", action="append", default=[], metavar="POOL", help="test only this pool; can be repeated"
     )
     flags.add_argument(
         "--failover", action="store_true",
