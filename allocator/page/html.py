@@ -24,6 +24,8 @@ from crier.ops.text import escape
 
 MAX_ROWS: Final = 1000
 """Largest number of VIPs in the page.  The JSON document contains all VIPs."""
+FEW_SHARES: Final = 10
+"""Largest number of nodes whose shares of a VIP are named."""
 FEW_VIPS: Final = 20
 """If there are more VIPs, they are in groups."""
 MAX_NODES: Final = 12
@@ -182,7 +184,9 @@ def _shares(vip: VipLine) -> str:
     """Return the part of the connections that each node serves, if the owner passes some on."""
     if len(vip.shares) < 2:
         return ""
-    shares = ", ".join(f"{name} {share:.0%}" for name, share in sorted(vip.shares.items()))
+    shares = f"{len(vip.shares)} nodes"
+    if len(vip.shares) <= FEW_SHARES:
+        shares = ", ".join(f"{name} {share:.0%}" for name, share in sorted(vip.shares.items()))
     return f" <small>serving: {escape(shares)}</small>"
 
 

@@ -14,6 +14,7 @@ from allocator.page import html
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
 from crier.inspect.overview import Overview, overview
 from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.short_documents import MAX_LISTED
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
@@ -128,4 +129,8 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 
 def _as_json(status: Overview) -> Response:
-    return Response.json({"apiVersion": "crier.dev/v1", "kind": "Status", **msgspec.to_builtins(status)})
+    """Return the document.  In a large cluster, only `crier status --json` lists the nodes for each VIP."""
+    if len(status.vips) * len(status.nodes) > MAX_LISTED:
+        status = replace(status, vips=tuple(replace(vip, candidates=(), shares={}) for vip in status.vips))
+    document = msgspec.to_builtins(status, enc_hook=tuple)
+    return Response.json({"apiVersion": "crier.dev/v1", "kind": "Status", **document})

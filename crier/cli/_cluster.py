@@ -5,12 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from typing import Final, TypeVar
+from urllib.parse import urlencode
 
 import trio
 
 from crier.cli._command import CliError, Command, Exit
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
 from crier.inspect.pod_client import Unreachable
+from crier.inspect.short_documents import WITNESSES
 
 FOR_ELECTION: Final = ReadOptions(
     kinds=frozenset(
@@ -63,24 +65,26 @@ def check_speakers(cluster: ClusterState) -> None:
 
 
 async def ask_all(
-    command: Command, speakers: Iterable[Speaker], path: str, form: type[T]
+    command: Command, speakers: Iterable[Speaker], path: str, form: type[T], only: Iterable[str] = ()
 ) -> tuple[dict[str, T], dict[str, str]]:
     """Fetch a document from all these speakers at the same time.
 
-    Return the documents and the errors, by node.
+    Return the documents and the errors, by node.  Only the first speakers report more than their own part;
+    see `crier.inspect.short_documents`.  `only`: the Services in `/why`.
     """
     documents: dict[str, T] = {}
     errors: dict[str, str] = {}
 
-    async def ask(speaker: Speaker) -> None:
+    async def ask(speaker: Speaker, view: str) -> None:
+        query = urlencode({"view": view, "only": ",".join(only)})
         # some callers ask again and again, so this must not wait long for a node that is down
         timeout = SHORT_TIMEOUT if speaker.error else math.inf
         try:
-            documents[speaker.node] = await command.pods.ask(speaker.pod, path, form, timeout)
+            documents[speaker.node] = await command.pods.ask(speaker.pod, f"{path}#{query}", form, timeout)
         except Unreachable as problem:
             errors[speaker.node] = str(problem)
 
     async with trio.open_nursery() as nursery:
-        for speaker in speakers:
-            nursery.start_soon(ask, speaker)
+        for number, speaker in enumerate(speakers):
+            nursery.start_soon(ask, speaker, "all" if number < WITNESSES else "own")
     return documents, errors

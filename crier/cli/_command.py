@@ -170,7 +170,8 @@ class Command:
     def document(self, kind: str, document: Any) -> None:
         """Print the verb's document."""
         head = {"apiVersion": VERSION, "kind": kind}
-        Output(sys.stdout).document({**head, **msgspec.to_builtins(document)}, as_yaml=self.options.yaml)
+        plain = msgspec.to_builtins(document, enc_hook=tuple)
+        Output(sys.stdout).document({**head, **plain}, as_yaml=self.options.yaml)
 
     def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
         """Print the result of the verb: with `show`, or as the document that -o asks for."""

@@ -115,7 +115,7 @@ async def check_announced(
     here = [speaker for speaker in speakers if speaker.node == node]
 
     async def ask(path: str, form: type[T]) -> T:
-        documents, errors = await ask_all(command, here, path, form)
+        documents, errors = await ask_all(command, here, path, form, group.services)
         if node not in documents:
             raise no_answer(node, errors.get(node, "there is none"))
         return documents[node]

@@ -116,11 +116,16 @@ def read_availability(cluster: ClusterState) -> Availability:
     """
     reports, reachable, away = (Counter[str]() for _ in range(3))
     unable = Counter[tuple[str, int]]()
-    for _, member in cluster.members:
-        reports[member.name] += 1
-        reachable[member.name] += member.reachable
-        away[member.name] += member.away
-        unable.update((member.name, restriction) for restriction in member.unable)
+    opinions = cluster.opinions
+    for node, member in cluster.members:
+        if member.name == node:
+            opinions.setdefault(node, Counter())[member] += 1
+    for name, seen in opinions.items():
+        for member, count in seen.items():
+            reports[name] += count
+            reachable[name] += count * member.reachable
+            away[name] += count * member.away
+            unable.update({(name, restriction): count for restriction in member.unable})
     if not reports:
         return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
     restrictions: dict[str, set[int]] = {}

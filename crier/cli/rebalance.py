@@ -82,7 +82,11 @@ async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]
         moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
         targets = {(address, move.after) for move in moves for address in move.group.addresses}
         reports = (vip for document in cluster.documents.values() for vip in document.vips)
-        waiting = {node for vip in reports for node in vip.candidates[:1] if (vip.address, node) in targets}
+        moving = {address for address, _ in targets}
+        first = {
+            (vip.address, vip.candidates[0]) for vip in reports if vip.address in moving and vip.candidates
+        }
+        waiting = {node for _, node in first & targets}
         if not waiting or command.options.dry_run:
             return cluster, moves
         if trio.current_time() > deadline:

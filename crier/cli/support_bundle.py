@@ -197,7 +197,9 @@ def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
 
 
 def _encode(document: Any) -> bytes:
-    return json.dumps(redact(msgspec.to_builtins(document)), indent=1).encode() + b"\n"
+    # longer lists of candidates follow from the rules of the VIPs
+    plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
+    return json.dumps(redact(plain), indent=1).encode() + b"\n"
 
 
 def _readme(at: float, gaps: dict[str, str]) -> str:

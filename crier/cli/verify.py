@@ -93,7 +93,7 @@ class Verifier:
                 await stage.remove()
 
     async def _run(self, stage: Stage) -> None:
-        cluster = await read_cluster(self.command, ReadOptions(why=True))
+        cluster = await read_cluster(self.command, ReadOptions())
         self.checks += findings.check_speakers(cluster)
         targets, checks = objects.choose_targets(cluster, self.command.options.pool)
         self.checks += checks
@@ -140,7 +140,7 @@ class Verifier:
         checks = list(findings.check_clients(clients))
         if checks:
             return checks  # the pods are still starting, or they never will
-        cluster = await read_cluster(self.command, ReadOptions(why=True))
+        cluster = await read_cluster(self.command, ReadOptions(why=True, why_only=f"{stage.name}/"))
         for vip in vips:
             service = cluster.services.get(f"{stage.name}/{vip.target.name}")
             explanation = explain(cluster, service) if service else None

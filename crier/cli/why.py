@@ -124,7 +124,7 @@ def main(argv: list[str]) -> int:
 
 
 async def show(command: Command) -> Exit:
-    cluster = await read_cluster(command, ReadOptions(why=True, host=True))
+    cluster = await read_cluster(command, ReadOptions(why=True, why_only=command.options.service, host=True))
     if reason := cluster.gaps.get("services"):
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)

@@ -6,8 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import cache
+from itertools import accumulate
 from typing import NamedTuple
 
+from crier.election.candidate_list import Candidates, Tiers
 from crier.inspect.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
@@ -48,10 +51,19 @@ def find_moves(
                 failed[report.address].add(node)
     movable: dict[AddressGroup, tuple[str, Kind]] = {}
     fixed = Counter(owners.values())
+
+    @cache  # most groups have the same nodes
+    def find_common(options: frozenset[tuple[Tiers, frozenset[str]]]) -> frozenset[str]:
+        return frozenset.intersection(*(_equal_nodes(tiers, usable - unable) for tiers, unable in options))
+
+    def describe(address: str) -> tuple[Tiers, frozenset[str]]:
+        report = reports.get(address, SpeakerVip(address))
+        unable = report.unable if failed[address] <= report.unable else report.unable | failed[address]
+        return _find_tiers(report), unable
+
     for group in address_groups(cluster):
         here = {owners.get(address, "") for address in group.addresses}
-        options = [_equal_nodes(reports.get(each), usable - failed[each]) for each in group.addresses]
-        common = frozenset.intersection(*options)
+        common = find_common(frozenset(map(describe, group.addresses)))
         if len(here) == 1 and here <= common:
             (owner,) = here
             movable[group] = owner, Kind(len(group.addresses), common)
@@ -64,16 +76,16 @@ def find_moves(
     )
 
 
-def _equal_nodes(report: SpeakerVip | None, usable: AbstractSet[str]) -> frozenset[str]:
+def _find_tiers(report: SpeakerVip) -> Tiers:
+    if report.tiers and isinstance(report.candidates, Candidates):
+        return report.candidates.tiers
+    ends = zip(report.tiers, accumulate(report.tiers), strict=True)
+    return tuple(frozenset(report.candidates[end - size : end]) for size, end in ends)
+
+
+def _equal_nodes(tiers: Tiers, usable: AbstractSet[str]) -> frozenset[str]:
     """Return the usable nodes that the L2Advertisements prefer most for a VIP."""
-    first = 0
-    if report is None:
-        return frozenset()
-    for size in report.tiers:
-        if found := usable & set(report.candidates[first : first + size]):
-            return frozenset(found)
-        first += size
-    return frozenset()
+    return next(filter(None, (tier.intersection(usable) for tier in tiers)), frozenset())
 
 
 def spread_evenly(
@@ -88,8 +100,8 @@ def spread_evenly(
     for group, (node, kind) in vips.items():
         load[node] += kind.size
         held[node][kind].append(group)
-        for other in kind.nodes:
-            load[other] += 0
+    for kind in {kind for _, kind in vips.values()}:
+        load.update(dict.fromkeys(kind.nodes, 0))
     sizes = sorted({kind.size for _, kind in vips.values()})
     while path := _find_path(load, held, sizes):
         for source, kind, target in path:

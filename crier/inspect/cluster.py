@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
+from urllib.parse import urlencode
 
 import trio
 
 from crier.inspect.pod_client import PodClient, Unreachable
 from crier.inspect.records import Event, ProgramPod
+from crier.inspect.short_documents import MAX_LISTED, WITNESSES, Completer
 from crier.inspect.speaker_documents import (
     ControllerDocument,
     HostDocument,
@@ -49,9 +52,6 @@ EVENTS_PATIENCE: Final = 1.5
 """Seconds for the Events of each source, for the status page, which is useful without them."""
 MAX_EVENTS: Final = 32 * 1024 * 1024
 """Octets of Events after which no more are read.  Users can create Events of a MiB under any name."""
-
-MAX_ASKING: Final = 10
-"""Largest number of speakers that ask the LAN at one time.  All its hosts must process the queries."""
 
 T = TypeVar("T")
 
@@ -140,8 +140,28 @@ class ClusterState:
 
     @property
     def members(self) -> list[tuple[str, SpeakerMember]]:
-        """The members of the gossip cluster, each with the node whose speaker reports it."""
+        """The members of the gossip cluster, each with the node whose speaker reports it.
+
+        Only witnesses report the members that they reach.  To count speakers, use `opinions`.
+        """
         return [(node, member) for node, document in self.documents.items() for member in document.members]
+
+    @property
+    def opinions(self) -> dict[str, Counter[SpeakerMember]]:
+        """For each member, how many of the other speakers see it in which state."""
+        documents = {node: each for node, each in self.documents.items() if not each.lacks_members}
+        brief = {node for node, each in documents.items() if each.reaches_others}
+        found: dict[str, Counter[SpeakerMember]] = {}
+        named = Counter[str]()
+        for node, document in documents.items():
+            for member in document.members:
+                found.setdefault(member.name, Counter()).update([member] if member.name != node else [])
+                named[member.name] += node in brief
+        for name in {speaker.node for speaker in self.speakers} & found.keys():
+            if others := len(brief) - named[name]:
+                usual = SpeakerMember(name, state="alive", reachable=True)
+                found[name][next((each for each in found[name] if each.reachable), usual)] += others
+        return found
 
     def speaker_flag(self, name: str) -> str:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
@@ -197,10 +217,13 @@ class ReadOptions:
     """Fetch `/status` from the pods of speakers and controllers."""
     why: bool = False
     """Fetch `/why` from the speakers, too."""
+    why_only: str = ""
+    """The Services in `/why`: `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without it, only witnesses are
+    asked, and only in a small cluster."""
     host: bool = False
     """Fetch `/host` from the speakers, too."""
     ask_lan: bool = False
-    """Let some speakers ask the LAN again before they answer."""
+    """Let the witnesses ask the LAN again before they answer.  All its hosts must process the queries."""
     summary: bool = False
     """Read no more of Services and Events than `overview` needs."""
 
@@ -246,7 +269,8 @@ class ClusterReader:
         self._gaps: dict[str, str] = {}
         self._faults: dict[str, str] = {}
         self._forbidden = False
-        self._speakers: list[Speaker] = []
+        self._speakers: dict[str, Speaker] = {}
+        self._completer = Completer()
         self._controllers: list[Controller] = []
 
     async def read(self, options: ReadOptions = ReadOptions()) -> ClusterState:
@@ -286,7 +310,7 @@ class ClusterReader:
                 for event in sorted(objects.get("events", ()), key=lambda event: event.last)
                 if event.component in EVENT_SOURCES
             ),
-            speakers=tuple(sorted(self._speakers, key=lambda speaker: (speaker.node, speaker.pod.name))),
+            speakers=tuple(sorted(self._speakers.values(), key=lambda each: (each.node, each.pod.name))),
             controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
             gaps=dict(sorted(self._gaps.items())),
             faults=dict(sorted(self._faults.items())),
@@ -346,35 +370,55 @@ class ClusterReader:
         for labels in POD_SELECTORS:
             await self._list(Source(resources.PODS, ProgramPod.decode, labels=labels))
         pods = {pod.name: pod for pod in self._objects["pods"] if pod.phase not in ("Succeeded", "Failed")}
-        quiet = replace(options, ask_lan=False)
-        asking = 0
         async with trio.open_nursery() as nursery:
             for pod in pods.values():
-                if pod.component == "speaker":
-                    asking += 1
-                    nursery.start_soon(self._read_speaker, pod, options if asking <= MAX_ASKING else quiet)
-                elif pod.component == "controller":
+                if pod.component == "controller":
                     nursery.start_soon(self._read_controller, pod)
+            await self._read_speakers([pod for pod in pods.values() if pod.component == "speaker"], options)
 
-    async def _read_speaker(self, pod: ProgramPod, options: ReadOptions) -> None:
+    async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
+        """Ask all speakers.  If most witnesses are silent, others take their place."""
+        pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
+        async with trio.open_nursery() as nursery:
+            for number, pod in enumerate(pods):
+                nursery.start_soon(self._read_speaker, pod, options, "all" if number < WITNESSES else "own")
+        answered = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
+        others = [pod for pod in answered if pod not in pods[:WITNESSES]]
+        async with trio.open_nursery() as nursery:
+            for pod in others[: max(0, WITNESSES // 2 - len(answered) + len(others))]:
+                nursery.start_soon(self._read_speaker, pod, options, "all")
+        for name, speaker in self._speakers.items():
+            if speaker.document is not None:
+                document = speaker.document
+                self._speakers[name] = replace(
+                    speaker,
+                    document=self._completer.complete(document) if _is_own(document) else document,
+                    why=speaker.why and self._completer.complete_why(speaker.why),
+                )
+
+    async def _read_speaker(self, pod: ProgramPod, options: ReadOptions, view: str) -> None:
         why, host, skew, host_error = None, None, None, ""
         try:
-            path = "/status?lan=now" if options.ask_lan else "/status"
-            document = await self._pods.ask(pod, path, SpeakerDocument)
-            if options.why:
-                why = await self._pods.ask(pod, "/why", WhyDocument)
+            path = "/status?lan=now" if options.ask_lan and view == "all" else "/status"
+            document = await self._pods.ask(pod, f"{path}#view={view}", SpeakerDocument)
+            if not _is_own(document):
+                document = self._completer.complete(document)
+            is_small = len(document.vips) * len(document.members) <= MAX_LISTED
+            if options.why and (options.why_only or (view == "all" and is_small)):
+                query = urlencode({"view": view, "only": options.why_only})
+                why = self._completer.complete_why(await self._pods.ask(pod, f"/why#{query}", WhyDocument))
         except Unreachable as problem:
             if (newest := await self._read_again(pod)) is not None:
-                self._speakers.append(Speaker(newest, error=str(problem)))
+                self._speakers[pod.name] = Speaker(newest, error=str(problem))
             return
         if options.host:
             asked_at = time.time()
-            try:  # may take seconds, because the speaker connects to the gossip ports of all other speakers
+            try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
                 host = await self._pods.ask(pod, "/host", HostDocument)
                 skew = clock_skew(asked_at, host.time, time.time())
             except Unreachable as problem:
                 host_error = str(problem)
-        self._speakers.append(Speaker(pod, document, "", why, host, skew, host_error))
+        self._speakers[pod.name] = Speaker(pod, document, "", why, host, skew, host_error)
 
     async def _read_again(self, pod: ProgramPod) -> ProgramPod | None:
         """Return the present state of a pod that did not answer; None if it was deleted after it was listed.
@@ -399,6 +443,11 @@ class ClusterReader:
             self._controllers.append(Controller(pod, error=str(problem)))
         else:
             self._controllers.append(Controller(pod, document))
+
+
+def _is_own(document: SpeakerDocument) -> bool:
+    """Return whether only the witnesses can say which nodes are candidates for the VIPs in the document."""
+    return any(not vip.candidates and vip.rule is None for vip in document.vips[:1])
 
 
 def _summarize(data: bytes) -> Service:

@@ -297,8 +297,8 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     if confirming:
         names = ", ".join(sorted(confirming))
         return Verdict("ok", note, seen=f"{names} got its answer {since(min(confirming.values()))}")
-    candidates = {name for report in seen.reports.values() for name in report.candidates}
-    if not candidates & seen.responding - expected:
+    others = (node for node in seen.responding if node not in expected)
+    if not any(node in seen.reports[answering].candidates for node in others):
         return Verdict("ok", note, seen=f"{answering} answers; no other node can ask the LAN for it")
     text = f"{answering} should answer, but no other node has got its answer lately"
     remedy = f"ask from a host on its network: crier why {seen.service} --lan eth0"

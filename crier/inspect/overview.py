@@ -192,11 +192,8 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     # during an update, a node can have an old and a new pod
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
-    gossiping = {node for node, _ in cluster.members}
-    reports: dict[str, list[SpeakerMember]] = {}
-    for node, member in cluster.members:
-        if member.name != node:
-            reports.setdefault(member.name, []).append(member)
+    gossiping = {node for node, each in cluster.documents.items() if each.members and not each.lacks_members}
+    reports = {name: seen for name, seen in cluster.opinions.items() if seen}
     answered = Counter(node for vip in vips for node in vip.answering)
     timeouts: dict[str, float] = {}
     for document in cluster.documents.values():
@@ -207,8 +204,8 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
             name,
             cluster.nodes.get(name),
             speakers.get(name),
-            reports.get(name, []),
-            asked=len(gossiping - {name}),
+            reports.get(name, Counter()),
+            asked=len(gossiping) - (name in gossiping),
             vips=answered[name],
             failure_timeout=timeouts.get(name, 0.0),
         )
@@ -220,17 +217,19 @@ def _node_line(
     name: str,
     node: Node | None,
     speaker: Speaker | None,
-    reports: list[SpeakerMember],
+    reports: Counter[SpeakerMember],
     *,
     asked: int,
     vips: int,
     failure_timeout: float,
 ) -> NodeLine:
-    """Summarise a node.  `reports`: the entries for this node in the member lists of the other speakers."""
+    """Summarise a node.  `reports`: see `ClusterState.opinions`."""
     document = speaker.document if speaker else None
-    members = reports or [member for member in (document.members if document else ()) if member.name == name]
-    states = Counter(member.state for member in members)
-    away = sum(member.away for member in reports)
+    members = reports or Counter(each for each in (document.members if document else ()) if each.name == name)
+    states = Counter[str]()
+    for member, count in members.items():
+        states[member.state] += count
+    away = sum(count for member, count in reports.items() if member.away)
     return NodeLine(
         name=name,
         speaker=speaker.pod.name if speaker else "",
@@ -238,7 +237,7 @@ def _node_line(
         responding=document is not None,
         error=speaker.error if speaker else "it has no speaker",
         state=states.most_common(1)[0][0] if states else "",
-        reachable_for=sum(member.reachable for member in reports),
+        reachable_for=sum(count for member, count in reports.items() if member.reachable),
         asked=asked,
         excluded=node is not None and node.excluded,
         draining=tuple(sorted(node.drained)) if node else (),
@@ -246,7 +245,7 @@ def _node_line(
         bgp=tuple(_session_line(session) for session in document.bgp) if document else (),
         loop_late_ms=round(document.dataplane.loop_late_max * 1000, 1) if document else 0.0,
         failure_timeout_ms=round(failure_timeout * 1000),
-        away=document is None and 2 * away > len(reports),
+        away=document is None and 2 * away > reports.total(),
     )
 
 

@@ -27,6 +27,7 @@ from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
 from crier.kube.resources import PODS, SERVICE_ACCOUNTS
+from crier.ops.http import OPTIONAL_QUERY
 from crier.ops.metrics_server import PROXIED_TOKEN
 
 VIEWER: Final = "crier-viewer"
@@ -94,17 +95,25 @@ class PodClient:
     async def ask(self, pod: ProgramPod, path: str, form: type[T], patience: float = math.inf) -> T:
         """Fetch the document `path` from a pod and decode it.  Raises Unreachable.
 
-        `patience` can shorten the usual timeout.
+        After a `#`, `path` can have a query that older pods ignore.  `patience` can shorten the usual
+        timeout.  It begins when the request is sent, and not while it waits for others.
         """
+        async with self._limiter:
+            return await self._ask(pod, path, form, patience)
+
+    async def _ask(self, pod: ProgramPod, path: str, form: type[T], patience: float) -> T:
+        path, _, optional = path.partition("#")
+        headers = {OPTIONAL_QUERY: optional} if optional else {}
         patience = min(patience, self.patience)
         port = port_of(pod)
-        token = await self._get_token()
+        token_header = PROXIED_TOKEN if self._via is Via.PROXY else "Authorization"
+        headers[token_header] = f"Bearer {await self._get_token()}"
         fetch = self._through_proxy if self._via is Via.PROXY else self._directly
         question = object()
         self._awaited[question] = pod.name, trio.current_time()
         try:
             with trio.fail_after(patience):
-                data = await fetch(pod, port, path, token, patience)
+                data = await fetch(pod, port, path, headers, patience)
             return speaker_documents.decode(data, form)
         except trio.TooSlowError:
             raise Unreachable(f"no answer within {patience:g} s") from None
@@ -119,19 +128,21 @@ class PodClient:
             del self._awaited[question]
 
     async def _through_proxy(
-        self, pod: ProgramPod, port: int, path: str, token: str, patience: float
+        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], patience: float
     ) -> bytes:
         address = PODS.path(self._namespace, f"https:{pod.name}:{port}", f"proxy{path}")
-        return await self._api.fetch(address, headers={PROXIED_TOKEN: f"Bearer {token}"}, timeout=patience)
+        return await self._api.fetch(address, headers=headers, timeout=patience)
 
-    async def _directly(self, pod: ProgramPod, port: int, path: str, token: str, patience: float) -> bytes:
+    async def _directly(
+        self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], patience: float
+    ) -> bytes:
         if not pod.ip:
             raise Unreachable(f"pod {pod.name} has no IP address")
         host = f"[{pod.ip}]" if ":" in pod.ip else pod.ip
 
         def get() -> tuple[int, bytes]:
             answer = self._pool.request(
-                "GET", f"https://{host}:{port}{path}", headers={"Authorization": f"Bearer {token}"},
+                "GET", f"https://{host}:{port}{path}", headers=headers,
                 retries=False, redirect=False, timeout=patience, preload_content=False,
             )  # fmt: skip
             try:
@@ -140,7 +151,7 @@ class PodClient:
                 answer.close()
 
         try:
-            status, data = await trio.to_thread.run_sync(get, abandon_on_cancel=True, limiter=self._limiter)
+            status, data = await trio.to_thread.run_sync(get, abandon_on_cancel=True)
         except urllib3.exceptions.HTTPError as problem:
             raise Unreachable(f"{host}:{port}: {_plain(problem)}") from None
         if status != 200:

@@ -1,10 +1,12 @@
-"""Decodes the JSON documents that speakers and controllers serve: `/status`, `/why`, `/routes` and `/host`.
+"""Defines the JSON documents that speakers and controllers serve: `/status`, `/why`, `/routes` and `/host`.
 
 Unknown fields are ignored and missing fields have defaults, so that `crier` also reads older and newer pods.
 """
 
 from __future__ import annotations
 
+import zlib
+from collections.abc import Iterable, Sequence
 from typing import Final, Literal, TypeVar
 
 import msgspec
@@ -33,14 +35,37 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     """True if the node has returned, and other nodes keep all VIPs that it had."""
     metallb_election: bool = False
     """True if all speakers elect owners as MetalLB does, because of this member."""
+    balances: bool = False
+    keeps: bool = False
+    needs_annotations: bool = False
+    """For these three, see `MemberStatus` in speaker/ipc/messages.py."""
 
 
-class SpeakerVip(msgspec.Struct, frozen=True):
+class CandidateGroup(msgspec.Struct, frozen=True):
+    """Nodes that may answer for many VIPs."""
+
+    tiers: tuple[frozenset[str], ...]
+    unable: frozenset[str] = frozenset()
+    """The nodes that have no working interface for these VIPs."""
+
+
+class CandidateRule(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """Gives the candidates for a VIP; see `crier.election.candidate_list.Candidates`."""
+
+    group: int
+    """Index in `SpeakerDocument.groups`."""
+    hashed: str
+    placed_on: str = ""
+    only_on: tuple[str, ...] | None = None
+    not_on: tuple[str, ...] = ()
+
+
+class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """A VIP, as the speaker sees it."""
 
     address: str
     services: tuple[str, ...] = ()
-    candidates: tuple[str, ...] = ()
+    candidates: Sequence[str] = ()
     tiers: tuple[int, ...] = ()
     """Sizes of the groups of equally preferred candidates.  Empty while a hash decides, as in MetalLB."""
     owner: str | None = None
@@ -67,6 +92,16 @@ class SpeakerVip(msgspec.Struct, frozen=True):
     """The owner whose speaker has ended, if this speaker answers with the owner's hardware address."""
     shares: dict[str, float] = {}
     """See `ServicePlacement.shares`."""
+    announces: tuple[str, ...] = ()
+    """The Services that this node announces with the VIP."""
+    why: str = ""
+    """Why this node has begun to answer for the VIP."""
+    rule: CandidateRule | None = None
+    """In the view `all`, instead of `candidates`."""
+    unable: frozenset[str] = frozenset()
+    """See `CandidateGroup`.  Only the reader sets it."""
+    shares_without: tuple[str, ...] | None = None
+    """In a view, instead of `shares`: all candidates except these have equal shares."""
 
 
 class SpeakerBgpSession(msgspec.Struct, frozen=True):
@@ -160,8 +195,12 @@ class HinderedServices(msgspec.Struct, frozen=True):
     services: tuple[str, ...] = ()
 
 
+class DesiredStateStatus(msgspec.Struct, frozen=True):
+    generation: int = 0
+
+
 class SpeakerDocument(msgspec.Struct, frozen=True):
-    """`/status` of a speaker."""
+    """`/status` of a speaker.  `?view=all` and `?view=own` are short forms; see `short_documents.py`."""
 
     node: str
     version: str = ""
@@ -179,6 +218,19 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     unannounced: tuple[HinderedServices, ...] = ()
     """The Services that no node may announce in layer 2."""
     keeping: KeepingStatus = KeepingStatus()
+    desired_state: DesiredStateStatus = DesiredStateStatus()
+    groups: tuple[CandidateGroup, ...] = ()
+    """Only in the view `all`."""
+    reaches_others: bool = False
+    """In the view `own`: True if the speaker reaches all speakers that `members` leaves out."""
+    lacks_members: bool = False
+    """In the view `own`: True if it does not reach so many that `members` has only some of them."""
+
+    def find_unreached(self, nodes: Iterable[str]) -> set[str]:
+        """Return those of the other nodes that the speaker does not reach by gossip, as far as it says."""
+        if self.reaches_others or self.lacks_members or not self.members:
+            return {each.name for each in self.members if not each.reachable}.intersection(nodes)
+        return {*nodes} - {each.name for each in self.members if each.reachable} - {self.node}
 
 
 class BgpPlacement(msgspec.Struct, frozen=True):
@@ -223,6 +275,13 @@ class ServicePlacement(msgspec.Struct, frozen=True):
     shares: dict[str, float] = {}
     """The part of the connections that each node serves.  Empty without `--balance`: then the node with the
     address gets all of them."""
+    digest: int = 0
+    """In the view `own`, instead of `candidates` and `nodes`: see `digest`."""
+
+
+def digest(candidates: Iterable[str]) -> int:
+    """Return a checksum of the candidates and their order."""
+    return zlib.crc32(" ".join(candidates).encode())
 
 
 class Connection(msgspec.Struct, frozen=True):

@@ -41,7 +41,7 @@ class VipLine:
     """Interfaces on which the nodes in `answering` answer."""
     answered_by: tuple[str, ...]
     """Hosts that answered the speakers' last queries: names of nodes, or hardware addresses."""
-    candidates: tuple[str, ...]
+    candidates: Sequence[str]
     """Names of the nodes that may answer for the VIP, best first."""
     bgp_nodes: tuple[str, ...]
     """Nodes whose route to the VIP a BGP peer has received."""
@@ -83,8 +83,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
         found = [*_set_clock(document.vips, document.time, cluster.at)]
         for report in (*found, *_set_clock(why.vips, why.time, cluster.at)):
             # without gossip, a speaker does not know the hardware addresses of the others
-            stranger = "" if report.claimed_by in macs else report.claimed_by
-            known = msgspec.structs.replace(report, claimed_by=stranger)
+            known = msgspec.structs.replace(report, claimed_by="") if report.claimed_by in macs else report
             reports.setdefault(report.address, {})[speaker.node] = known
         if not obstacles:  # all speakers have the same plan
             for group in speaker.document.unannounced:

@@ -9,12 +9,13 @@ these ports. So if there are too many connections, the client that has the most 
 
 from __future__ import annotations
 
+import math
 import ssl
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 from urllib.parse import parse_qsl
 
@@ -48,7 +49,18 @@ MAX_LINGER: Final = 256 * 1024
 """Limit for the data that are read from a client after its last response, in octets."""
 MAX_LOAD: Final = 0.1
 """Greatest share of the processor's time for computing one page, however often clients request it."""
+MAX_BURST: Final = 0.5
+"""Seconds of CPU time that long responses and queries for one page may take before `MAX_LOAD` applies."""
+MAX_QUERIES: Final = 4
+"""Limit for the queries for one page that are answered at one time."""
+QUERY_COST: Final = 0.002
+"""Seconds of CPU time that count for each query, in addition to those for its body."""
+SLICE: Final = 0.005
+"""Seconds of CPU time after which a long response lets other tasks run."""
+OPTIONAL_QUERY: Final = "x-crier-query"
+"""A header that continues the query.  Older versions ignore it, but would misread the same in the query."""
 _CHUNK: Final = 16 * 1024
+_WHOLE: Final = 256 * 1024
 
 log = logs.get(__name__)
 
@@ -78,6 +90,9 @@ class Response:
     content_type: str = "text/plain; charset=utf-8"
     headers: tuple[tuple[str, str], ...] = ()
     """Additional headers."""
+    rest: Iterator[bytes] | None = None
+    """Computes what follows `body`, in pieces.  An empty piece only lets other tasks run."""
+    budget: _Budget | None = None
 
     @classmethod
     def text(cls, text: str, status: int = 200, headers: tuple[tuple[str, str], ...] = ()) -> Response:
@@ -86,6 +101,11 @@ class Response:
     @classmethod
     def json(cls, document: object) -> Response:
         return cls(200, msgspec.json.encode(document), "application/json")
+
+    @classmethod
+    def long_json(cls, pieces: Iterator[bytes]) -> Response:
+        """Return a response that is computed while it is sent, so that it needs little memory."""
+        return cls(200, b"", "application/json", rest=pieces)
 
 
 Answer: TypeAlias = Callable[[Request], Awaitable[Response]]
@@ -137,7 +157,7 @@ async def serve(
             return Response.text("not found\n", 404)
         if guard is not None and (refusal := await guard(request)) is not None:
             return refusal
-        response = page.get(request.query)
+        response = page.get("&".join(filter(None, (request.query, request.headers.get(OPTIONAL_QUERY)))))
         return response if isinstance(response, Response) else await response
 
     await Server(answer, tls=tls, timeout=timeout).serve(host, port, task_status=task_status)
@@ -162,29 +182,74 @@ async def serve_when_free(
         await trio.sleep(backoff(failures))
 
 
+class _Budget:
+    """Lets work take `MAX_LOAD` of the time."""
+
+    def __init__(self) -> None:
+        self._lock = trio.Lock()
+        self._paid_at = -math.inf
+        """Time at which all work so far has taken no more than its share."""
+
+    async def spend(self, seconds: float) -> None:
+        """Count CPU time, and wait until more may be used."""
+        self._paid_at = max(self._paid_at, trio.current_time()) + seconds / MAX_LOAD
+        await trio.sleep_until(self._paid_at - MAX_BURST / MAX_LOAD)
+
+    async def take(self, pieces: Iterator[bytes]) -> tuple[bytes, bool]:
+        """Compute pieces for a `SLICE` of time.  Return them, and whether more may follow."""
+        async with self._lock:
+            await self.spend(0.0)
+            started_at, taken, has_more = time.thread_time(), [], False
+            for piece in pieces:
+                taken.append(piece)
+                if has_more := time.thread_time() - started_at >= SLICE:
+                    break
+            await self.spend(time.thread_time() - started_at)
+        return b"".join(taken), has_more
+
+
 class _Page:
     """Computes a page, or returns the last one if clients request it too often.
 
     In a large cluster it takes some 50 ms to compute the metrics, and the program does nothing else in that
-    time.
+    time.  Long responses and those to queries cannot be kept, so their clients wait instead.
     """
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler
         self._last: Response | None = None
         self._valid_until = 0.0
+        self._for_page, self._for_queries = _Budget(), _Budget()
+        self._queries = trio.CapacityLimiter(MAX_QUERIES)
 
     def get(self, query: str = "") -> Response | Awaitable[Response]:
         if query and isinstance(self._handler, Queried):
-            return self._handler.answer(dict(parse_qsl(query)))
+            return self._answer(self._handler, query)
         if self._last is not None and time.monotonic() < self._valid_until:
             return self._last
         started_at = time.thread_time()
         response = self._handler()
         if isinstance(response, Response):
+            if response.rest is not None:
+                return _begin(response, self._for_page)
             self._last = response
             self._valid_until = time.monotonic() + (time.thread_time() - started_at) / MAX_LOAD
         return response
+
+    async def _answer(self, handler: Queried, query: str) -> Response:
+        async with self._queries:
+            await self._for_queries.spend(QUERY_COST)
+            return await _begin(await handler.answer(dict(parse_qsl(query))), self._for_queries)
+
+
+async def _begin(response: Response, budget: _Budget) -> Response:
+    """Compute the first part of a long response.  If that is all, the response gets a length."""
+    body = response.body
+    while response.rest is not None and len(body) < _WHOLE:
+        part, has_more = await budget.take(response.rest)
+        body += part
+        response = replace(response, body=body, rest=response.rest if has_more else None, budget=budget)
+    return response
 
 
 class Server:
@@ -347,21 +412,28 @@ class _Connection:
         """Send a response. Return True if the connection can be used for another request."""
         headers = [
             ("content-type", response.content_type),
-            ("content-length", str(len(response.body))),
+            *([("content-length", str(len(response.body)))] if response.rest is None else []),
             ("cache-control", "no-store"),
             *response.headers,
         ]
         if self._http.their_state is not h11.DONE:
             headers.append(("connection", "close"))
-        with trio.move_on_after(self._server.timeout), suppress(h11.LocalProtocolError):
+        with trio.move_on_after(self._server.timeout) as scope, suppress(h11.LocalProtocolError):
             head = self._http.send(h11.Response(status_code=response.status, headers=headers)) or b""
             body = self._http.send(h11.Data(data=b"" if head_only else response.body)) or b""
-            self._http.send(h11.EndOfMessage())
             if len(body) <= _CHUNK:
                 await self._stream.send_all(head + body)
             else:  # send a large page without copying it, because many slow clients may read it
                 await self._stream.send_all(head)
                 await self._stream.send_all(body)
+            has_more = not head_only
+            while has_more and response.rest is not None and response.budget is not None:
+                scope.deadline = math.inf
+                part, has_more = await response.budget.take(response.rest)
+                scope.deadline = trio.current_time() + self._server.timeout
+                await self._stream.send_all(self._http.send(h11.Data(data=part)) or b"")
+            if end := self._http.send(h11.EndOfMessage()):
+                await self._stream.send_all(end)
             return self._http.our_state is h11.DONE and self._http.their_state is h11.DONE
         return False
 

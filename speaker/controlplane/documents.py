@@ -4,12 +4,19 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from copy import copy
+from typing import NamedTuple
 
 import trio
 
 from crier import __version__
-from crier.inspect.speaker_documents import Connection
+from crier.inspect.speaker_documents import (
+    Connection,
+    ControlPlaneStatus,
+    DesiredStateStatus,
+    SpeakerDocument,
+    WhyDocument,
+)
 from crier.kube.client import Api
 from crier.ops.clock import unix_time
 from crier.ops.http import Handler, Queried, Response
@@ -18,6 +25,7 @@ from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
 from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.controlplane.http_documents import Snapshot
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2_plan import L2Plan
 from speaker.controlplane.service_check import ask_lan, find_unasked, try_connections
@@ -52,66 +60,65 @@ class Documents:
     ) -> None:
         """`planned` returns the present plan.  `send` passes a message to the data plane."""
         self._settings, self._api, self._dataplane = settings, api, dataplane
-        self._watches, self._bgp, self._balancing, self._kube_proxy = (
-            watches,
-            bgp,
-            keeper.spreading,
-            kube_proxy,
-        )
+        self._watches, self._bgp, self._kube_proxy = watches, bgp, kube_proxy
         self._keeper, self._report = keeper, report
         self._planned, self._send = planned, send
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
         return {
-            "/status": Queried(lambda: Response.json(self._status()), self._ask_for_status),
-            "/why": Queried(lambda: Response.json(self._why()), self._check_service),
+            "/status": Queried(self._status, self._ask_for_status),
+            "/why": Queried(lambda: self._why({}), self._ask_why),
             "/routes": lambda: Response.json(
                 http_documents.routes(self._dataplane.hello.node, self._bgp.backend.announced_routes())
             ),
             "/host": self._host,
         }
 
-    def _status(self, connections: dict[str, int] | None = None) -> dict[str, Any]:
-        plan, generation, _ = self._planned()
-        return http_documents.status(
-            self._dataplane,
-            plan,
-            generation=generation,
-            version=__version__,
-            synced=self._watches.synced,
-            pids=(os.getppid(), os.getpid()),
-            uptime=trio.current_time() - self._started_at,
-            sessions=self._bgp.sessions,
-            balancing=self._balancing,
+    def _look(self) -> Snapshot:
+        spreading = self._keeper.spreading
+        find_weights = spreading.find_weights if spreading is not None else lambda _: ()
+        return Snapshot(copy(self._dataplane), self._planned().plan, find_weights)
+
+    def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
+        uptime = round(trio.current_time() - self._started_at, 3)
+        head = SpeakerDocument(
+            self._dataplane.hello.node,
+            __version__,
+            dataplane=http_documents.describe_dataplane(self._dataplane, os.getppid()),
+            controlplane=ControlPlaneStatus(os.getpid(), uptime, self._watches.synced),
+            bgp=tuple(self._bgp.sessions),
+            balancing=self._report.describe_balancing(),
             kube_proxy=self._kube_proxy.status,
-        ) | self._report.describe(connections)
+            keeping=self._report.describe_keeping(connections),
+            desired_state=DesiredStateStatus(self._planned().generation),
+        )
+        return Response.long_json(self._look().status(head, view, self._watches.speaker_nodes()))
 
     async def _ask_for_status(self, query: Mapping[str, str]) -> Response:
-        """Return the `/status` document after new queries on the LAN, or with the numbers of connections.
+        """Return a view of `/status`, perhaps after new queries on the LAN, or with the connections.
 
         If there are many VIPs, this node asks only for those whose last answers are the oldest.
         """
-        if "connections" in query:
-            return Response.json(self._status(await self._keeper.count_connections()))
-        if self._settings.self_check_interval:
+        connections = await self._keeper.count_connections() if "connections" in query else None
+        if "lan" in query and self._settings.self_check_interval:
             vips = find_unasked(self._dataplane.vip_statuses, unix_time())
             await ask_lan(self._dataplane, self._send, vips)
             # one query can get lost
             silent = {each.address for each in self._dataplane.vip_statuses if not each.answered_by}
             await ask_lan(self._dataplane, self._send, [vip for vip in vips if vip in silent])
-        return Response.json(self._status())
+        return self._status(query.get("view", ""), connections)
 
-    def _why(self) -> dict[str, Any]:
-        plan, _, problem = self._planned()
-        return http_documents.why(self._dataplane, plan, problem, self._bgp.routes, self._balancing)
+    def _why(self, query: Mapping[str, str], tried: tuple[Connection, ...] = ()) -> Response:
+        head = WhyDocument(self._dataplane.hello.node, self._planned().problem or "in use", connections=tried)
+        return Response.long_json(self._look().why(head, self._bgp.routes, query))
 
     async def _host(self) -> Response:
         speakers = self._watches.speaker_addresses()
         return Response.json(await host.document(self._settings, self._dataplane.member_statuses, speakers))
 
-    async def _check_service(self, query: Mapping[str, str]) -> Response:
-        """Return the `/why` document for one Service, after new queries and connections to its addresses."""
+    async def _ask_why(self, query: Mapping[str, str]) -> Response:
+        """Return a part of `/why`.  With `service`, first send queries and connections to its addresses."""
         key, node = query.get("service", ""), self._dataplane.hello.node
         planned = self._planned().plan.services.get(key)
         tried: tuple[Connection, ...] = ()
@@ -122,6 +129,4 @@ class Documents:
             gets_packets = any(each.answering and not each.stand_in_for for each in statuses)
             if gets_packets or key in self._bgp.announced:
                 tried = await try_connections(self._api, key, node)
-        plan, document = self._planned().plan, self._why()
-        found = http_documents.service(self._dataplane, plan, key, document, tried, self._balancing)
-        return Response.json(found)
+        return self._why(query, tried)

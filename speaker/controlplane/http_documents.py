@@ -1,119 +1,266 @@
-"""Makes the JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and people."""
+"""Makes the JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and people.
+
+The whole `/status` and `/why` list the nodes for each VIP, which can be 100 MB.  So they are made in pieces.
+`crier` asks for views without these lists; see `crier/inspect/short_documents.py`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from bisect import bisect_right
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from functools import cache, cached_property
+from itertools import chain
+from typing import Final
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from bgp_lite.attributes import GRACEFUL_SHUTDOWN, Path
 from bgp_lite.prefix import Prefix
+from crier.election.candidate_list import Tiers
 from crier.inspect.health import Cause
 from crier.inspect.obstacles import find_cause
-from crier.inspect.speaker_documents import Connection, KubeProxyStatus
+from crier.inspect.speaker_documents import (
+    BgpPlacement,
+    CandidateGroup,
+    CandidateRule,
+    DataPlaneStatus,
+    HinderedServices,
+    RoutesDocument,
+    ServicePlacement,
+    SpeakerDocument,
+    SpeakerMember,
+    SpeakerRoute,
+    SpeakerVip,
+    WhyDocument,
+    digest,
+)
 from crier.ops.clock import unix_time
-from speaker.controlplane.bgp.backend import SessionView
+from speaker.connections.shares import Weights, find_portions
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import L2Plan
-from speaker.ipc.messages import DataPlaneHealth, Vip, VipStatus
+from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, NodeGroup, VipStatus
 
-if TYPE_CHECKING:
-    from speaker.controlplane.connections.spreading import Spreading
+MAX_UNUSUAL: Final = 32
+"""Limit for the members that a speaker does not reach, and for other nodes' VIPs with a fault, in the view
+`own`."""
+REPORTERS: Final = 2
+"""Number of candidates that report the LAN's answer for each VIP in the view `own`."""
+
+_GAP: Final = msgspec.Raw(b"\0")
+"""Marks a place in a document.  JSON never contains this byte."""
 
 
-def status(
-    dataplane: DataPlaneState,
-    plan: L2Plan,
-    *,
-    generation: int,
-    version: str,
-    synced: bool,
-    pids: tuple[int, int],
-    uptime: float,
-    sessions: Iterable[SessionView] = (),
-    balancing: Spreading | None = None,
-    kube_proxy: KubeProxyStatus | None = None,
-) -> dict[str, Any]:
-    """Return the `/status` document.
-
-    `pids`: the process IDs of the data plane and the control plane.
-    `uptime`: seconds since the control plane started.
-    """
-    sessions = tuple(sessions)
-    states = {state.address: state for state in dataplane.vip_statuses}
-    shares = balancing.find_portions_of_vips() if balancing is not None else {}
+def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
     health = dataplane.health or DataPlaneHealth(0.0, 0.0, 0.0, 0, 0)
-    owners = {state.owner for state in states.values()}
-    emptied = {vip.candidates[0] for vip in plan.vips if vip.tiers and vip.address in states} - owners
-    return {
-        "node": dataplane.hello.node,
-        "version": version,
-        "joined": dataplane.joined,
-        "desired_state": {"generation": generation},
-        "members": [
-            {**msgspec.to_builtins(each), "yields": each.name in emptied and (each.reachable or each.away)}
-            for each in dataplane.member_statuses
-        ],
-        "vips": [_vip(dataplane, vip, states, shares) for vip in plan.vips],
-        "unannounced": _unannounced(plan, has_bgp=bool(sessions)),
-        "time": unix_time(),
-        "kube_proxy": msgspec.structs.asdict(kube_proxy or KubeProxyStatus()),
-        "dataplane": {
-            "pid": pids[0],
-            "uptime": health.uptime,
-            "loop_late_max": health.loop_late_max,
-            "loop_late_p99": health.loop_late_p99,
-            "health": health.health,
-            "controlplane_starts": dataplane.hello.controlplane_starts,
-            "failure_timeouts": health.gossip.failure_timeouts if health.gossip is not None else {},
-            "gossip_problem": dataplane.members.problem if dataplane.members is not None else "",
-        },
-        "controlplane": {"pid": pids[1], "uptime": round(uptime, 3), "synced": synced},
-        "bgp": [msgspec.structs.asdict(view) for view in sessions],
-    }
+    return DataPlaneStatus(
+        pid=pid,
+        uptime=health.uptime,
+        loop_late_max=health.loop_late_max,
+        loop_late_p99=health.loop_late_p99,
+        health=health.health,
+        controlplane_starts=dataplane.hello.controlplane_starts,
+        failure_timeouts=health.gossip.failure_timeouts if health.gossip is not None else {},
+        gossip_problem=dataplane.members.problem if dataplane.members is not None else "",
+    )
 
 
-def _vip(
-    dataplane: DataPlaneState,
-    vip: Vip,
-    states: Mapping[str, VipStatus],
-    shares: Mapping[str, Mapping[str, float]],
-) -> dict[str, Any]:
-    state = states.get(vip.address) or _unknown(vip.address)
-    return {
-        "services": vip.services,
-        "candidates": vip.candidates,
-        "tiers": vip.tiers,
-        "has_interface": dataplane.availability.has_interface(dataplane.hello.node, vip.restriction),
-        "wanted_interfaces": vip.interfaces or (),
-        **msgspec.structs.asdict(state),
-        "shares": shares.get(vip.address, {}),
-    }
+class Snapshot:
+    """The state from which one document is made.  `dataplane` must not change meanwhile."""
+
+    def __init__(
+        self, dataplane: DataPlaneState, plan: L2Plan, find_weights: Callable[[str], Weights] = lambda _: ()
+    ) -> None:
+        """`find_weights` returns the nodes that serve a Service with `--balance`."""
+        self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
+        self._node = dataplane.hello.node
+        self._list_working = cache(self._sort_working)
+        self._shareless: dict[tuple[Tiers, int], tuple[Weights, tuple[str, ...] | None]] = {}
+
+    @cached_property
+    def _states(self) -> dict[str, VipStatus]:
+        return {state.address: state for state in self._dataplane.vip_statuses}
+
+    # --------------------------------------------------------------------------------------------- /status
+
+    def status(
+        self, head: SpeakerDocument, view: str = "", speakers: AbstractSet[str] = frozenset()
+    ) -> Iterator[bytes]:
+        """Yield the pieces of `/status`.
+
+        Args:
+            head: the fields that are not about VIPs and members.
+            view: `all`, `own`, or anything else for the whole document.
+            speakers: the nodes that have a speaker's pod.
+        """
+        head = replace(head, joined=self._dataplane.joined, time=unix_time())
+        vips: Iterable[GroupedVip] = self._plan.grouped.vips
+        if view == "own":
+            head = self._add_unusual_members(head, speakers)
+            vips = yield from self._choose_own()
+        else:
+            unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
+            emptied = set() if view == "all" else self._find_emptied()
+            members = tuple(_member(each, emptied) for each in self._dataplane.member_statuses)
+            groups = tuple(map(self._group, self._plan.grouped.groups)) if view == "all" else ()
+            head = replace(head, members=members, unannounced=unannounced, groups=groups)
+        reports = (self._vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
+        yield from _fill(replace(head, vips=_GAP), b"[]", map(msgspec.json.encode, reports))
+
+    def _add_unusual_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
+        """Add this member, and the speakers that it does not reach."""
+        known = {each.name: each for each in self._dataplane.member_statuses}
+        if self._node not in known:
+            return head
+        others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
+        unusual = [each for each in others if not each.reachable and each.name != self._node]
+        members = tuple(map(_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
+        lacks = len(unusual) > MAX_UNUSUAL
+        return replace(head, members=members, reaches_others=not lacks, lacks_members=lacks)
+
+    def _choose_own(self) -> Generator[bytes, None, list[GroupedVip]]:
+        """Return the VIPs of this node, some with a fault, and its part of those for which it has asked.
+
+        Its part are the VIPs whose owner comes just before it by name, and as many others as give four
+        reports for each VIP in the cluster.
+        """
+        chosen, faulty, asked = [], [], []
+        budget = 4 * len(self._plan.grouped.vips)
+        for vip in self._plan.grouped.vips:
+            yield b""
+            if (state := self._states.get(vip.address)) is None:
+                continue
+            if state.answering or state.owner == self._node:
+                chosen.append(vip)
+            elif state.anomaly or state.claimed_by:
+                faulty.append(vip)
+            elif state.owner and state.answered_at:
+                nodes = self._list_working(self._plan.find_candidates(vip).tiers)
+                after = bisect_right(nodes, state.owner)
+                if any(
+                    nodes[(after + step) % len(nodes)] == self._node for step in range(REPORTERS) if nodes
+                ):
+                    chosen.append(vip)
+                elif (budget := budget - len(nodes)) >= 0:
+                    asked.append(vip)
+        return [*chosen, *faulty[:MAX_UNUSUAL], *asked]
+
+    def _sort_working(self, tiers: Tiers) -> list[str]:
+        return sorted(filter(self._dataplane.availability.is_reachable, chain(*tiers)))
+
+    def _find_emptied(self) -> set[str]:
+        """Return the nodes that own no VIP, although some are placed there."""
+        vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
+        placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
+        return placed - {state.owner for state in self._states.values()}
+
+    def _find_unannounced(self, *, has_bgp: bool) -> Generator[bytes, None, tuple[HinderedServices, ...]]:
+        """Return the Services with an address that no node may announce in layer 2, by the reason."""
+        plan = self._plan
+        known: dict[object, Cause | None] = {}
+        causes: dict[Cause, list[str]] = {}
+        for key in sorted(plan.services):
+            yield b""
+            planned = plan.services[key]
+            if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
+                kind = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
+                if kind not in known:
+                    known[kind] = find_cause(plan.decisions[key], has_bgp=has_bgp)
+                if (cause := known[kind]) is not None:
+                    causes.setdefault(cause, []).append(key)
+        return tuple(HinderedServices(c.text, c.remedy, c.about, tuple(keys)) for c, keys in causes.items())
+
+    def _group(self, group: NodeGroup) -> CandidateGroup:
+        nodes = self._dataplane.availability
+        unable = frozenset(node for node in nodes.unable if not nodes.has_interface(node, group.restriction))
+        return CandidateGroup(group.tiers, unable)
+
+    def _vip(self, vip: GroupedVip, view: str) -> SpeakerVip:
+        group, candidates = self._plan.grouped.groups[vip.group], self._plan.find_candidates(vip)
+        state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
+        report = SpeakerVip(
+            services=vip.services,
+            tiers=tuple(map(len, candidates.tiers)) if candidates.placed_on else (),
+            has_interface=self._dataplane.availability.has_interface(self._node, group.restriction),
+            wanted_interfaces=group.interfaces or (),
+            **asdict(state),
+        )
+        weights = next(filter(None, map(self._find_weights, vip.services)), ())
+        if view not in ("all", "own"):
+            return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
+        if weights and state.owner == self._node:  # only the owner's shares count
+            without = self._find_shareless(candidates.tiers, weights)
+            report = replace(
+                report, shares_without=without, shares=find_portions(weights) if without is None else {}
+            )
+        rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
+        return replace(report, rule=rule) if view == "all" else report
+
+    def _find_shareless(self, tiers: Tiers, weights: Weights) -> tuple[str, ...] | None:
+        """Return the candidates without a share, if they are few and the others have equal shares."""
+        key = tiers, id(weights)  # its hash would read all nodes
+        if key not in self._shareless:
+            without = tuple(sorted({*chain(*tiers)}.difference(name for name, _ in weights)))
+            is_short = len({weight for _, weight in weights}) == 1 and len(without) < len(weights)
+            self._shareless[key] = weights, without if is_short else None
+        return self._shareless[key][1]
+
+    # ------------------------------------------------------------------------------------------------ /why
+
+    def why(self, head: WhyDocument, routes: Routes, query: Mapping[str, str]) -> Iterator[bytes]:
+        """Yield the pieces of `/why`: the candidates for each Service, and why other nodes are none.
+
+        `query` can have `service` (one Service, with its VIPs), `only` (see `ReadOptions.why_only`; commas
+        separate several) and `view`.
+        """
+        keys = sorted(self._plan.services)
+        if "service" in query:
+            keys = [key for key in keys if key == query["service"]]
+            vips = (vip for vip in self._plan.grouped.vips if query["service"] in vip.services)
+            found = tuple(self._vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
+            head = replace(head, vips=found)
+        elif only := set(filter(None, query.get("only", "").split(","))):
+            names = ((key, *key.partition("/")) for key in keys)
+            keys = [key for key, space, _, name in names if not only.isdisjoint((key, name, f"{space}/"))]
+        is_own = query.get("view") == "own"
+        entries = (msgspec.json.encode({key: self._place(key, routes, is_own=is_own)})[1:-1] for key in keys)
+        yield from _fill(replace(head, time=unix_time(), services=_GAP), b"{}", entries)
+
+    def _place(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
+        decision, routed = self._plan.decisions[key], routes.decisions.get(key)
+        owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
+        return ServicePlacement(
+            addresses=decision.addresses,
+            candidates=() if is_own else decision.candidates,
+            objection=decision.objection.text if decision.objection else None,
+            nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
+            here=reason.text if (reason := decision.why_not(self._node)) else None,
+            bgp=BgpPlacement(routed.peers, routed.objection.text if routed.objection else None)
+            if routed
+            else BgpPlacement(),
+            shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
+            digest=digest(decision.candidates) if is_own else 0,
+        )
 
 
-def _unannounced(plan: L2Plan, *, has_bgp: bool) -> list[dict[str, Any]]:
-    """Return the Services with an address that no node may announce in layer 2, by the reason."""
-    announced = {service for vip in plan.vips for service in vip.services}
-    causes: dict[Cause, list[str]] = {}
-    for key in sorted(plan.services.keys() - announced):
-        if (cause := find_cause(plan.decisions[key], has_bgp=has_bgp)) is not None and plan.services[
-            key
-        ].addresses:
-            causes.setdefault(cause, []).append(key)
-    return [
-        {"why": cause.text, "remedy": cause.remedy, "about": cause.about, "services": keys}
-        for cause, keys in causes.items()
-    ]
+def _member(member: MemberStatus, emptied: Container[str] = ()) -> SpeakerMember:
+    return SpeakerMember(
+        **asdict(member), yields=member.name in emptied and (member.reachable or member.away)
+    )
 
 
-def _unknown(address: str) -> VipStatus:
-    """Return the status of a VIP that the data plane has not reported yet."""
-    return VipStatus(address, None, False, (), False, 0, 0, 0)
+def _fill(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the JSON of a document, with the entries of a list or an object in the place of `_GAP`."""
+    before, _, after = msgspec.json.encode(document).partition(bytes(_GAP))
+    yield before + brackets[:1]
+    for number, entry in enumerate(entries):
+        yield b"," + entry if number else entry
+    yield brackets[1:] + after
 
 
-def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> dict[str, Any]:
+def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> RoutesDocument:
     """Return the `/routes` document: the routes that were sent over each established BGP session.
 
     `sent`: the routes by peer; None if the backend cannot show them.
@@ -125,74 +272,5 @@ def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> dict[
             peers.append(peer)
             if GRACEFUL_SHUTDOWN in path.communities:
                 graceful_shutdown.append(peer)
-    return {
-        "node": node,
-        "visible": sent is not None,
-        "routes": [
-            {"prefix": str(prefix), "peers": peers, "graceful_shutdown": graceful_shutdown}
-            for prefix, (peers, graceful_shutdown) in found.items()
-        ],
-    }
-
-
-def why(
-    dataplane: DataPlaneState,
-    plan: L2Plan,
-    configuration: str,
-    routes: Routes,
-    balancing: Spreading | None = None,
-) -> dict[str, Any]:
-    """Return the `/why` document: the candidates for each Service, and why other nodes are not candidates.
-
-    `configuration`: the problem with the newest configuration, or "".
-    """
-    node = dataplane.hello.node
-    portions = balancing.find_portions() if balancing is not None else {}
-    return {
-        "node": node,
-        "time": unix_time(),
-        "configuration": configuration or "in use",
-        "services": {
-            key: {
-                "addresses": decision.addresses,
-                "candidates": decision.candidates,
-                "objection": decision.objection.text if decision.objection else None,
-                "nodes": {name: reason.text for name, reason in sorted(decision.excluded.items())},
-                "here": reason.text if (reason := decision.why_not(node)) else None,
-                "bgp": _bgp_peers(routes, key),
-                "shares": portions.get(key, {}),
-            }
-            for key, decision in sorted(plan.decisions.items())
-        },
-    }
-
-
-def service(
-    dataplane: DataPlaneState,
-    plan: L2Plan,
-    key: str,
-    document: dict[str, Any],
-    tried: Iterable[Connection],
-    balancing: Spreading | None = None,
-) -> dict[str, Any]:
-    """Return the `/why` document for one Service, with what was just observed of its addresses.
-
-    `document`: the one for all Services.
-    """
-    states = {state.address: state for state in dataplane.vip_statuses}
-    vips = [vip for vip in plan.vips if key in vip.services]
-    shares = balancing.find_portions_of_vips() if balancing is not None else {}
-    return {
-        **document,
-        "services": {name: value for name, value in document["services"].items() if name == key},
-        "vips": [_vip(dataplane, vip, states, shares) for vip in vips],
-        "connections": [msgspec.structs.asdict(each) for each in tried],
-    }
-
-
-def _bgp_peers(routes: Routes, service: str) -> dict[str, Any]:
-    """Return the peers to which this node announces a Service, or why it announces it to none."""
-    decision = routes.decisions.get(service)
-    if decision is None:
-        return {"peers": (), "objection": None}
-    return {"peers": decision.peers, "objection": decision.objection.text if decision.objection else None}
+    listed = (SpeakerRoute(str(prefix), (*peers,), (*asked,)) for prefix, (peers, asked) in found.items())
+    return RoutesDocument(node, sent is not None, tuple(listed))

@@ -10,13 +10,13 @@ from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from functools import cached_property
 from itertools import islice, takewhile
 from operator import attrgetter
 
 import msgspec
 
 from crier.election.annotated_nodes import AnnotatedNodes
+from crier.election.candidate_list import Candidates
 from crier.election.candidates import (
     L2Objection,
     NodeSelection,
@@ -73,13 +73,19 @@ class L2Plan:
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
 
-    @cached_property
+    @property
     def vips(self) -> tuple[Vip, ...]:
-        """The VIPs that have candidates, sorted by address."""
+        """The VIPs as the data plane gets to see them.  In a large cluster, this takes seconds."""
         return list_vips(self.grouped)
 
+    def find_candidates(self, vip: GroupedVip) -> Candidates:
+        placed_on = vip.placed_on if vip.placed_on in self.grouped.nodes else ""
+        return Candidates(
+            self.grouped.groups[vip.group].tiers, vip.hashed, placed_on, vip.only_on, vip.not_on
+        )
+
     def find_vips(self, address: str) -> Iterator[Vip]:
-        """Yield the entries of one address in `vips`."""
+        """Yield the entries of one address that have candidates."""
         vips = self.grouped.vips  # sorted by address
         start = bisect_left(vips, address, key=attrgetter("address"))
         for vip in takewhile(lambda vip: vip.address == address, islice(vips, start, None)):

@@ -56,6 +56,7 @@ from speaker.ipc.messages import (
     DataPlaneEvent,
     DataPlaneHealth,
     DesiredState,
+    GroupedVip,
     Hello,
     KubeProxyState,
     Members,
@@ -307,12 +308,12 @@ class ControlPlane:
 
         This takes long, and is only needed for new pools.
         """
-        for vip in self.plan.vips:
+        for vip in filter(self.plan.find_candidates, self.plan.grouped.vips):
             for service in self._find_services(vip):
                 if not self.watches.has_overwritten_status(service.key):
                     yield service
 
-    def _find_services(self, vip: Vip) -> Iterator[Service]:
+    def _find_services(self, vip: Vip | GroupedVip) -> Iterator[Service]:
         """Yield the Services of a VIP that still exist."""
         return filter(None, map(self.watches.services.objects.get, vip.services))
 

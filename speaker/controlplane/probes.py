@@ -89,7 +89,8 @@ class Probes:
         if node not in self._watches.nodes.objects:
             return [f"the Node {node}: check --node-name"]
         has_no_link = state.addresses is not None and not state.links
-        if has_no_link and any(node in vip.candidates for vip in self._plan().vips):
+        plan = self._plan()
+        if has_no_link and any(node in plan.find_candidates(vip) for vip in plan.grouped.vips):
             return [
                 "an Ethernet interface that is up and not excluded, or L2Advertisements without this node"
             ]

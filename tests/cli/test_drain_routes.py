@@ -43,7 +43,7 @@ def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ..
     """Return a command and its speakers, which give these answers one after the other and repeat the last."""
 
     async def ask(pod: str, path: str, form: type, patience: float) -> RoutesDocument:
-        assert (path, form) == ("/routes", RoutesDocument)
+        assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)
         await trio.lowlevel.checkpoint()
         reply = answers[pod].pop(0) if len(answers[pod]) > 1 else answers[pod][0]
         if isinstance(reply, str):
@@ -155,6 +155,7 @@ def node_a(
     async def ask(pod: str, path: str, form: type, patience: float) -> object:
         nonlocal asked
         await trio.lowlevel.checkpoint()
+        path = path.partition("#")[0]
         asked += path == "/why"
         turn = turns[min(asked, len(turns) - 1)]
         if isinstance(turn, str):

@@ -86,7 +86,7 @@ async def test_a_drain_counts_the_connections_and_can_wait_for_them(
 
     async def ask(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
         await trio.lowlevel.checkpoint()
-        assert (pod.node, path) == ("iris1", "/status?connections=now")
+        assert (pod.node, path.partition("#")[0]) == ("iris1", "/status?connections=now")
         if isinstance(count := next(answers, counts[-1]), str):
             raise Unreachable(count)
         by_vip = None if count is None else {"10.20.30.1": count, "2001:db8::1": count}

@@ -8,9 +8,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from crier.inspect.cluster import MAX_ASKING, ClusterReader, ReadOptions, clock_skew
+from crier.inspect.cluster import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.records import ProgramPod
 from tests.cli.builders import pod
 
 
@@ -22,23 +21,6 @@ def test_the_clock_skew_excludes_the_time_of_the_request(
     asked_at: float, node_time: float, answered_at: float, skew: float
 ) -> None:
     assert clock_skew(asked_at, node_time, answered_at) == skew
-
-
-async def test_in_a_large_cluster_only_some_speakers_ask_the_lan() -> None:
-    unused: Any = None
-    reader = ClusterReader(unused, "n", unused)
-    reader._objects["pods"] = tuple(pod(f"n{number}") for number in range(3 * MAX_ASKING))
-    asked: list[bool] = []
-
-    async def read_speaker(_: ProgramPod, options: ReadOptions) -> None:
-        asked.append(options.ask_lan)
-
-    async def list_pods(*_: object) -> None:
-        return
-
-    reader._read_speaker, reader._list = read_speaker, list_pods  # type: ignore[method-assign, assignment]
-    await reader._read_pods(ReadOptions(ask_lan=True))
-    assert (sum(asked), len(asked)) == (MAX_ASKING, 3 * MAX_ASKING)
 
 
 async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker() -> None:
@@ -56,5 +38,5 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
         api: Any = SimpleNamespace(list_pages=list_pages)
         pods: Any = SimpleNamespace(ask=ask)
         reader = ClusterReader(api, "n", pods)
-        await reader._read_speaker(old, ReadOptions())
-        assert [speaker.pod.ready for speaker in reader._speakers] == expected
+        await reader._read_speaker(old, ReadOptions(), "all")
+        assert [speaker.pod.ready for speaker in reader._speakers.values()] == expected

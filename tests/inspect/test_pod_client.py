@@ -18,7 +18,7 @@ from trio.testing import MockClock
 
 from crier.inspect.pod_client import TOKEN_RETRY, TOKEN_SECONDS, PodClient, Unreachable, Via
 from crier.inspect.speaker_documents import MAX_DOCUMENT, SpeakerDocument
-from crier.kube.client import Api
+from crier.kube.client import MAX_CONCURRENT, Api
 from crier.kube.errors import ApiError, unavailable
 from crier.ops import selfsigned
 from tests.cli.builders import pod
@@ -62,6 +62,26 @@ async def test_requests_share_a_token_until_it_is_old(autojump_clock: MockClock)
     await trio.sleep(TOKEN_SECONDS / 2)
     await client.ask(pod("iris1"), "/status", SpeakerDocument)
     assert api.requests == 2
+
+
+async def test_the_time_in_the_queue_is_no_silence(autojump_clock: MockClock) -> None:
+    class SlowApi(TokenApi):
+        limiter = trio.CapacityLimiter(MAX_CONCURRENT)
+
+        async def fetch(self, path: str, *, headers: Any, timeout: float) -> bytes:
+            async with self.limiter:
+                await trio.sleep(timeout / 2)
+            return b'{"node": "iris1"}'
+
+    client, found = PodClient(cast("Api", SlowApi()), "metallb-system"), []
+
+    async def ask() -> None:
+        found.append(await client.ask(pod("iris1"), "/status", SpeakerDocument))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(100):
+            nursery.start_soon(ask)
+    assert len(found) == 100
 
 
 class Handler(BaseHTTPRequestHandler):

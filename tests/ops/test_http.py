@@ -2,8 +2,10 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
+from itertools import repeat
+from typing import Any
 
 import h11
 import pytest
@@ -40,6 +42,7 @@ ROUTES: Mapping[str, Handler] = {
     "/healthz": lambda: Response.text("ok"),
     "/status": lambda: Response.json({"a": [1, None]}),
     "/big": lambda: Response.text("x" * 5_000_000),
+    "/endless.json": lambda: Response.long_json(repeat(b"0,")),
     "/bug": fail,
     "/endless": lambda: forever(),
     "/why": Queried(lambda: Response.text("all"), lambda query: tell(query)),
@@ -234,6 +237,49 @@ def test_an_expensive_page_is_not_computed_for_each_request(monkeypatch: pytest.
     assert page.get() is first
     now += 0.05 / http.MAX_LOAD
     assert page.get() is not first
+
+
+@pytest.mark.parametrize("query", ["", "a=b"])
+async def test_a_long_response_takes_its_share_of_the_time(
+    query: str, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    used = 0.0
+    monkeypatch.setattr(time, "thread_time", lambda: used)
+
+    def render() -> Iterator[bytes]:
+        nonlocal used
+        for _ in range(20):
+            used += http.SLICE
+            yield b"x"
+
+    async def answer(_: object) -> Response:
+        return Response.long_json(render())
+
+    async def request() -> None:
+        found: Any = page.get(query)
+        assert (await found).body == 20 * b"x"
+
+    page = http._Page(Queried(lambda: Response.long_json(render()), answer))
+    async with trio.open_nursery() as nursery:
+        for _ in range(30):
+            nursery.start_soon(request)
+    assert used - http.MAX_BURST <= 1.01 * http.MAX_LOAD * trio.current_time()
+
+
+async def test_a_long_response_is_sent_while_it_is_computed(nursery: trio.Nursery) -> None:
+    stream = await trio.open_tcp_stream("127.0.0.1", await serving(nursery))
+    async with stream:
+        await stream.send_all(get("/endless.json"))
+        received = b""
+        while len(received) < 1_000_000:
+            received += await stream.receive_some()
+    assert b"transfer-encoding: chunked" in received.lower()
+
+
+async def test_a_header_continues_the_query(nursery: trio.Nursery) -> None:
+    port = await serving(nursery)
+    in_header = await ask(port, get("/why?a=b", extra=f"{http.OPTIONAL_QUERY}: service=web\r\n"))
+    assert in_header == await ask(port, get("/why?a=b&service=web")) != await ask(port, get("/why?a=b"))
 
 
 async def test_a_guard_can_refuse_requests(nursery: trio.Nursery) -> None:

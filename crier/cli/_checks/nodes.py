@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 
 from crier.cli._checks.result import Check, State, some
 from crier.inspect.cluster import ClusterState
 from crier.inspect.obstacles import find_pressures
-from crier.inspect.speaker_documents import HostDocument
+from crier.inspect.speaker_documents import HostDocument, KernelRoute
 from crier.inspect.vips import pool_index, try_parse, vip_lines
 from crier.kube.model.node import Node
 from crier.ops import go_regexp
@@ -182,18 +184,28 @@ def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:
 
 def _check_routes(cluster: ClusterState, hosts: dict[str, HostDocument]) -> Iterator[Check]:
     """Find VIPs outside the subnets of the nodes that may announce them in layer 2."""
-    routes = {node: parse_routes(host.routes) for node, host in hosts.items()}
+    lines = [(address, vip) for vip in vip_lines(cluster) if (address := try_parse(vip.address))]
+    numbers = sorted(int(address) for address, _ in lines)
+    tables: dict[tuple[KernelRoute, ...], list[str]] = {}  # most nodes have the same routes to the VIPs
+    for node, host in hosts.items():
+        used = (
+            KernelRoute(route.network, gateway=route.gateway and "a router")
+            for net, route in parse_routes(host.routes)
+            if bisect_left(numbers, int(net[0])) < bisect_right(numbers, int(net[-1]))
+        )
+        if host.routes:
+            tables.setdefault(tuple(used), []).append(node)
     unreachable: list[tuple[str, str]] = []
     remote: list[tuple[str, str]] = []
-    for vip in vip_lines(cluster):
-        address = try_parse(vip.address)
-        for node in vip.candidates:
-            if address and routes.get(node):
-                route = find_route(address, routes[node])
-                if route is None:
-                    unreachable.append((vip.address, node))
-                elif route.gateway:
-                    remote.append((vip.address, node))
+    for table, here in tables.items():
+        routes, unnamed = parse_routes(table), {False: {*here}, True: {*here}}
+        for address, vip in lines:
+            if (route := find_route(address, routes)) is None or route.gateway:
+                # a pair for each VIP and one for each node, but not for each combination
+                new = sorted(filter(vip.candidates.__contains__, unnamed[route is None]))
+                unnamed[route is None].difference_update(new)
+                named = new or islice(filter(vip.candidates.__contains__, here), 1)
+                (remote if route else unreachable).extend((vip.address, node) for node in named)
     if unreachable:
         vips, nodes = (some(sorted(names)) for names in zip(*unreachable, strict=True))
         have = "have" if "," in nodes else "has"

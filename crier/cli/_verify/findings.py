@@ -61,8 +61,7 @@ def check_speakers(cluster: ClusterState) -> Iterator[Check]:
     # `crier status` excuses speakers that have just started, but this check must prove that they work
     documents, is_split = cluster.documents, False
     for node, document in documents.items():
-        reachable = {member.name for member in document.members if member.reachable}
-        if document.members and (missing := sorted(documents.keys() - reachable - {node})):
+        if missing := sorted(document.find_unreached(documents)):
             is_split = True
             advice = "open port 7946, TCP and UDP; if it is open, find out more: crier doctor"
             yield Check("speakers", "fail", f"{node} does not reach {some(missing)} by gossip", advice)

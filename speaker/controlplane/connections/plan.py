@@ -95,13 +95,10 @@ class SharePlanner:
         self._known = known
         self.shares = {port: share for each in known.values() for port, share in each.shares.items()}
 
-    def find_weights(self) -> dict[str, Weights]:
-        """Return the nodes that get the connections of each Service, and their weights."""
-        return {
-            key: next(iter(planned.shares.values())).weights
-            for key, planned in self._known.items()
-            if planned.shares
-        }
+    def find_weights(self, service: str) -> Weights:
+        """Return the nodes that get the connections of a Service, and their weights."""
+        planned = self._known.get(service)
+        return next(iter(planned.shares.values())).weights if planned and planned.shares else ()
 
     def find_nodes(self) -> set[str]:
         """Return the nodes that have a share."""

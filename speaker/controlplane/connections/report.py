@@ -6,18 +6,17 @@ import errno
 import functools
 import os
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Iterator
 
+from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
 from crier.ops.metrics import Family, Reported, reading
+from crier.ops.text import some
 from speaker.connections.sets import LIMITS, node_id
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.settings import Settings
-
-_NAMES: Final = 3
 
 
 class Report:
@@ -26,15 +25,15 @@ class Report:
     ) -> None:
         self._settings, self._dataplane, self._kube_proxy, self._keeper = settings, dataplane, watch, keeper
 
-    def describe(self, connections: dict[str, int] | None = None) -> dict[str, Any]:
-        """Return the fields `keeping` and `balancing` of `/status`.  A problem is "" if there is none."""
-        keeps, balances = self._settings.keep_connections, self._settings.balance
-        keeping = self._find_obstacle() or self._find_gap() if keeps else ""
-        balancing = self._find_obstacle() or self._find_missing_shares() if balances else ""
-        return {
-            "balancing": {"enabled": balances, "problem": balancing},
-            "keeping": {"enabled": keeps, "problem": keeping, "connections": connections},
-        }
+    def describe_keeping(self, connections: dict[str, int] | None = None) -> KeepingStatus:
+        keeps = self._settings.keep_connections
+        return KeepingStatus(keeps, self._find_obstacle() or self._find_gap() if keeps else "", connections)
+
+    def describe_balancing(self) -> BalancingStatus:
+        balances = self._settings.balance
+        return BalancingStatus(
+            balances, self._find_obstacle() or self._find_missing_shares() if balances else ""
+        )
 
     def _find_obstacle(self) -> str:
         """Return why the rules do not work."""
@@ -46,7 +45,7 @@ class Report:
         if keeper.error is not None:
             return f"Linux {os.uname().release} refuses the nftables rules: {keeper.error.strerror}"
         if bridges := [link.name for link in self._dataplane.links if link not in keeper.links]:
-            return f"the bridge {_some(bridges)} gives packets to kube-proxy before the rules see them"
+            return f"the bridge {some(bridges)} gives packets to kube-proxy before the rules see them"
         if self._kube_proxy.works is False and not self._kube_proxy.status.has_worked:
             return f"{_no_kube_proxy()}, and an eBPF data path takes packets before the rules see them"
         return ""
@@ -55,7 +54,7 @@ class Report:
         """Return why the rules miss some connections."""
         keeper = self._keeper
         if keeper.is_ready and (unreached := keeper.paths.find_unreached()):
-            return f"no test frame returns from {_some(unreached)}: another LAN, or a switch drops it"
+            return f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it"
         if keeper.table is not None and keeper.table.read("doubt"):
             return "the kernel's set of connections is full"
         return ""
@@ -64,7 +63,7 @@ class Report:
         if self._kube_proxy.works is False:
             return _no_kube_proxy()
         if refusing := self._keeper.paths.find_refusing():
-            return f"a connection that it passes on to {_some(refusing)} gets no answer"
+            return f"a connection that it passes on to {some(refusing)} gets no answer"
         return self._find_gap() if self._keeper.paths.find_unreached() else ""
 
     def metrics(self) -> Iterator[Family]:
@@ -140,8 +139,3 @@ class Report:
 def _no_kube_proxy() -> str:
     host, port = kube_proxy.HEALTH
     return f"no kube-proxy answers on {host}:{port}"
-
-
-def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMES} more" if len(names) > _NAMES else ""
-    return ", ".join(names[:_NAMES]) + more

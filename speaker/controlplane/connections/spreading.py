@@ -9,7 +9,7 @@ import trio
 
 from crier.ops.wakeup import Wakeup
 from speaker.connections.sets import node_id
-from speaker.connections.shares import Shares, find_portions
+from speaker.connections.shares import Shares, Weights
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.new_places import NewPlaces
 from speaker.controlplane.connections.paths import Paths
@@ -57,13 +57,9 @@ class Spreading:
             self._new.update(self._planner.find_places().keys(), trio.current_time())
             self._places_due.set()
 
-    def find_portions(self) -> dict[str, dict[str, float]]:
-        """Return for each Service the part of its connections that each node gets."""
-        return {key: find_portions(weights) for key, weights in self._planner.find_weights().items()}
-
-    def find_portions_of_vips(self) -> dict[str, dict[str, float]]:
-        """Do the same for each VIP.  If Services share it, one of them counts."""
-        return {port.address: find_portions(share.weights) for port, share in self._planner.shares.items()}
+    def find_weights(self, service: str) -> Weights:
+        """Return the nodes that get the connections of a Service, and their weights."""
+        return self._planner.find_weights(service)
 
     async def run(self) -> None:
         """Ask the kube-proxies of the places that wait.  Never returns."""

@@ -50,7 +50,7 @@ class Speaker:
 
     @property
     def problem(self):
-        return self.report.describe()["keeping"]["problem"]
+        return self.report.describe_keeping().problem
 
     def metric(self, name):
         return dict(next(each for each in self.report.metrics() if each.name == name).samples())

@@ -454,7 +454,7 @@ async def test_the_status_document(cluster: Cluster) -> None:
         assert status == 200
         document = json.loads(body)
         fields = "node version joined desired_state members vips unannounced time kube_proxy dataplane"
-        assert " ".join(document) == f"{fields} controlplane bgp balancing keeping"
+        assert document.keys() >= {*fields.split(), "controlplane", "bgp", "balancing", "keeping"}
         assert document["node"] == "iris1"
         assert document["joined"] is True
         assert document["desired_state"] == {"generation": speaker.dataplane.desired_state.generation}

@@ -1,0 +1,65 @@
+"""The candidates for a VIP, without a list of its own for each VIP."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+from typing import TypeAlias, overload
+
+from crier.election.node_order import rank, sort_candidates
+
+Tiers: TypeAlias = tuple[frozenset[str], ...]
+"""Sets of equally preferred nodes, the most preferred first."""
+
+
+class Candidates(Sequence[str]):
+    """Names of the nodes that may answer for a VIP, best first.  For the fields, see `sort_candidates`.
+
+    `len` and `in` cost the same in each cluster.  The order costs a hash for each node, and is not kept.
+    """
+
+    __slots__ = ("group", "hashed", "not_on", "only_on", "placed_on")  # a dataclass is no list in JSON
+
+    def __init__(
+        self,
+        group: Tiers,
+        hashed: str,
+        placed_on: str,
+        only_on: tuple[str, ...] | None,
+        not_on: tuple[str, ...],
+    ) -> None:
+        self.group, self.hashed, self.placed_on = group, hashed, placed_on
+        self.only_on, self.not_on = only_on, not_on
+
+    @property
+    def tiers(self) -> Tiers:
+        """The candidates.  Most VIPs share these sets."""
+        tiers = self.group
+        if self.only_on is not None:
+            tiers = tuple(tier.intersection(self.only_on) for tier in tiers)
+        if self.not_on:
+            tiers = tuple(tier.difference(self.not_on) for tier in tiers)
+        return tuple(filter(None, tiers))
+
+    @property
+    def has_placed_node_first(self) -> bool:
+        return any(self.placed_on in tier for tier in self.tiers[:1])
+
+    def __len__(self) -> int:
+        return sum(map(len, self.tiers))
+
+    def __contains__(self, node: object) -> bool:
+        is_allowed = node not in self.not_on and (self.only_on is None or node in self.only_on)
+        return is_allowed and any(node in tier for tier in self.group)
+
+    def __iter__(self) -> Iterator[str]:
+        tiers = self.tiers
+        order = rank(self.hashed, chain(*tiers))
+        return iter(sort_candidates(order, tiers, self.placed_on, only_on=None, not_on=())[0])
+
+    @overload
+    def __getitem__(self, index: int) -> str: ...
+    @overload
+    def __getitem__(self, index: slice) -> tuple[str, ...]: ...
+    def __getitem__(self, index: int | slice) -> str | tuple[str, ...]:
+        return self.placed_on if index == 0 and self.has_placed_node_first else tuple(self)[index]
