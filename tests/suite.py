@@ -23,6 +23,7 @@ WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "chrt", "e
 TOGETHER: Final = {
     "tests/routed/": "routed",
     "tests/cli/test_docs.py": "cli",
+    "tests/cli/test_like_kubectl.py": "cli",
     "tests/cli/test_output.py": "cli",
     "tests/cli/test_verbs.py": "cli",
     "tests/cli/test_verify.py": "cli",

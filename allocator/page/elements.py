@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
+from typing import TypeAlias
 
 from crier.inspect.overview import TONES
 from crier.ops.text import escape
+
+Row: TypeAlias = tuple[str, ...]
+"""The HTML of each cell."""
 
 
 def tag(word: str, title: str = "") -> str:
@@ -33,22 +37,19 @@ def folded(name: str, summary: str, body: str, *, is_open: bool = False) -> str:
     return f'<details id="{escape(name)}"{opened}><summary>{summary}</summary>{body}</details>'
 
 
-def table(caption: str, heads: Iterable[str], rows: list[str], nothing: str, kind: str = "") -> str:
-    """Return a table.  A head that begins with # is above numbers.  `kind`: the class for the style."""
+def table(caption: str, heads: Sequence[str], rows: Sequence[Row], nothing: str, kind: str = "") -> str:
+    """Return a table.  A head that begins with # is above numbers.  `kind`: the class for the style.
+
+    Each cell knows its head, because a phone shows each row as a paragraph.
+    """
     if not rows:
         return f'<p class="none">{escape(nothing)}</p>'
-    cells = "".join(
-        f'<th scope="col" class="number">{escape(head[1:])}</th>'
-        if head.startswith("#")
-        else f'<th scope="col">{escape(head)}</th>'
-        for head in heads
-    )
+    names = [(escape(head.lstrip("#")), ' class="number"' * head.startswith("#")) for head in heads]
+    first = "".join(f'<th scope="col"{style}>{name}</th>' for name, style in names)
+    starts = [f'<td data-head="{name}"{style}>' for name, style in names]
+    lines = ("".join(f"{start}{cell}</td>" for start, cell in zip(starts, row, strict=True)) for row in rows)
     style = f' class="{kind}"' if kind else ""
     return (
-        f"<table{style}><caption>{escape(caption)}</caption><thead><tr>{cells}</tr></thead>"
-        f"<tbody>{''.join(rows)}</tbody></table>"
+        f"<table{style}><caption>{escape(caption)}</caption><thead><tr>{first}</tr></thead>"
+        f"<tbody>{''.join(f'<tr>{line}</tr>' for line in lines)}</tbody></table>"
     )
-
-
-def row(*cells: str) -> str:
-    return f"<tr>{''.join(cells)}</tr>"

@@ -14,7 +14,7 @@ from importlib import resources
 from typing import Final
 
 from allocator.page import timeline
-from allocator.page.elements import folded, node, row, section, table, tag
+from allocator.page.elements import Row, folded, node, section, table, tag
 from crier.inspect.health import EXPLANATIONS
 from crier.inspect.overview import ControllerLine, FamilyLine, NodeLine, Overview, PoolLine, count_text
 from crier.inspect.problems import Problem
@@ -66,10 +66,13 @@ def _digest(text: str) -> str:
     return "sha256-" + base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()
 
 
-def page(overview: Overview | None, version: str, failure: str = "") -> str:
+def page(
+    overview: Overview | None, version: str, failure: str = "", connections: Mapping[str, int] | None = None
+) -> str:
     """Return the page.
 
     `overview`: the last known state; None if there is none.  `failure`: why there is no newer one.
+    `connections`: the number of open connections that each node serves, where it is known.
     """
     notice = f'<p class="notice" role="alert">{escape(failure)}</p>' if failure else ""
     parts = {"problems": "", "vips": "", "rest": "", "find": " hidden"}
@@ -78,9 +81,10 @@ def page(overview: Overview | None, version: str, failure: str = "") -> str:
         colours = {line.name: place % PALETTE for place, line in enumerate(overview.nodes)}
         parts = {
             "head": _head(overview),
-            "problems": _problems(overview.problems),
+            "problems": _problems("Problems", [each for each in overview.problems if each.severity != "info"])
+            + _problems("Hints", [each for each in overview.problems if each.severity == "info"]),
             "vips": _vips(overview.vips, colours),
-            "rest": "\n".join(_rest(overview, colours)),
+            "rest": "\n".join(_rest(overview, colours, connections or {})),
             "find": "" if len(overview.vips) > FEW_VIPS else " hidden",
         }
     return _FRAME.format(
@@ -88,10 +92,10 @@ def page(overview: Overview | None, version: str, failure: str = "") -> str:
     )
 
 
-def _rest(overview: Overview, colours: Mapping[str, int]) -> Iterable[str]:
+def _rest(overview: Overview, colours: Mapping[str, int], connections: Mapping[str, int]) -> Iterable[str]:
     yield section("Who served", "in the last hour", _timeline(overview, colours))
     yield '<div class="two">'
-    yield section("Nodes", f"{len(overview.nodes)}", _nodes(overview.nodes, colours))
+    yield section("Nodes", f"{len(overview.nodes)}", _nodes(overview.nodes, colours, connections))
     yield section("Pools", f"{len(overview.pools)}", _pools(overview.pools))
     yield "</div>"
     yield section("Controllers", "", _controllers(overview.controllers))
@@ -114,7 +118,7 @@ def _head(overview: Overview) -> str:
     )
 
 
-def _problems(problems: Sequence[Problem]) -> str:
+def _problems(title: str, problems: Sequence[Problem]) -> str:
     """Return one entry for each cause, with its remedy."""
     if not problems:
         return ""
@@ -131,11 +135,11 @@ def _problems(problems: Sequence[Problem]) -> str:
             names = "".join(f"<span>{escape(name)}</span> " for name in problem.addresses[:MAX_NAMED])
             names += f"and {more} more" if more > 0 else ""
             summary = f"{len(problem.addresses)} addresses"
-            parts.append(folded(f"affected-{place}", summary, f'<p class="addresses">{names}</p>'))
+            parts.append(folded(f"{title.lower()}-{place}", summary, f'<p class="addresses">{names}</p>'))
         entries.append(f"<li>{tag(problem.severity)}<div>{''.join(parts)}</div></li>")
     hidden = len(problems) - MAX_PROBLEMS
     count = f"the first {MAX_PROBLEMS} of {len(problems)}" if hidden > 0 else f"{len(problems)}"
-    return section("Problems", count, f"<ul>{''.join(entries)}</ul>")
+    return section(title, count, f"<ul>{''.join(entries)}</ul>")
 
 
 # ------------------------------------------------------------------------------------------------- VIPs
@@ -166,13 +170,13 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
         note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
         rows.append(
-            row(
-                f'<td class="address">{escape(vip.address)}</td>',
-                f"<td>{tag(vip.health, EXPLANATIONS[vip.health])}{note}</td>",
-                f'<td class="owner">{node(vip.owner, colours)}{_shares(vip)}</td>',
-                f"<td>{escape(', '.join(vip.services))}</td>",
-                f"<td>{escape(', '.join(vip.protocols) or '–')}{bgp}</td>",
-                f"<td>{escape(vip.pool or '–')}</td>",
+            (
+                f"<code>{escape(vip.address)}</code>",
+                f"{tag(vip.health, EXPLANATIONS[vip.health])}{note}",
+                f"{node(vip.owner, colours)}{_shares(vip)}",
+                escape(", ".join(vip.services)),
+                f"{escape(', '.join(vip.protocols) or '–')}{bgp}",
+                escape(vip.pool or "–"),
             )
         )
     # The most important columns come first.  A phone shows these four in two lines.
@@ -184,35 +188,37 @@ def _shares(vip: VipLine) -> str:
     """Return the part of the connections that each node serves, if the owner passes some on."""
     if len(vip.shares) < 2:
         return ""
-    shares = f"{len(vip.shares)} nodes"
+    shares = [f"{len(vip.shares)} nodes"]
     if len(vip.shares) <= FEW_SHARES:
-        shares = ", ".join(f"{name} {share:.0%}" for name, share in sorted(vip.shares.items()))
-    return f" <small>serving: {escape(shares)}</small>"
+        shares = [f"<span>{escape(name)} {share:.0%}</span>" for name, share in sorted(vip.shares.items())]
+    return f' <small class="parts">serving: {", ".join(shares)}</small>'
 
 
 # -------------------------------------------------------------------------- nodes, pools, controllers
 
 
-def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int]) -> str:
-    heads = ("Node", "Gossip", "#Reached by", "#VIPs")
+def _nodes(nodes: Sequence[NodeLine], colours: Mapping[str, int], connections: Mapping[str, int]) -> str:
+    def show(caption: str, lines: Iterable[NodeLine], nothing: str = "") -> str:
+        rows = [_node_row(line, colours, connections.get(line.name)) for line in lines]
+        return table(caption, ("Node", "Gossip", "#Reached by", "#VIPs", "#Connections"), rows, nothing)
+
     if len(nodes) <= MAX_NODES:
-        return table("Nodes", heads, [_node_row(line, colours) for line in nodes], "No node is known.")
+        return show("Nodes", nodes, "No node is known.")
     well = [line for line in nodes if not line.is_unusual]
-    others = [_node_row(line, colours) for line in nodes if line.is_unusual]
-    first = table("Nodes with a note", heads, others, "") if others else ""
-    rest = table("Nodes that work", heads, [_node_row(line, colours) for line in well], "")
-    return first + folded("nodes-well", f"{len(well)} nodes work", rest)
+    others = [line for line in nodes if line.is_unusual]
+    first = show("Nodes with a note", others) if others else ""
+    return first + folded("nodes-well", f"{len(well)} nodes work", show("Nodes that work", well))
 
 
-def _node_row(line: NodeLine, colours: Mapping[str, int]) -> str:
-    reached = f"{line.reachable_for} of {line.asked}" if line.asked else "–"
+def _node_row(line: NodeLine, colours: Mapping[str, int], connections: int | None) -> Row:
     note = f"<br><small>{escape(line.note)}</small>" if line.note else ""
     state = "away" if line.away else line.state
-    return row(
-        f"<td>{node(line.name, colours)}{note}</td>",
-        f"<td>{tag(state) if state else '–'}</td>",
-        f'<td class="number">{reached}</td>',
-        f'<td class="number">{line.vips}</td>',
+    return (
+        f"{node(line.name, colours)}{note}",
+        tag(state) if state else "–",
+        f"{line.reachable_for} of {line.asked}" if line.asked else "–",
+        str(line.vips),
+        "–" if connections is None else f"{connections:,}",
     )
 
 
@@ -224,29 +230,25 @@ def _pools(pools: Iterable[PoolLine]) -> str:
     return table("Address pools", ("Pool", "Used", "#Given", "#Free"), rows, "There is no IPAddressPool.")
 
 
-def _pool_row(name: str, family: FamilyLine) -> str:
+def _pool_row(name: str, family: FamilyLine) -> Row:
     total = count_text(family.assigned + family.available)
     label = f"{family.assigned} of {total} {family.name} addresses of {name} in use"
-    ranges = "".join(f'<small class="range">{escape(entry)}</small>' for entry in family.addresses)
+    ranges = "".join(f'<small class="parts">{escape(entry)}</small>' for entry in family.addresses)
     meter = (
         f'<meter min="0" max="100" low="80" high="95" optimum="0" value="{family.used_percent}" '
         f'aria-label="{escape(label)}" title="{escape(label)}">{family.used_percent:g} %</meter>'
     )
-    return row(
-        f"<td>{escape(name)} <small>{family.name}</small>{ranges}</td>",
-        f"<td>{meter}</td>",
-        f'<td class="number">{family.assigned}</td>',
-        f'<td class="number">{count_text(family.available)}</td>',
-    )
+    pool = f"{escape(name)} <small>{family.name}</small>{ranges}"
+    return pool, meter, str(family.assigned), count_text(family.available)
 
 
 def _controllers(controllers: Iterable[ControllerLine]) -> str:
     rows = [
-        row(
-            f"<td>{escape(controller.pod)}</td>",
-            f"<td>{escape(controller.node or '–')}</td>",
-            f"<td>{_LEADER if controller.leading else 'standby'}</td>",
-            f"<td>{escape(controller.error)}</td>",
+        (
+            escape(controller.pod),
+            escape(controller.node or "–"),
+            _LEADER if controller.leading else "standby",
+            escape(controller.error),
         )
         for controller in controllers
     ]
@@ -258,12 +260,12 @@ def _timeline(overview: Overview, colours: Mapping[str, int]) -> str:
     if not picture:
         return '<p class="none">There is no Event about a move or an outage.</p>'
     rows = [
-        row(
-            f'<td class="address">{escape(move.at.replace("T", " ").replace("Z", ""))}</td>',
-            f"<td>{escape(move.service)}</td>",
-            f"<td>{node(move.before, colours)}</td>",
-            f"<td>{node(move.node, colours)}</td>",
-            f"<td>{escape(move.why or move.protocol)}</td>",
+        (
+            f"<code>{escape(move.at.replace('T', ' ').replace('Z', ''))}</code>",
+            escape(move.service),
+            node(move.before, colours),
+            node(move.node, colours),
+            escape(move.why or move.protocol),
         )
         for move in overview.moves[:MAX_SHOWN_MOVES]
     ]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeVar
@@ -11,10 +13,11 @@ import msgspec
 import trio
 
 from allocator.page import html
-from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
+from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
 from crier.inspect.overview import Overview, overview
-from crier.inspect.pod_client import PodClient, Via
+from crier.inspect.pod_client import PodClient, Unreachable, Via
 from crier.inspect.short_documents import MAX_LISTED
+from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
@@ -28,6 +31,11 @@ SPEAKER_TIMEOUT: Final = 3.0
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
 """Longest wait in seconds for the state of the cluster.  After `REQUEST_TIMEOUT`, the server would answer
 without a page."""
+COUNT_INTERVAL: Final = 15.0
+"""Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
+COUNT_TIMEOUT: Final = 1.0
+MAX_COUNTED: Final = 64
+"""Largest number of nodes whose connections are counted."""
 OPTIONS: Final = ReadOptions(
     kinds=frozenset(
         {
@@ -61,6 +69,8 @@ class StatusPage:
         """The responses that were made from `_overview`, by the function that made each of them."""
         self._overview: Overview | None = None
         self._valid_until = 0.0
+        self._connections: dict[str, int] = {}
+        self._count_at = -math.inf
 
     def routes(self) -> dict[str, Handler]:
         return {"/": self.show, "/page.json": self.document}
@@ -96,7 +106,7 @@ class StatusPage:
         return self._render(status, 200, "")
 
     def _render(self, status: Overview | None, code: int, failure: str) -> Response:
-        text = html.page(status, self._version, failure)
+        text = html.page(status, self._version, failure, self._connections)
         return Response(code, text.encode(), "text/html; charset=utf-8", html.headers())
 
     async def _read(self, form: Callable[[Overview], Response]) -> Response:
@@ -109,12 +119,36 @@ class StatusPage:
             started_at = trio.current_time()
             if self._overview is None or started_at >= self._valid_until:
                 cluster = await self._read_cluster()
+                await self._count_connections(cluster)
                 self._overview, self._responses = await _in_thread(partial(overview, cluster)), {}
                 now = trio.current_time()
                 self._valid_until = now + max(MAX_AGE, now - started_at)
             if form not in self._responses:
                 self._responses[form] = await _in_thread(partial(form, self._overview))
             return self._responses[form]
+
+    async def _count_connections(self, cluster: ClusterState) -> None:
+        """Let the speakers that keep connections count them, if it is time.  A slow count is a rare one."""
+        began = trio.current_time()
+        if began < self._count_at:
+            return
+        counts: dict[str, int] = {}
+
+        async def ask(speaker: Speaker) -> None:
+            with suppress(Unreachable):
+                path = "/status?connections=now"
+                found = (await self._pods.ask(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
+                if found.connections is not None:
+                    counts[speaker.node] = sum(found.connections.values())
+
+        keeping = [each for each in cluster.speakers if each.document and each.document.keeping.enabled]
+        try:
+            async with trio.open_nursery() as nursery:
+                for speaker in keeping[:MAX_COUNTED]:
+                    nursery.start_soon(ask, speaker)
+        finally:
+            self._connections = counts
+            self._count_at = began + max(COUNT_INTERVAL, 100 * (trio.current_time() - began))
 
     async def _read_cluster(self) -> ClusterState:
         reader = ClusterReader(self._api, self._namespace, self._pods)

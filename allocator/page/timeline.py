@@ -46,7 +46,7 @@ class Size:
 
 
 WIDE: Final = Size("wide", 1100, 190, 0, 27, 8)
-NARROW: Final = Size("narrow", 360, 0, 17, 50, 4)
+NARROW: Final = Size("narrow", 360, 0, 17, 44, 4)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import struct
 import subprocess
 import sys
@@ -19,16 +20,12 @@ import trio
 
 from crier.cli.main import main
 from tests.e2e.test_wire import Lab, lost_nothing, open_lab, until_moved
+from tests.page.test_browser import BROWSER
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.system
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
-BROWSER: Final = (
-    "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run",
-    "--disable-background-networking", "--disable-component-update", "--disable-sync", "--hide-scrollbars",
-    "--window-size=1280,1100", "--enable-logging=stderr",
-)  # fmt: skip
 PAGE: Final = "http://127.0.0.1:17472/"
 
 
@@ -156,6 +153,7 @@ async def _check_page(lab: Lab, victim: str) -> None:
             assert victim in text
     for address in await lab.prober.state():
         assert address in text
+    assert re.search(r'data-head="Connections"[^>]*>\d', text), "the nodes that run have counted them"
     assert 'role="alert"' not in text, "it could renew itself"
     complaints = [line for line in dump.stderr.decode().splitlines() if "CONSOLE" in line]
     assert complaints == [], "neither the policy nor the script has anything to say"

@@ -83,6 +83,19 @@ def test_the_page_shows_the_cluster() -> None:
     assert not found.inside, "every element is closed"
 
 
+def test_a_hint_is_not_a_problem() -> None:
+    hint, warning = Problem("info", "VIPs", "are uneven"), Problem("warning", "iris1", "is slow")
+    page = html.page(replace(busy(), problems=(hint,)), "1")
+    assert re.findall(r"no problems|(?:Problems|Hints) <small>\d", page) == ["no problems", "Hints <small>1"]
+    page = html.page(replace(busy(), problems=(warning, hint)), "1")
+    assert re.findall(r"(Problems|Hints) <small>(\d)", page) == [("Problems", "1"), ("Hints", "1")]
+
+
+def test_the_page_shows_the_connections_of_each_node() -> None:
+    page = html.page(busy(), "1", connections={"iris1": 1234, "iris3": 0})
+    assert re.findall(r'data-head="Connections"[^>]*>([^<]*)', page) == ["1,234", "–", "0"]
+
+
 def test_the_page_is_accessible() -> None:
     found = Reader(html.page(busy(), "0.1.0"))
     assert next(found.all("html"))["lang"] == "en"
