@@ -17,9 +17,11 @@ from allocator.metrics import registry
 from crier.ops.metrics import Registry
 from lab.kube.install import MANIFESTS
 from speaker.controlplane.bgp import metrics
+from speaker.controlplane.connections.report import Report
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.metrics import Metrics
 from speaker.ipc.messages import DataPlaneEvent, Hello
+from tests.speaker.controlplane.lab import settings
 
 BOTH = {
     "metallb_k8s_client_updates_total": ("counter", ()),
@@ -88,11 +90,14 @@ In MetalLB, a sidecar serves the metrics of FRR.  In Crier, the speaker serves t
 """
 
 
-def speaker(native: bool = True) -> Metrics:
+def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
+    """`keeping`: add the metrics of the kernel's rules, whose values cannot be read here."""
     dataplane = DataPlaneState(
         Hello(protocol=1, node="n", generation=0, membership=True, controlplane_starts=1)
     )
-    return Metrics("n", dataplane, more=metrics.families(list, native=native))
+    unused: Any = None
+    rules = Report(settings(), dataplane, unused, unused).metrics() if keeping else ()
+    return Metrics("n", dataplane, more=[*metrics.families(list, native=native), *rules])
 
 
 def controller() -> Registry:
@@ -149,7 +154,7 @@ def expressions() -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize(("name", "expression"), [*expressions()])
 def test_the_dashboard_reads_existing_metrics(name: str, expression: str) -> None:
-    printed = {**table(controller()), **table(speaker().registry)}
+    printed = {**table(controller()), **table(speaker(keeping=True).registry)}
     read = set(re.findall(r"\b(?:metallb|crier)_[a-z0-9_]+", expression))
     assert read <= printed.keys(), f"{name} reads a metric that does not exist"
     assert read
@@ -192,6 +197,30 @@ TIMES: dict[str, dict[str, Any]] = {
     "CrierAddressConflict, once": {
         "series": {'crier_vip_conflicts_total{ip="192.0.2.1",mac="m",pod="a"}': "_x9 1x10"},
         "labels": {"ip": "192.0.2.1", "mac": "m", "severity": "critical"},
+    },
+    "CrierSpeakerDown": {
+        "series": {
+            'up{container="speaker",namespace="lb",pod="a"}': "0x20",
+            'up{container="speaker",namespace="lb",pod="b"}': "1x20",
+            'up{container="speaker",namespace="music",pod="c"}': "0x20",
+            'crier_controller_leading{namespace="lb"}': "1x20",
+        },
+        "labels": {"container": "speaker", "namespace": "lb", "pod": "a", "severity": "warning"},
+    },
+    "CrierConnectionsNotKept": {
+        "series": {
+            **{f'crier_keep_working{{pod="{pod}"}}': f"{works}x20" for pod, works in ("a0", "b1", "c0")},
+            **{f'crier_keep_enabled{{pod="{pod}"}}': f"{is_on}x20" for pod, is_on in ("a1", "b1", "c0")},
+        },
+        "labels": {"pod": "a", "severity": "warning"},
+    },
+    "CrierConnectionLimit": {
+        "series": {'crier_keep_set_full_total{pod="a",set="mine"}': "0+5x20"},
+        "labels": {"pod": "a", "severity": "warning"},
+    },
+    "CrierConnectionLimit, searches": {
+        "series": {'crier_keep_searches_refused_total{pod="a"}': "0+5x20"},
+        "labels": {"pod": "a", "severity": "warning"},
     },
     "CrierNoController": {"series": {}, "labels": {"severity": "critical"}},
     "CrierVipAnomaly": {

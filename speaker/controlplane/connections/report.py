@@ -71,6 +71,11 @@ class Report:
             return self._read_counters().get(name, 0)
 
         yield reading(
+            "crier_keep_enabled",
+            "1 unless --keep-connections is off.",
+            lambda: self._settings.keep_connections,
+        )
+        yield reading(
             "crier_keep_working",
             "1 if this node's kernel has the rules that keep connections.",
             lambda: self._keeper.table is not None and self._keeper.table.works(),

@@ -74,6 +74,31 @@ spec:
             severity: critical
           annotations:
             summary: 'ARP or ND queries for the VIP {{ $labels.ip }} show an error: {{ $labels.what }}'
+        - alert: CrierSpeakerDown
+          # The second metric only finds Crier's namespace.  After five minutes, the node loses its VIPs.
+          expr: up{container="speaker"} == 0 and on (namespace) crier_controller_leading
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: 'The speaker {{ $labels.pod }} does not answer'
+            description: 'crier status says whether its node still works.'
+        - alert: CrierConnectionsNotKept
+          expr: crier_keep_working < crier_keep_enabled
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: 'The node of {{ $labels.pod }} lacks the rules that keep connections when an address moves'
+            description: 'crier doctor says why.'
+        - alert: CrierConnectionLimit
+          expr: >-
+            sum by (pod) (increase(crier_keep_set_full_total[10m])) > 0
+            or sum by (pod) (increase(crier_keep_searches_refused_total[10m])) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: 'The rules of {{ $labels.pod }} have reached a limit, so a move can reset connections'
         - alert: CrierMembersMissing
           expr: crier_speaker_members_reachable < on () group_left () count(crier_speaker_members_reachable)
           for: 2m
