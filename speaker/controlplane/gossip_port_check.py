@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import os
 import random
+from collections.abc import Container
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -23,8 +25,20 @@ PINGS: Final = 3
 """Number of pings over UDP, because packets may be lost.  The client of `/host` waits for all of them."""
 PING_TIMEOUT: Final = 0.8
 """Seconds to wait for the answer to each of them."""
+SERIES: Final = 20
+"""Number of further pings that measure the loss."""
+SERIES_TIMEOUT: Final = 0.03
+"""Seconds after which the next of them is sent.  A later answer still counts."""
 MAX_SECRET: Final = 65536
 MAX_DATAGRAM: Final = 65536
+
+
+class UdpResult(NamedTuple):
+    problem: str = ""
+    """Why no ping was answered; "" if one was."""
+    pings: int = 0
+    """Number of pings up to the last one that was answered.  A member that is only slow loses none."""
+    lost: int = 0
 
 
 async def check_tcp(member: MemberStatus) -> str:
@@ -57,8 +71,8 @@ async def has_other_key(member: MemberStatus, settings: Settings) -> bool:
     return isinstance(answer, Error) and "crypt" in answer.error
 
 
-async def check_udp(member: MemberStatus, settings: Settings) -> str:
-    """Return "" if the member answers a ping, or the reason why not."""
+async def check_udp(member: MemberStatus, settings: Settings) -> UdpResult:
+    """Ping the member over UDP, and if it answers, count how many of some more pings get lost."""
     # imported here, because the control plane needs no gossip code for anything else
     from memberlist.errors import MemberlistError
     from memberlist.wire import codec
@@ -70,32 +84,44 @@ async def check_udp(member: MemberStatus, settings: Settings) -> str:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)
     except (OSError, ValueError, MemberlistError) as problem:
-        return str(problem)
-    number = random.getrandbits(31)
-    ping = codec.encode(Ping(number, member.name))
+        return UdpResult(str(problem))
+    target, first = (member.address, member.port), random.getrandbits(30)
+    answered: set[int] = set()
 
-    async def receive_ack(sock: trio.socket.SocketType) -> None:
-        while True:
-            answer, _ = await sock.recvfrom(MAX_DATAGRAM)
-            try:
-                messages = wire.open(answer)
-            except MemberlistError:
-                continue  # encrypted with another key, or not memberlist
-            if any(isinstance(message, Ack) and message.seq_no == number for message in messages):
-                return
+    async def ping(sock: trio.socket.SocketType, number: int, form: int) -> None:
+        message = codec.encode(Ping(first + number, member.name))
+        await sock.sendto(wire.seal([message], crc=False, nonce=os.urandom(NONCE_SIZE), form=form), target)
+
+    async def receive(sock: trio.socket.SocketType, numbers: Container[int], timeout: float) -> int | None:
+        """Note all answers until one has one of these numbers, and return it."""
+        with trio.move_on_after(timeout):
+            while True:
+                datagram, _ = await sock.recvfrom(MAX_DATAGRAM)
+                with suppress(MemberlistError):  # encrypted with another key, or not memberlist
+                    for number in (m.seq_no - first for m in wire.open(datagram) if isinstance(m, Ack)):
+                        answered.add(number)
+                        if number in numbers:
+                            return number
+        return None
 
     with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
-        for _ in range(PINGS):
-            try:
-                for form in wire.choose_forms((member.address, member.port), trio.current_time()):
-                    datagram = wire.seal([ping], crc=False, nonce=os.urandom(NONCE_SIZE), form=form)
-                    await sock.sendto(datagram, (member.address, member.port))
-                with trio.move_on_after(PING_TIMEOUT):
-                    await receive_ack(sock)
-                    return ""
-            except OSError as problem:
-                return explain(problem)
-    return f"no answer within {PINGS * PING_TIMEOUT:.1f} s"
+        try:
+            for _ in range(PINGS):  # the number of the answer says which form of the key the member has
+                forms = {SERIES + form: form for form in wire.choose_forms(target, trio.current_time())}
+                for number, form in forms.items():
+                    await ping(sock, number, form)
+                if known := await receive(sock, range(SERIES, 2 * SERIES), PING_TIMEOUT):
+                    break
+            else:
+                return UdpResult(f"no answer within {PINGS * PING_TIMEOUT:.1f} s")
+            for number in range(SERIES):
+                await ping(sock, number, known - SERIES)
+                await receive(sock, (number,), SERIES_TIMEOUT)
+        except OSError as problem:
+            return UdpResult(explain(problem))
+    series = answered.intersection(range(SERIES))
+    pings = max(series, default=-1) + 1
+    return UdpResult("", pings, pings - len(series))
 
 
 def _read_secret(file: Path) -> bytes:

@@ -29,16 +29,28 @@ from speaker.ipc.messages import MemberStatus
 from speaker.settings import Settings
 
 SYSCTLS: Final = ("rp_filter", "arp_ignore", "arp_announce", "forwarding")
+KERNEL: Final = (
+    *(f"net.{family}.neigh.default.gc_thresh{number}" for family in ("ipv4", "ipv6") for number in (1, 2, 3)),
+    "net.core.rmem_max",
+    "net.ipv6.conf.all.forwarding",
+)
+"""Settings for the whole node.  Only the host's network namespace has the first ones."""
 PATIENCE: Final = 4.0
 """Longest time in seconds for all checks.  The server ends a request after 5 s."""
 MAX_INTERFACES: Final = 512
-MAX_CHECKED: Final = 512
+ALL_UP_TO: Final = 16
+"""If there are more other speakers, only some are checked."""
+NEIGHBOURS: Final = 3
+"""Number of speakers before and after this one, in the order of names, that are checked then."""
+MAX_DOUBTED: Final = 4
+"""Largest number of further speakers, which live but are not reachable."""
 _SIOCGIFFLAGS: Final = 0x8913
 _SIOCGIFMTU: Final = 0x8921
 _SIOCGIFHWADDR: Final = 0x8927
 _IFF_UP: Final = 0x1
 _IFF_RUNNING: Final = 0x40
-_CONF: Final = Path("/proc/sys/net/ipv4/conf")
+_SYS: Final = Path("/proc/sys")
+_CONF: Final = _SYS / "net/ipv4/conf"
 
 
 async def document(
@@ -52,6 +64,7 @@ async def document(
         "node": settings.node_name,
         "interfaces": interfaces(),
         "sysctls": sysctls(),
+        "kernel": read_numbers({name: _SYS / name.replace(".", "/") for name in KERNEL}),
         "exclude_l2": [],
         "exclude_l2_problem": "",
         "routes": read_routes(),
@@ -85,14 +98,21 @@ async def document(
 def _others(
     settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str]
 ) -> list[MemberStatus]:
-    """Return the other speakers with their addresses, at most `MAX_CHECKED`."""
+    """Return the other speakers to check, with their addresses.
+
+    In a large cluster, not all pairs can be checked.  These neighbours check this node, too.
+    """
     others = {member.name: member for member in members if member.port}
     for name, address in speakers.items() if settings.membership else ():
         if name not in others:
             port = settings.ml_bind_port
             others[name] = MemberStatus(name, address, port, "dead", reachable=False)
     others.pop(settings.node_name, None)
-    return [others[name] for name in sorted(others)][:MAX_CHECKED]
+    ring = sorted(others.values(), key=lambda each: (each.name < settings.node_name, each.name))
+    if len(ring) <= ALL_UP_TO:
+        return ring
+    doubted = [each for each in ring[NEIGHBOURS:-NEIGHBOURS] if each.state == "alive" and not each.reachable]
+    return [*ring[:NEIGHBOURS], *doubted[:MAX_DOUBTED], *ring[-NEIGHBOURS:]]
 
 
 async def _check_speaker(member: MemberStatus, settings: Settings, entry: dict[str, Any]) -> None:
@@ -117,7 +137,7 @@ async def _check_speaker(member: MemberStatus, settings: Settings, entry: dict[s
         )
 
     async def over_udp() -> None:
-        entry["udp"] = await check_udp(member, settings)
+        entry["udp"], entry["pings"], entry["lost_pings"] = await check_udp(member, settings)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(over_tcp)
@@ -149,12 +169,17 @@ def sysctls(root: Path = _CONF) -> dict[str, dict[str, int]]:
     found: dict[str, dict[str, int]] = {}
     with suppress(OSError):
         for path in sorted(root.iterdir())[:MAX_INTERFACES]:
-            values = {}
-            for name in SYSCTLS:
-                with suppress(ValueError):
-                    values[name] = int(_text(path / name))
-            found[path.name] = values
+            found[path.name] = read_numbers({name: path / name for name in SYSCTLS})
     return found
+
+
+def read_numbers(files: Mapping[str, Path]) -> dict[str, int]:
+    """Return the number in each file that has one."""
+    values = {}
+    for name, file in files.items():
+        with suppress(ValueError):
+            values[name] = int(_text(file))
+    return values
 
 
 def is_realtime(pid: int) -> bool:

@@ -19,6 +19,8 @@ from crier.kube.model.addresses import Address, Network
 MAX_ROUTES: Final = 1000
 """Largest number of routes that are reported.  A node with more routes reports none, because an incomplete
 table would lead to wrong conclusions."""
+MAX_GATEWAYS: Final = 64
+"""If more routes have a gateway, a default route stands for them.  A CNI can have one for each node."""
 _PROC_NET: Final = Path("/proc/self/net")
 _RTF_UP: Final = 0x1
 _RTF_GATEWAY: Final = 0x2
@@ -30,6 +32,13 @@ def read_routes(proc_net: Path = _PROC_NET) -> tuple[KernelRoute, ...]:
     """Return all unicast routes except those to the node's own addresses; () if there are too many."""
     macs = {fields[0]: fields[3] for fields in read_table(proc_net / "arp") if len(fields) > 3}
     routes = [*_ipv4(read_table(proc_net / "route"), macs), *_ipv6(read_table(proc_net / "ipv6_route"))]
+    if sum(bool(route.gateway) for route in routes) > MAX_GATEWAYS:
+        defaults = {":" in route.network for route in routes if route.network.endswith("/0")}
+        routes = [
+            route
+            for route in routes
+            if not route.gateway or route.network.endswith("/0") or (":" in route.network) not in defaults
+        ]
     return tuple(routes) if len(routes) <= MAX_ROUTES else ()
 
 

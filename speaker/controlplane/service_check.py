@@ -57,12 +57,12 @@ async def ask_lan(
     """Let the data plane ask the LAN who answers for these VIPs, and wait for the results."""
     if not addresses:
         return
-    began = unix_time()
+    began, wanted = unix_time(), frozenset(addresses)
     send(AskLan(tuple(addresses)))
     with trio.move_on_after(LAN_TIMEOUT):
         while True:
             await trio.sleep(POLL_INTERVAL)
-            asked = [status for status in dataplane.vip_statuses if status.address in addresses]
+            asked = [status for status in dataplane.vip_statuses if status.address in wanted]
             if all(status.answered_at >= began for status in asked):
                 return
 

@@ -24,7 +24,6 @@ from typing import Any, Final
 
 import trio
 
-from crier.cli._address_query import decode_owner
 from lab import netns, run_directory
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
@@ -32,6 +31,7 @@ from lab.kubelet import SYSTEM
 from lab.services import LabService, ServicePort
 from speaker.dataplane.l2 import arp, ndp
 from speaker.dataplane.l2.carrier import SETTLE_TIME
+from speaker.lan_client import decode_owner
 
 NODES: Final = 3
 ETH_P_ALL: Final = 3

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import itertools
 import os
+from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,7 +14,10 @@ import pytest
 import trio
 
 from memberlist import Config, Keyring, metallb_key, open_member
-from speaker.controlplane import host, path_check
+from memberlist.wire import codec
+from memberlist.wire.messages import Ack, Ping
+from memberlist.wire.packet import Wire
+from speaker.controlplane import gossip_port_check, host, path_check
 from speaker.controlplane.gossip_port_check import check_tcp, check_udp, has_other_key
 from speaker.ipc.messages import MemberStatus
 from tests.places import free_port
@@ -49,7 +54,7 @@ async def test_an_open_port_and_a_closed_port() -> None:
     assert "refused" in await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", True))
     # no process has the port, so the kernel refuses at once
     absent = MemberStatus("x", "not an address", free_port(), "alive", True)
-    assert await check_udp(absent, settings()) != ""
+    assert (await check_udp(absent, settings())).problem
 
 
 async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,8 +73,45 @@ async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: P
         async with open_member(config) as member:
             status = MemberStatus("x", *member.address, "alive", True)
             ours = settings("iris1", f"--ml-secret-key-path={tmp_path}")
-            assert await check_udp(status, ours) == ""
+            result = await check_udp(status, ours)
+            assert (result.problem, result.lost) == ("", 0)
             assert not await has_other_key(status, ours)
+
+
+@pytest.mark.parametrize(
+    ("ignored", "expected"), [((), (20, 0)), ((0, 7, 8), (20, 3)), (range(12, 20), (12, 0))]
+)
+async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
+    ignored: Container[int], expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gossip_port_check, "SERIES_TIMEOUT", 0.1)
+
+    async def answer(sock: trio.socket.SocketType) -> None:
+        for number in itertools.count(-1):  # the first one only shows that the port answers
+            datagram, sender = await sock.recvfrom(2048)
+            (ping,) = Wire(None).open(datagram)
+            assert isinstance(ping, Ping)
+            if number not in ignored:
+                await sock.sendto(codec.encode(Ack(ping.seq_no)), sender)
+
+    with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as sock:
+        await sock.bind(("127.0.0.1", 0))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(answer, sock)
+            member = MemberStatus("x", *sock.getsockname(), "alive", True)
+            assert await check_udp(member, settings()) == ("", *expected)
+            nursery.cancel_scope.cancel()
+
+
+def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> None:
+    members = [MemberStatus(f"n{number:03}", "127.0.0.1", 1, "alive", True) for number in range(100)]
+    checked = {
+        each.name: [m.name for m in host._others(settings(each.name), members, {})] for each in members
+    }
+    assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
+    assert all(name in checked[other] for name, others in checked.items() for other in others)
+    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", False)
+    assert "n050" in [each.name for each in host._others(settings("n001"), members, {})]
 
 
 async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:

@@ -37,6 +37,15 @@ def test_routes_of_both_families(tmp_path: Path) -> None:
     )
 
 
+def test_a_default_route_stands_for_the_routes_of_a_cni(tmp_path: Path) -> None:
+    _, default, attached, *_ = IPV4.splitlines()
+    pods = [f"eth0 00{number:02X}F40A 010200C0 0003 0 0 0 00FFFFFF 0 0 0" for number in range(200)]
+    (tmp_path / "route").write_text("\n".join([default, attached, *pods]))
+    assert [route.network for route in read_routes(tmp_path)] == ["0.0.0.0/0", "192.0.2.0/24"]
+    (tmp_path / "route").write_text("\n".join([attached, *pods]))
+    assert len(read_routes(tmp_path)) == 201
+
+
 def test_half_a_table_is_none(tmp_path: Path) -> None:
     line = IPV4.splitlines()[2]
     (tmp_path / "route").write_text(f"{line}\n" * (MAX_ROUTES + 1))
