@@ -136,7 +136,7 @@ class StatusPage:
 
         async def ask(speaker: Speaker) -> None:
             with suppress(Unreachable):
-                path = "/status?connections=now"
+                path = "/status?connections=now#view=own"
                 found = (await self._pods.ask(speaker.pod, path, SpeakerDocument, COUNT_TIMEOUT)).keeping
                 if found.connections is not None:
                     counts[speaker.node] = sum(found.connections.values())

@@ -336,6 +336,9 @@ class PortCheck(msgspec.Struct, frozen=True):
     """True if the kernel knows the hardware address of the other node.  Only set if `tcp` is."""
     lost_size: int = 0
     """Size in octets of packets that get lost on the way although small ones arrive; 0 if all arrive."""
+    pings: int = 0
+    """Number of pings over UDP that measured the loss; 0 if the speaker is older."""
+    lost_pings: int = 0
 
 
 class KernelRoute(msgspec.Struct, frozen=True):
@@ -363,6 +366,8 @@ class HostDocument(msgspec.Struct, frozen=True):
     routes: tuple[KernelRoute, ...] = ()
     """Empty if the speaker is older, or the node has too many routes to report."""
     realtime_refused: bool = False
+    kernel: dict[str, int] = {}
+    """Settings for the whole node, by their names for sysctl."""
     time: float = 0.0
 
     def sysctl(self, interface: str, name: str) -> int:

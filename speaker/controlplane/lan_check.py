@@ -5,7 +5,7 @@ A connection through this node's kernel would never leave it, because kube-proxy
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from ipaddress import ip_address
 from itertools import islice, product
@@ -15,16 +15,39 @@ import msgspec
 import trio
 
 from crier.election.reasons import Obstacle
-from crier.inspect.lan_document import MAX_TARGETS, SYNS, LanConnection
+from crier.inspect.lan_document import MAX_TARGETS, SYNS, LanConnection, LanDocument
+from crier.ops.http import Queried, Response
 from speaker.connections.ruleset import Signal
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kernel_routes import find_route, parse_routes, read_routes
-from speaker.controlplane.l2_plan import PlannedService
+from speaker.controlplane.l2_plan import L2Plan, PlannedService
 from speaker.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_address
 
 QUERIES: Final = 3
 QUERY_TIMEOUT: Final = 0.3
 SYN_TIMEOUT: Final = 1.0
+
+
+class LanCheck:
+    """Answers `/why?service=NAMESPACE/NAME&to=NODE,NODE`, and passes other requests on to `why`."""
+
+    def __init__(
+        self, why: Queried, dataplane: DataPlaneState, plan: Callable[[], L2Plan], *, balance: bool
+    ) -> None:
+        self._why, self._dataplane, self._plan, self._balance = why, dataplane, plan, balance
+        self._one_at_a_time = trio.Lock()
+        self.handler = Queried(why.page, self._answer)
+
+    async def _answer(self, query: Mapping[str, str]) -> Response:
+        if "to" not in query:
+            return await self._why.answer(query)
+        found: list[LanConnection] = []
+        if planned := self._plan().services.get(query.get("service", "")):
+            async with self._one_at_a_time:
+                found = await check_nodes(
+                    self._dataplane, planned, query["to"].split(","), balance=self._balance
+                )
+        return Response.json(msgspec.to_builtins(LanDocument(self._dataplane.hello.node, tuple(found))))
 
 
 def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:

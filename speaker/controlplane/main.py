@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, cast
 
 import trio
 
@@ -24,7 +24,7 @@ from crier.kube.transport import NoCluster
 from crier.ops import logs, metrics_server, process_metrics
 from crier.ops.flags import USAGE_STATUS
 from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
-from crier.ops.http import REQUEST_TIMEOUT, Handler, Response, serve_when_free
+from crier.ops.http import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
 from crier.ops.lifecycle import stop_on_signal
 from crier.ops.metrics import CONTENT_TYPE
 from crier.ops.wakeup import Wakeup
@@ -40,6 +40,7 @@ from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.documents import Documents, Planned
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2_plan import L2Plan, L2Planner
+from speaker.controlplane.lan_check import LanCheck
 from speaker.controlplane.metrics import Metrics
 from speaker.controlplane.missing_speakers import MissingSpeakers
 from speaker.controlplane.node_facts import NodeFacts
@@ -232,6 +233,9 @@ class ControlPlane:
                 nursery.start_soon(self._node_reports.run)
             # last, because it may take a second to create a certificate
             documents = {path: handlers[path] for path in PUBLIC_PATHS}
+            # only here, where requests are authenticated, can one make this speaker send SYNs to other nodes
+            why, balance = cast("Queried", handlers["/why"]), self._settings.balance
+            documents["/why"] = LanCheck(why, self.dataplane, lambda: self.plan, balance=balance).handler
             name = self._settings.node_name
             nursery.start_soon(metrics_server.serve_metrics, documents, self._settings, name, self._api)
 
