@@ -14,7 +14,7 @@ from allocator.ipam import AllocationTable
 from allocator.request import MAX_SHOWN, AddressRequest
 from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
-from crier.ops.remedies import edit, edit_service
+from crier.ops.remedies import Remedy, edit, edit_service
 from crier.ops.text import printable
 
 
@@ -48,16 +48,16 @@ class Refusal:
     faulty_pool: str = ""
     """The pool that must change; "" if the Service must."""
 
-    def find_remedy(self, service: str, namespace: str) -> str:
+    def find_remedy(self, service: str, namespace: str) -> Remedy:
         """Return what ends the refusal, with the command.
 
         `service`: the Service, as `namespace/name`.  `namespace`: that of the pools.
         """
         what = self.hint or self.reason.value
         if self.hint == NO_POOL:
-            return what
+            return Remedy(what)
         pool = self.faulty_pool
-        return f"{what}: {edit('ipaddresspool', namespace, pool) if pool else edit_service(service)}"
+        return Remedy(what, edit("ipaddresspool", namespace, pool) if pool else edit_service(service))
 
     def __str__(self) -> str:
         return self.explain()

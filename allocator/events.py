@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 from crier.kube.model.addresses import Address, quoted
 from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.ops.remedies import Remedy
 from crier.ops.text import printable
 
 NO_POOL: Final = "create an IPAddressPool, or correct the one with a mistake (docs/configuration.md)"
@@ -28,7 +29,7 @@ class ServiceEvent:
     message: str
     why: str = ""
     """Why the Service gets no address; "" for other events."""
-    remedy: str = ""
+    remedy: Remedy = Remedy()
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:
@@ -51,7 +52,7 @@ def cleared(service: str, reason: str) -> ServiceEvent:
     return ServiceEvent(service, "Normal", "ClearAssignment", message)
 
 
-def allocation_failed(service: str, reason: str, remedy: str = NO_POOL) -> ServiceEvent:
+def allocation_failed(service: str, reason: str, remedy: Remedy = Remedy(NO_POOL)) -> ServiceEvent:
     message = f'Failed to allocate IP for "{service}": {reason}'
     return ServiceEvent(service, "Warning", "AllocationFailed", message, reason, remedy)
 
@@ -64,7 +65,7 @@ def write_refused(service: str, reason: str, *, has_address: bool) -> ServiceEve
     why = f"the API server refuses to store it: {printable(reason, 500)}"
     if not has_address:
         remedy = "remove what the API server objects to, for example long annotations or an admission policy"
-        return allocation_failed(service, why, remedy)
+        return allocation_failed(service, why, Remedy(remedy))
     return ServiceEvent(service, "Warning", "ChangeRefused", f"cannot change this Service: {why}")
 
 

@@ -70,7 +70,12 @@ def _refusals(controller: Controller) -> list[dict[str, Any]]:
         if event.why:
             refused.setdefault(event.why, []).append(event)
     return [
-        {"why": why, "remedy": found[0].remedy, "services": [event.service for event in found]}
+        {
+            "why": why,
+            "remedy": str(found[0].remedy),
+            "command": found[0].remedy.command,
+            "services": [event.service for event in found],
+        }
         for why, found in refused.items()
     ]
 

@@ -15,11 +15,10 @@ from typing import Final
 
 from allocator.page import timeline
 from allocator.page.elements import Row, folded, node, section, table, tag
-from crier.inspect.health import EXPLANATIONS
-from crier.inspect.overview import ControllerLine, FamilyLine, NodeLine, Overview, PoolLine, count_text
-from crier.inspect.problems import Problem
-from crier.inspect.vips import VipLine
-from crier.ops.remedies import split_command
+from crier.diagnosis.health import EXPLANATIONS
+from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
+from crier.diagnosis.overview import Overview, Problem
+from crier.diagnosis.vips import VipLine
 from crier.ops.text import escape
 
 MAX_ROWS: Final = 1000
@@ -125,7 +124,7 @@ def _problems(title: str, problems: Sequence[Problem]) -> str:
     entries = []
     for place, problem in enumerate(problems[:MAX_PROBLEMS]):
         parts = [f"<p><strong>{escape(problem.about)}</strong> {escape(problem.text)}</p>"]
-        words, command = split_command(problem.remedy)
+        words, command = problem.fix
         if words:
             parts.append(f'<p class="remedy">{escape(words)}{":" * bool(command)}</p>')
         if command:

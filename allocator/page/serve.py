@@ -13,8 +13,8 @@ import msgspec
 import trio
 
 from allocator.page import html
+from crier.diagnosis.overview import Overview, overview
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions, Speaker
-from crier.inspect.overview import Overview, overview
 from crier.inspect.pod_client import PodClient, Unreachable, Via
 from crier.inspect.short_documents import MAX_LISTED
 from crier.inspect.speaker_documents import SpeakerDocument

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from crier.inspect.overview import Overview
+from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import parse_time
 from crier.ops.text import escape
 

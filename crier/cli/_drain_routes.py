@@ -10,8 +10,8 @@ from typing import TypeVar
 from crier.cli._cluster import ask_all
 from crier.cli._command import Command
 from crier.cli._drain_steps import INVISIBLE, Result, no_answer
-from crier.inspect.address_groups import AddressGroup
-from crier.inspect.bgp_routes import ESTABLISHED
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.bgp_routes import ESTABLISHED
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import RoutesDocument, SpeakerDocument, SpeakerRoute, WhyDocument
 from speaker.controlplane.bgp.routes import NotRouted

@@ -15,7 +15,7 @@ import trio
 from crier.cli import _address_query
 from crier.cli._cluster import ask_all
 from crier.cli._command import CliError, Command, Exit, Parser, parse_seconds
-from crier.inspect.address_groups import AddressGroup
+from crier.diagnosis.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument

@@ -23,7 +23,7 @@ from rich.padding import Padding
 from rich.table import Table as RichTable
 from rich.text import Text
 
-from crier.ops.remedies import split_command
+from crier.ops.remedies import Remedy
 from crier.ops.text import printable
 
 PLAIN_WIDTH: Final = 132
@@ -111,7 +111,7 @@ class Output:
         line = Text.assemble(*(_text(part) for part in parts))
         self._render(Padding(line, (0, 0, 0, indent)) if indent else line, soft_wrap=not indent)
 
-    def finding(self, state: Styled, text: str, remedy: str) -> None:
+    def finding(self, state: Styled, text: str, remedy: Remedy) -> None:
         """Write what is wrong, and below it the remedy."""
         grid = RichTable.grid(padding=(0, 1, 0, 0))
         grid.add_column(width=STATE_WIDTH, no_wrap=True)
@@ -120,9 +120,9 @@ class Output:
         self._render(grid)
         self.remedy(remedy, indent=STATE_WIDTH + 1)
 
-    def remedy(self, remedy: str, *, indent: int = 0) -> None:
+    def remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
         """Write a remedy.  Its command is alone on a line that is never broken, so people can paste it."""
-        words, command = split_command(remedy)
+        words, command = remedy
         if words:
             line = Text.assemble(("-> ", "bold"), _text(words + ":" * bool(command)))
             self._render(Padding(line, (0, 0, 0, indent)))

@@ -12,9 +12,9 @@ import msgspec
 
 from crier.cli._cluster import ask_all
 from crier.cli._command import Command
+from crier.diagnosis.vips import VipLine, vip_lines
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import WhyDocument
-from crier.inspect.vips import VipLine, vip_lines
 from crier.kube.model.service import Service
 
 MAX_ASKED: Final = 12

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from crier.cli._output import Styled, Table
-from crier.inspect.health import since
-from crier.inspect.history import Move
-from crier.inspect.overview import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
-from crier.inspect.vips import VipLine
+from crier.diagnosis.health import since
+from crier.diagnosis.history import Move
+from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
+from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
 
 # colour only repeats the meaning of the word, because some readers cannot see it

@@ -4,28 +4,29 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgspec
 import trio
 
 from crier.cli import _tables as tables
-from crier.cli._checks import Check, State
 from crier.cli._cluster import is_partial, read_what_is_there
 from crier.cli._command import Command, Exit, run_verb, verb_parser
-from crier.cli._examination import examine_cluster
 from crier.cli._output import Table
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding, State
 from crier.inspect.cluster import SOURCES, ClusterState, ReadOptions
 from crier.inspect.pod_client import VIEWER
 from crier.kube import resources
 from crier.kube.errors import ApiError
+from crier.ops.remedies import Remedy
 
 SUMMARY = "check for common mistakes, and say how to correct them"
 EPILOG: Final = """\
 Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
 """
-ORDER: Final[tuple[State, ...]] = ("fail", "warn", "skipped", "ok")
+ORDER: Final = ("fail", "warn", "skipped", "ok")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +58,21 @@ PERMISSIONS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
+class Check:
+    """A `Finding` in the JSON of `crier doctor` and `crier verify`."""
+
+    name: str
+    state: State
+    text: str
+    advice: str = ""
+    command: str = ""
+
+    @classmethod
+    def of(cls, finding: Finding) -> Check:
+        return cls(finding.check, finding.state, str(finding), str(finding.remedy), finding.remedy.command)
+
+
+@dataclass(frozen=True, slots=True)
 class Report:
     """The result of `crier doctor`."""
 
@@ -81,11 +97,13 @@ async def show(command: Command) -> Exit:
 
 def print_checks(command: Command, report: Report) -> None:
     """Print what is wrong with its remedy, then the other checks, and how many there are in each state."""
-    findings: dict[tuple[State, str, str], list[str]] = {}
+    findings: dict[tuple[State, str, Remedy], list[str]] = {}
     table = Table("", "CHECK", "FINDING")
     for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
         if check.state in ("fail", "warn"):
-            findings.setdefault((check.state, check.text, check.advice), []).append(check.name)
+            findings.setdefault(
+                (check.state, check.text, Remedy.read(check.advice, check.command)), []
+            ).append(check.name)
         else:
             table.add_row(tables.mark(check.state), check.name, check.text)
     for (state, text, advice), names in findings.items():
@@ -99,7 +117,8 @@ def print_checks(command: Command, report: Report) -> None:
 
 async def examine(command: Command, cluster: ClusterState) -> Report:
     """Run all checks.  `cluster` must have been read with `host=True`."""
-    checks = (*await check_permissions(command), *await examine_cluster(command, cluster))
+    found = (replace(each, check="permissions") for each in await check_permissions(command))
+    checks = tuple(map(Check.of, (*found, *diagnose(cluster))))
     return Report(checks, count_states(checks))
 
 
@@ -108,7 +127,7 @@ def count_states(checks: Iterable[Check]) -> dict[str, int]:
     return {state: counts[state] for state in ORDER}
 
 
-async def check_permissions(command: Command) -> list[Check]:
+async def check_permissions(command: Command) -> list[Finding]:
     """Check that the user has all `PERMISSIONS`, with one SelfSubjectAccessReview for each."""
     allowed: dict[Permission, bool] = {}
     errors: list[str] = []
@@ -126,12 +145,11 @@ async def check_permissions(command: Command) -> list[Check]:
             nursery.start_soon(review, permission)
     missing = sorted((permission for permission, granted in allowed.items() if not granted), key=str)
     if errors:
-        return [Check("permissions", "skipped", f"the API server does not review them: {errors[0]}")]
-    advice = "bind the roles crier-viewer or crier-operator (docs/cli.md)"
+        return [Finding("skipped", f"the API server does not review them: {errors[0]}")]
+    advice = Remedy("bind the roles crier-viewer or crier-operator (docs/cli.md)")
     return [
-        Check("permissions", "warn", f"you may not {right}, which {right.needed_by} needs", advice)
-        for right in missing
-    ] or [Check("permissions", "ok", "you have every permission that crier needs")]
+        Finding("warning", f"you may not {right}, which {right.needed_by} needs", advice) for right in missing
+    ] or [Finding("ok", "you have every permission that crier needs")]
 
 
 async def _is_allowed(command: Command, permission: Permission) -> bool:

@@ -15,7 +15,7 @@ from crier.cli._cluster import FOR_ELECTION, check_node, check_speakers, read_cl
 from crier.cli._command import Command, Exit, parse_seconds, run_verb, verb_parser
 from crier.cli._drain_steps import DrainMark, Moved, Result, Stuck
 from crier.cli.simulate import Shift, simulate
-from crier.inspect.address_groups import AddressGroup, address_groups
+from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState
 from crier.inspect.pod_client import Unreachable
 from crier.kube.errors import Forbidden

@@ -8,9 +8,9 @@ from crier.cli import _tables as tables
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._output import Table
+from crier.diagnosis.lines import pool_lines
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ReadOptions
-from crier.inspect.overview import pool_lines
-from crier.inspect.vips import vip_lines
 
 SUMMARY = "show how full the address pools are"
 OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services"}), speakers=False)

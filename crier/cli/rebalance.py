@@ -15,11 +15,10 @@ from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._drain_steps import Moved, Stuck
 from crier.cli._election import has_metallb_election
 from crier.cli._output import Table
-from crier.inspect.balance import Relocation
+from crier.diagnosis.lines import node_lines
+from crier.diagnosis.spread import Relocation, uneven_vips
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import node_lines
-from crier.inspect.problems import uneven_vips
-from crier.inspect.vips import vip_lines
 
 SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
 EPILOG: Final = """\

@@ -10,8 +10,8 @@ from crier.cli._cluster import FOR_ELECTION, check_node, read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._election import Election, drained, elect, without
 from crier.cli._output import Styled, Table
+from crier.diagnosis.bgp_routes import planned_peers
 from crier.election.candidates import ServiceDecision
-from crier.inspect.bgp_routes import planned_peers
 from crier.inspect.cluster import ClusterState
 
 SUMMARY = "show what would move where if a node was drained or failed"

@@ -18,8 +18,8 @@ import trio
 from crier.cli._cluster import read_what_is_there
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli.doctor import examine
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import POD_SELECTORS, SOURCES, ReadOptions
-from crier.inspect.overview import overview
 from crier.inspect.records import ProgramPod
 from crier.kube import resources
 from crier.kube.errors import ApiError

@@ -17,7 +17,7 @@ from crier.cli._cluster import FOR_ELECTION, check_node, read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._drain_steps import DrainMark, Moved, Result, Stuck
 from crier.cli._election import elect
-from crier.inspect.address_groups import AddressGroup, address_groups
+from crier.diagnosis.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
 

@@ -8,15 +8,15 @@ from typing import Final
 
 import trio
 
-from crier.cli._checks import Check
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._drain_routes import read_announcements
 from crier.cli._verify import failover, findings, objects
 from crier.cli._verify.findings import CheckedVip
 from crier.cli._verify.stage import Stage
-from crier.cli.doctor import Report, count_states, print_checks
+from crier.cli.doctor import Check, Report, count_states, print_checks
 from crier.cli.why import explain
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
@@ -65,7 +65,7 @@ async def run(command: Command) -> Exit:
         nursery.cancel_scope.cancel()
     if verifier.scope.cancelled_caught:
         return Exit.INTERRUPTED
-    checks, seconds = tuple(verifier.checks), round(trio.current_time() - began, 1)
+    checks, seconds = tuple(map(Check.of, verifier.checks)), round(trio.current_time() - began, 1)
     result = Verification(checks, count_states(checks), seconds)
     command.report("Verification", result, print_checks)
     return Exit.WRONG if result.counts["fail"] else Exit.OK
@@ -76,7 +76,7 @@ class Verifier:
     """One run.  `checks` has the results."""
 
     command: Command
-    checks: list[Check] = field(default_factory=list)
+    checks: list[Finding] = field(default_factory=list)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """Cancel it to end the test early.  The test's objects are deleted in any case."""
 
@@ -106,7 +106,7 @@ class Verifier:
             return
         await stage.create()
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
-        self.checks += [Check("address", "skipped", text) for text in refused]
+        self.checks += [step("address", "skipped", text) for text in refused]
         vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]
         if assigned:
@@ -117,11 +117,11 @@ class Verifier:
         if self.command.options.failover:
             if any(check.state == "fail" for check in self.checks):
                 text = "no speaker was restarted, because other checks fail"
-                self.checks.append(Check("failover", "skipped", text))
+                self.checks.append(step("failover", "skipped", text))
             else:
                 self.checks.append(await failover.restart_owner(self.command, stage, vips))
 
-    async def _check_until_ok(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Check]:
+    async def _check_until_ok(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
         """Run all checks again and again until they succeed, or until `CHECK_TIMEOUT`."""
         deadline = trio.current_time() + CHECK_TIMEOUT
         if not any(vip.address for vip in vips):
@@ -133,7 +133,7 @@ class Verifier:
                 return checks
             await trio.sleep(CHECK_INTERVAL)
 
-    async def _check(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Check]:
+    async def _check(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
         if reason := await stage.explain_backend():
             return [findings.check_backend(reason)]  # without it, all other checks fail, too
         clients = await stage.read_clients()

@@ -10,11 +10,12 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
+import msgspec
 import trio
 
 from crier.inspect.pod_client import PodClient, Unreachable
@@ -28,10 +29,10 @@ from crier.inspect.speaker_documents import (
     SpeakerMember,
     WhyDocument,
 )
+from crier.inspect.surroundings import NOT_NEEDED, NOT_READ, ObjectName, Surroundings, read_surroundings
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
-from crier.kube.model import wire
 from crier.kube.model.advertisement import L2AdvertisementObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
@@ -113,8 +114,13 @@ class ClusterState:
     controllers: tuple[Controller, ...] = ()
     gaps: Mapping[str, str] = field(default_factory=dict)
     """Resources that could not be read: plural name and reason."""
-    faults: Mapping[str, str] = field(default_factory=dict)
-    """Invalid objects: `Kind namespace/name` and reason."""
+    unknown_kinds: tuple[str, ...] = ()
+    """The gaps for which the cluster has no CRD."""
+    unread: Mapping[str, str] = field(default_factory=dict)
+    """The inputs that were not read although nothing is wrong, each with the reason."""
+    faults: Mapping[ObjectName, str] = field(default_factory=dict)
+    """Invalid objects, each with the reason."""
+    surroundings: Surroundings = field(default_factory=Surroundings)
     forbidden: bool = False
     """True if at least one gap is a missing permission."""
 
@@ -184,19 +190,6 @@ class ClusterState:
         return dict(sorted(pair for document in documents for pair in document.down_nodes.items()))
 
     @property
-    def refusals(self) -> dict[str, tuple[str, str]]:
-        """The Services that get no address: why, and the remedy."""
-        found = {  # MetalLB's controller and older ones say it only in Events
-            event.about: (event.message, f"crier events {event.about}")
-            for event in self.events
-            if event.reason == "AllocationFailed"
-        }
-        for controller in self.controllers:
-            for group in controller.document.refusals if controller.document else ():
-                found.update(dict.fromkeys(group.services, (group.why, group.remedy)))
-        return found
-
-    @property
     def vips(self) -> dict[str, list[str]]:
         """All addresses of Services, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
@@ -221,7 +214,7 @@ class ReadOptions:
     """The Services in `/why`: `NAMESPACE/NAME`, `NAME` or `NAMESPACE/`.  Without it, only witnesses are
     asked, and only in a small cluster."""
     host: bool = False
-    """Fetch `/host` from the speakers, too."""
+    """Fetch `/host` from the speakers, too, and read the `Surroundings`."""
     ask_lan: bool = False
     """Let the witnesses ask the LAN again before they answer.  All its hosts must process the queries."""
     summary: bool = False
@@ -267,7 +260,8 @@ class ClusterReader:
         self._pods = pods
         self._objects: dict[str, tuple[Any, ...]] = {}
         self._gaps: dict[str, str] = {}
-        self._faults: dict[str, str] = {}
+        self._unknown: list[str] = []
+        self._faults: dict[ObjectName, str] = {}
         self._forbidden = False
         self._speakers: dict[str, Speaker] = {}
         self._completer = Completer()
@@ -290,6 +284,10 @@ class ClusterReader:
                     nursery.start_soon(self._list, source)
             if options.speakers:
                 nursery.start_soon(self._read_pods, options)
+            surroundings = await read_surroundings(self._api, self._namespace) if options.host else NOT_READ
+        # the page has the controller's copy of the Services
+        left_out = {each.resource.plural for each in SOURCES} - {*self._objects, "services"}
+        left_out |= {"annotations"} if options.summary else set()
         objects = self._objects
         return ClusterState(
             namespace=self._namespace,
@@ -313,6 +311,9 @@ class ClusterReader:
             speakers=tuple(sorted(self._speakers.values(), key=lambda each: (each.node, each.pod.name))),
             controllers=tuple(sorted(self._controllers, key=lambda controller: controller.pod.name)),
             gaps=dict(sorted(self._gaps.items())),
+            unknown_kinds=tuple(sorted(self._unknown)),
+            unread={**dict.fromkeys(left_out, NOT_NEEDED), **surroundings.unread},
+            surroundings=surroundings,
             faults=dict(sorted(self._faults.items())),
             forbidden=self._forbidden,
         )
@@ -348,7 +349,7 @@ class ClusterReader:
                             try:
                                 objects.append(source.decode(item))
                             except DecodeError as problem:
-                                self._faults[f"{kind.kind} {_key(item)}"] = str(problem)
+                                self._faults[ObjectName.read(kind, item)] = str(problem)
                         if size > max_size:
                             self._gaps[kind.plural] = (
                                 f"only the first {len(objects)} were read, because they are large"
@@ -359,6 +360,7 @@ class ClusterReader:
         except Unavailable:
             raise
         except NotFound:
+            self._unknown.append(kind.plural)
             self._gaps[kind.plural] = f"the cluster has no {kind.plural}: Crier's CRDs are not installed"
         except ApiError as problem:
             if not (source.optional and isinstance(problem, Forbidden)):
@@ -416,9 +418,21 @@ class ClusterReader:
             try:  # may take seconds, because the speaker connects to the gossip ports of other speakers
                 host = await self._pods.ask(pod, "/host", HostDocument)
                 skew = clock_skew(asked_at, host.time, time.time())
+                host = await self._confirm(pod, host, {each.name for each in document.members if each.away})
             except Unreachable as problem:
                 host_error = str(problem)
         self._speakers[pod.name] = Speaker(pod, document, "", why, host, skew, host_error)
+
+    async def _confirm(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
+        """Test the gossip ports again that did not answer, because a busy node answers late."""
+        failed = {port.name for port in host.gossip if port.is_faulty} - away
+        with suppress(Unreachable):
+            again = (await self._pods.ask(pod, "/host", HostDocument)).gossip if failed else ()
+            second = {port.name: port for port in again if port.name in failed}
+            host = msgspec.structs.replace(
+                host, gossip=tuple(second.get(each.name, each) for each in host.gossip)
+            )
+        return host
 
     async def _read_again(self, pod: ProgramPod) -> ProgramPod | None:
         """Return the present state of a pod that did not answer; None if it was deleted after it was listed.
@@ -463,11 +477,3 @@ def clock_skew(asked_at: float, node_time: float, answered_at: float) -> float:
     if node_time < asked_at:
         return node_time - asked_at
     return max(0.0, node_time - answered_at)
-
-
-def _key(item: bytes) -> str:
-    try:
-        meta = wire.decode_meta(item)
-    except DecodeError:
-        return "?"
-    return wire.object_key(meta.namespace, meta.name)

@@ -5,6 +5,8 @@ Unknown fields are ignored and missing fields have defaults, so that `crier` als
 
 from __future__ import annotations
 
+import errno
+import os
 import zlib
 from collections.abc import Iterable, Sequence
 from typing import Final, Literal, TypeVar
@@ -193,6 +195,10 @@ class HinderedServices(msgspec.Struct, frozen=True):
     about: str = ""
     """The object to which the remedy applies."""
     services: tuple[str, ...] = ()
+    command: str | None = None
+    """The command with which the remedy ends; None if the pod is older."""
+    fix: str = ""
+    """The name of a `crier.diagnosis.obstacles.Fix`, if the command depends on the Service."""
 
 
 class DesiredStateStatus(msgspec.Struct, frozen=True):
@@ -339,6 +345,14 @@ class PortCheck(msgspec.Struct, frozen=True):
     pings: int = 0
     """Number of pings over UDP that measured the loss; 0 if the speaker is older."""
     lost_pings: int = 0
+
+    @property
+    def is_faulty(self) -> bool:
+        return bool(self.tcp or self.udp or self.other_key or self.lost_size)
+
+    @property
+    def is_refused(self) -> bool:
+        return self.tcp == os.strerror(errno.ECONNREFUSED)
 
 
 class KernelRoute(msgspec.Struct, frozen=True):

@@ -1,30 +1,39 @@
-"""Writes remedies that end with a command, and finds the command in a remedy.
-
-A remedy is a short sentence.  If a command carries it out, a colon and this command follow, so that people
-can paste it: `restart it: kubectl -n kube-system delete pod kube-proxy-x`.  A command for a node comes after
-its name: `on node-1: sysctl ...`.
-"""
+"""Says what ends a fault, and builds the commands that people paste."""
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
-PROGRAMS: Final = ("crictl", "crier", "echo", "ip", "kubectl", "sysctl", "timedatectl")
-_COMMAND: Final = re.compile(rf"(?:^|: )((?:{'|'.join(PROGRAMS)}) .+)$")
+import shlex
+from typing import NamedTuple
 
 
-def split_command(remedy: str) -> tuple[str, str]:
-    """Divide a remedy into its words and its command.  Each of them can be ""."""
-    found = _COMMAND.search(remedy)
-    words = remedy[: found.start()] if found else remedy
-    is_in_brackets = words.count("(") > words.count(")")
-    return (words, found[1]) if found and not is_in_brackets else (remedy, "")
+class Remedy(NamedTuple):
+    words: str = ""
+    """A short sentence.  If the command must run on a node, it ends with `on node-1`."""
+    command: str = ""
+    """A command that carries the words out.  Only `shell` makes one."""
+
+    def __str__(self) -> str:
+        """Return the remedy as JSON documents have it."""
+        return ": ".join(filter(None, self))
+
+    @classmethod
+    def read(cls, remedy: str, command: str) -> Remedy:
+        """Return the remedy of a JSON document, from its fields `remedy` and `command`."""
+        return cls(remedy.removesuffix(command).removesuffix(": "), command)
 
 
-def edit(kind: str, namespace: str, name: str = "") -> str:
-    """Return the command that opens an object in an editor.  Without a name, it opens all of this kind."""
-    return f"kubectl -n {namespace} edit {kind} {name}".rstrip()
+def shell(*words: str) -> str:
+    """Return a command in which each of these words is one argument, whatever it contains."""
+    return shlex.join(words)
+
+
+def kubectl(namespace: str, *words: str) -> str:
+    return shell("kubectl", "-n", namespace, *words)
+
+
+def edit(kind: str, namespace: str, *names: str) -> str:
+    """Return the command that opens objects in an editor.  Without a name, it opens all of this kind."""
+    return kubectl(namespace, "edit", kind, *names)
 
 
 def edit_service(key: str) -> str:

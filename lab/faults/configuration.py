@@ -288,7 +288,7 @@ FAULTS: Final = (
     Fault(
         name="local-elsewhere",
         broken="externalTrafficPolicy: Local, and the pod runs on a node that may not announce",
-        cause=r"node-2 and node-3: no matching L2Advertisement selects the node",
+        cause=r"node-2, node-3: no matching L2Advertisement selects the node",
         remedy=r"correct spec.nodeSelectors: kubectl",
         make=(
             serve_on("voice", "node-2"),

@@ -93,7 +93,7 @@ FAULTS: Final = (
     Fault(
         name="small-mtu",
         broken="one node has a smaller MTU than the others",
-        cause=r"packets of 1500 octets from .* do not reach node-2",
+        cause=r"packets of 1500 bytes from .* do not reach node-2",
         remedy=r"on node-2: ip link set eth0 mtu 1500",
         make=(on("node-2", "ip link set eth0 mtu 1400"),),
         mend=(follow(),),
@@ -183,7 +183,7 @@ FAULTS: Final = (
     Fault(
         name="no-cable",
         broken="a node has lost its network cable",
-        cause=r"node-\d (answers on no port|is down)|node-\d.*(cut off|no network)",
+        cause=r"node-\d: (answers on no port|is down)|node-\d.*(cut off|no network)",
         remedy=r"cable",
         make=(lose_all,),
         mend=(lambda stage: stage.lan.heal(stage.victim),),

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.ops.remedies import split_command
+from crier.diagnosis.sentences import read_remedy
 from lab import netns
 from lab.cluster import Cluster
 from lab.errors import LabError
@@ -145,7 +145,7 @@ class Stage:
         Raises:
             LabError: there is no command, or it fails.
         """
-        words, command = split_command(self.remedy)
+        words, command = read_remedy(self.remedy)
         if not command:
             raise LabError(f"the remedy has no command: {self.remedy}")
         if nodes := _NODE.findall(words.rpartition("; ")[2].rpartition("on ")[2]):

@@ -18,9 +18,8 @@ from msgspec.structs import asdict, replace
 
 from bgp_lite.attributes import GRACEFUL_SHUTDOWN, Path
 from bgp_lite.prefix import Prefix
+from crier.diagnosis.obstacles import find_obstacle
 from crier.election.candidate_list import Tiers
-from crier.inspect.health import Cause
-from crier.inspect.obstacles import find_cause
 from crier.inspect.speaker_documents import (
     BgpPlacement,
     CandidateGroup,
@@ -159,18 +158,18 @@ class Snapshot:
     def _find_unannounced(self, *, has_bgp: bool) -> Generator[bytes, None, tuple[HinderedServices, ...]]:
         """Return the Services with an address that no node may announce in layer 2, by the reason."""
         plan = self._plan
-        known: dict[object, Cause | None] = {}
-        causes: dict[Cause, list[str]] = {}
+        known: dict[object, HinderedServices | None] = {}
+        causes: dict[HinderedServices, list[str]] = {}
         for key in sorted(plan.services):
             yield b""
             planned = plan.services[key]
             if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
                 kind = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
                 if kind not in known:
-                    known[kind] = find_cause(plan.decisions[key], has_bgp=has_bgp)
+                    known[kind] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
                 if (cause := known[kind]) is not None:
                     causes.setdefault(cause, []).append(key)
-        return tuple(HinderedServices(c.text, c.remedy, c.about, tuple(keys)) for c, keys in causes.items())
+        return tuple(replace(cause, services=tuple(keys)) for cause, keys in causes.items())
 
     def _group(self, group: NodeGroup) -> CandidateGroup:
         nodes = self._dataplane.availability

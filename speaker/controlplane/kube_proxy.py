@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import h11
 import trio
 
-from crier.inspect.health import kube_proxy_problem
+from crier.diagnosis.health import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
 from crier.ops.clock import unix_time
 from speaker.controlplane import events
@@ -134,4 +134,4 @@ class KubeProxyWatch:
     @property
     def problem(self) -> str:
         """The reason why kube-proxy does not serve new and changed Services; "" if none is known."""
-        return kube_proxy_problem({self._node: self.status}, self._node, unix_time())
+        return kube_proxy_problem(self.status, unix_time())

@@ -377,7 +377,7 @@ def test_a_write_of_the_pool_name_leaves_the_status_alone_and_repeats_no_warning
 def test_if_the_named_pool_cannot_serve_the_remedy_changes_the_pool(spec: dict[str, Any]) -> None:
     cluster = simulate([pool("main", "192.0.2.0/30", **spec)], service("a", "v6")).annotate("a", pool="main")
     (event,) = cluster.settle().events
-    assert "ipaddresspool" in event.remedy
+    assert "ipaddresspool" in str(event.remedy)
 
 
 def test_a_misspelt_annotation_gets_one_warning_for_each_service() -> None:
@@ -428,7 +428,9 @@ def test_the_remedy_names_the_change_and_the_pool(
     objects: list[PoolObject], family: str, change: str, name: str
 ) -> None:
     cluster = simulate(objects, service("first", "v4", FIRST), service("a", family)).settle()
-    (remedy,) = {event.remedy for event in cluster.events if event.remedy and event.service == "default/a"}
+    (remedy,) = {
+        str(event.remedy) for event in cluster.events if str(event.remedy) and event.service == "default/a"
+    }
     assert remedy.startswith(change)
     assert name in remedy.rpartition("ipaddresspool")[2].split()
 
@@ -436,7 +438,7 @@ def test_the_remedy_names_the_change_and_the_pool(
 def test_without_pools_the_remedy_is_to_create_one() -> None:
     refusal = choose(read_request(service("a"), {}), AllocationTable())
     assert isinstance(refusal, Refusal)
-    assert refusal.find_remedy("default/a", "metallb-system") == NO_POOL
+    assert str(refusal.find_remedy("default/a", "metallb-system")) == NO_POOL
 
 
 def test_a_full_pool_is_named_once() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from allocator.page.timeline import NONE, find_announcements
-from crier.inspect.history import Outage
-from crier.inspect.overview import Overview
+from crier.diagnosis.history import Outage
+from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import format_time
 from tests.page.test_status_page import busy
 

@@ -6,7 +6,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from crier.cli._election import elect
+from crier.cli.doctor import Check
+from crier.diagnosis.diagnose import diagnose
 from crier.inspect.cluster import ClusterState, Controller, Speaker
 from crier.inspect.records import Event, ProgramPod
 from crier.inspect.speaker_documents import (
@@ -18,6 +22,7 @@ from crier.inspect.speaker_documents import (
     SpeakerMember,
     SpeakerVip,
 )
+from crier.inspect.surroundings import Surroundings
 from speaker.ipc.messages import Vip
 from tests.speaker.controlplane.builders import (
     SPACE,
@@ -32,6 +37,11 @@ from tests.speaker.controlplane.builders import (
 NODES = ("iris1", "iris2", "iris3")
 POOL = "10.20.30.0/24"
 AT = 1_800_000_000.0
+
+
+def examine(state: ClusterState) -> list[Check]:
+    """Return the checks of `crier doctor`."""
+    return [Check.of(finding) for finding in diagnose(state)]
 
 
 def pod(
@@ -123,6 +133,7 @@ def cluster(
         nodes={name: node(name, drain=(drains or {}).get(name, "")) for name in NODES},
         pools={"default": pool_object("default", POOL)},
         l2_advertisements=fields.pop("l2_advertisements", (ad_object(),)),
+        surroundings=Surroundings(proxy_mode="iptables"),
         controllers=(Controller(pod("c", "controller"), ControllerDocument(leading=True, synced=True)),),
     )
     vips = elect(state).plan.vips
@@ -161,3 +172,13 @@ def _document(
         for member in NODES
     )
     return SpeakerDocument(name, "1", True, members, tuple(reports))
+
+
+def change_documents(state: ClusterState, **fields: Any) -> ClusterState:
+    """Change fields of all `/status` documents.  A function gets the name of the node."""
+    speakers = []
+    for speaker in state.speakers:
+        assert speaker.document
+        values = {name: value(speaker.node) if callable(value) else value for name, value in fields.items()}
+        speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, **values)))
+    return replace(state, speakers=tuple(speakers))

@@ -6,13 +6,12 @@ from dataclasses import replace
 
 import msgspec
 
-from crier.cli._checks import check_cluster
 from crier.cli._verify.findings import check_speakers
 from crier.cli.why import explain
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import overview
 from crier.inspect.speaker_documents import BalancingStatus
-from tests.cli.builders import cluster
+from tests.cli.builders import cluster, examine
 
 WORKS = BalancingStatus(enabled=True)
 BROKEN = BalancingStatus(enabled=True, problem="nftables: Operation not supported")
@@ -32,10 +31,10 @@ def balancing(*statuses: BalancingStatus) -> ClusterState:
 def find_warnings(state: ClusterState) -> dict[str, list[str]]:
     steps = explain(state, state.services["default/web"]).steps
     return {
-        "doctor": [check.text for check in check_cluster(state, "mode: iptables") if check.state != "ok"],
+        "doctor": [check.text for check in examine(state) if check.state != "ok"],
         "status": [str(problem) for problem in overview(state).problems],
         "why": [step.text for step in steps if step.state != "ok"],
-        "verify": [check.text for check in check_speakers(state) if check.state != "ok"],
+        "verify": [str(check) for check in check_speakers(state) if check.state != "ok"],
     }
 
 

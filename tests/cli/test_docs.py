@@ -12,25 +12,15 @@ import pytest
 
 from crier.cli import drain, rebalance, undrain, verify, why
 from crier.cli._address_query import Answer
-from crier.cli._checks import Check
 from crier.cli._command import Exit
 from crier.cli._drain_steps import Moved, Stuck
-from crier.cli.doctor import Report
+from crier.cli.doctor import Check, Report
 from crier.cli.main import verbs
 from crier.cli.simulate import Shift, Simulation
-from crier.inspect.health import Cause
-from crier.inspect.history import Move, Outage
-from crier.inspect.overview import (
-    ControllerLine,
-    FamilyLine,
-    NodeLine,
-    Overview,
-    PoolLine,
-    Problem,
-    SessionLine,
-    VersionLine,
-    VipLine,
-)
+from crier.diagnosis.history import Move, Outage
+from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, SessionLine, VersionLine
+from crier.diagnosis.overview import Overview, Problem
+from crier.diagnosis.vips import Cause, VipLine
 from crier.inspect.records import Event
 from tests.cli.conftest import Stage
 from tests.cli.test_verbs import TIMEOUT, crier

@@ -13,7 +13,7 @@ import trio.testing
 from crier.cli import _drain_routes as routes
 from crier.cli._command import Command
 from crier.cli._drain_steps import INVISIBLE, POLL_INTERVAL, Result, wait
-from crier.inspect.address_groups import AddressGroup
+from crier.diagnosis.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import (

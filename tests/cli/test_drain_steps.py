@@ -9,7 +9,7 @@ from typing import Any
 import trio
 
 from crier.cli import _drain_steps as steps
-from crier.inspect.address_groups import AddressGroup
+from crier.diagnosis.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.records import ProgramPod

@@ -10,17 +10,15 @@ import msgspec
 import pytest
 import trio
 
-from crier.cli._checks import check_cluster
 from crier.cli._command import Exit
 from crier.cli.drain import report_connections
 from crier.cli.why import explain
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import overview
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.problems import KEEPING_REMEDY
 from crier.inspect.records import ProgramPod
 from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
-from tests.cli.builders import cluster
+from tests.cli.builders import cluster, examine
 
 WORKS = KeepingStatus(enabled=True)
 BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
@@ -38,7 +36,7 @@ def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
 
 
 def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
-    checks = check_cluster(state, "mode: iptables")
+    checks = examine(state)
     steps = explain(state, state.services["default/web"]).steps
     return {
         "doctor": [(check.text, check.advice) for check in checks if check.state != "ok"],
@@ -50,11 +48,12 @@ def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
 def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
     state = keeping(BROKEN, OFF, BROKEN)
     for verb, ((broken, remedy), (off, _)) in find_hints(state).items():
-        assert (broken[:13], off[:6], remedy) == ("iris1, iris3:", "iris2:", KEEPING_REMEDY), verb
+        assert (broken[:13], off[:6]) == ("iris1, iris3:", "iris2:"), verb
+        assert "Connections are not kept" in remedy
         assert broken.endswith(BROKEN.problem), verb
         assert off.endswith("--keep-connections=false"), verb
     assert overview(state).healthy
-    assert "fail" not in {check.state for check in check_cluster(state, "mode: iptables")}
+    assert "fail" not in {check.state for check in examine(state)}
     assert explain(state, state.services["default/web"]).conclusion.startswith("It works up to")
 
 

@@ -11,8 +11,8 @@ import pytest
 from crier.cli._command import CliError, Command
 from crier.cli._output import Output
 from crier.cli.rebalance import _plan, rebalance
-from crier.inspect.address_groups import AddressGroup
-from crier.inspect.balance import Relocation
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.spread import Relocation
 from crier.inspect.pod_client import PodClient, Via
 from tests.allocator.clusters import SYSTEM, open_cluster
 from tests.cli.builders import cluster

@@ -11,21 +11,24 @@ from typing import Any
 import msgspec
 import pytest
 
-from crier.cli._checks import Check
 from crier.cli._command import Command, _explain_outage
 from crier.cli._output import Output, Styled, Table
 from crier.cli.main import main, verbs
-from crier.cli.status import add_findings, render
+from crier.cli.status import render
 from crier.cli.why import explain
-from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.overview import Overview, Problem, overview
+from crier.diagnosis.overview import Overview, Problem, overview
+from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import (
     DataPlaneStatus,
     HinderedServices,
+    KernelRoute,
     KubeProxyStatus,
     SpeakerMember,
 )
-from tests.cli.builders import AT, NODES, cluster
+from crier.inspect.surroundings import ObjectName, Surroundings
+from crier.kube.model.timestamps import format_time
+from tests.cli.builders import AT, NODES, change_documents, cluster
+from tests.diagnosis.test_checks import with_host, with_ports
 
 SIX = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
 
@@ -42,16 +45,6 @@ def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80
     unused: Any = None
     render(Command(Namespace(), unused, unused, Output(stream)), summary)
     return re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue()).splitlines()
-
-
-def change_documents(state: ClusterState, **fields: Any) -> ClusterState:
-    """Change fields of all `/status` documents.  A function gets the name of the node."""
-    speakers = []
-    for speaker in state.speakers:
-        assert speaker.document
-        values = {name: value(speaker.node) if callable(value) else value for name, value in fields.items()}
-        speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, **values)))
-    return replace(state, speakers=tuple(speakers))
 
 
 def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -72,7 +65,7 @@ def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pyte
 def test_a_command_is_never_broken(monkeypatch: pytest.MonkeyPatch) -> None:
     """So people can paste it."""
     command = "kubectl -n metallb-system delete pod " + "speaker-of-a-node-with-a-long-name " * 3
-    problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu")
+    problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu", command=command)
     lines = shown(replace(overview(cluster()), problems=(problem,)), monkeypatch, width=60)
     assert command.strip() in map(str.strip, lines)
     assert lines[1].startswith("error    small small"), "the name of a check says nothing"
@@ -81,12 +74,13 @@ def test_a_command_is_never_broken(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> None:
     state = cluster(l2_advertisements=())
     why = HinderedServices("no L2Advertisement selects it", "create an L2Advertisement", "", ("default/web",))
-    summary = overview(change_documents(state, unannounced=(why,)))
-    ignored = Check("namespace", "warn", "Crier ignores L2Advertisement default/lan", "create it in m")
-    (problem,) = add_findings(summary, [ignored]).problems
-    assert problem.text == "no L2Advertisement selects it; Crier ignores L2Advertisement default/lan"
-    assert "kubectl -n metallb-system create" in problem.remedy
-    assert [each.text for each in add_findings(overview(cluster()), [ignored]).problems] == [ignored.text]
+    misplaced = Surroundings((ObjectName("L2Advertisement", "default", "lan"),))
+    problem, ignored = overview(
+        replace(change_documents(state, unannounced=(why,)), surroundings=misplaced)
+    ).problems
+    assert problem.text.startswith("no L2Advertisement selects it; Crier ignores L2Advertisement default/lan")
+    assert "kubectl -n metallb-system create" in problem.command
+    assert ignored.check == "namespace"
 
 
 def test_a_broken_kube_proxy_is_one_problem() -> None:
@@ -109,34 +103,26 @@ def without(node: str) -> Any:
 
 def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
     state = cluster(answering={"10.20.30.1": ("iris1", "iris2")})
-    summary = overview(change_documents(state, members=without("iris1")))
-    (problem,) = summary.problems
-    assert problem.about.startswith("10.20.30.1")
-    assert "iris1: it answers on port 9120, but other nodes do not reach its port 7946" in problem.text
-    assert "open port 7946" in problem.remedy
-    exact = Check("gossip-key", "fail", "iris1 has another gossip key", "delete its pod")
-    (better,) = add_findings(summary, [exact, Check("realtime", "warn", "no priority")]).problems
-    assert (better.text, better.remedy) == (exact.text, exact.advice)
+    state = change_documents(state, members=without("iris1"))
+    (problem,) = overview(state).problems
+    assert (problem.severity, problem.about) == ("error", "iris1")
+    assert "do not reach each other; the cause is unknown; ruled out: closed ports" in problem.text
+    keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
+    (better,) = overview(with_ports(state, keys)).problems
+    assert better.check == "gossip-key"
     assert better.addresses == problem.addresses == ("10.20.30.1",)
 
 
-@pytest.mark.parametrize(
-    ("name", "text"),
-    [
-        ("gossip-path", "packets from iris1 do not reach iris2"),
-        ("subnets", "default/web: 10.20.30.1 is the broadcast address of its subnet"),
-    ],
-)
-def test_a_finding_replaces_the_problems_that_it_causes(name: str, text: str) -> None:
-    """Otherwise an effect would stand first, with a remedy that does not help."""
-    summary = overview(cluster(answering={"10.20.30.1": ("iris1", "iris2")}))
-    (effect,) = summary.problems
-    assert effect.addresses == ("10.20.30.1",)
-    other = Check("clock", "fail", "the clock of iris3 differs", "run chrony")
-    first, second = add_findings(summary, [other, Check(name, "warn", text, "correct it")]).problems
-    assert (first.severity, str(first), first.remedy) == ("error", text, "correct it")
-    assert first.addresses == effect.addresses
-    assert second.text == other.text
+def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
+    """An effect must not stand first, with a remedy that does not help.  But no fault may get lost."""
+    for services, checks in (({}, ["subnets"]), ({"db": ("10.20.30.1",)}, ["answers", "subnets"])):
+        state = cluster({"web": ("10.20.30.255",), **services})
+        state = with_host(state, "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
+        vips = tuple(
+            msgspec.structs.replace(vip, owner=None, answering=False) for vip in state.documents["iris1"].vips
+        )
+        problems = overview(change_documents(state, vips=vips)).problems
+        assert [each.check for each in problems if each.severity == "error"] == checks
 
 
 @pytest.mark.parametrize("skew", [-4000.0, 0.0, 4000.0])
@@ -185,7 +171,8 @@ def test_an_update_of_a_speaker_is_no_problem() -> None:
                 for each in document.vips
             )
             document = msgspec.structs.replace(document, members=members, vips=vips)
-        speakers.append(replace(speaker, document=document))
+        pod = replace(speaker.pod, changed=format_time(AT - 5))
+        speakers.append(replace(speaker, pod=pod, document=document))
     state = replace(state, speakers=tuple(speakers))
     summary = overview(state)
     assert [(each.severity, each.text) for each in summary.problems] == [
@@ -194,7 +181,7 @@ def test_an_update_of_a_speaker_is_no_problem() -> None:
     assert [vip.health for vip in summary.vips] == ["ok"]
     explanation = explain(state, state.services["default/web"])
     assert {step.state for step in explanation.steps} == {"ok"}
-    assert "iris1: the speaker is away" in " ".join(step.text for step in explanation.steps)
+    assert "iris1: its speaker is away" in " ".join(step.text for step in explanation.steps)
 
 
 def test_an_api_server_that_does_not_answer_is_named_in_one_sentence() -> None:

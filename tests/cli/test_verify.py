@@ -57,7 +57,7 @@ def test_the_lan_must_have_one_host_that_answers_and_accepts_connections(
 ) -> None:
     check = findings.check_lan(VIP, clients(*reports), OWNER)
     assert (check.state, text in check.text) == (state, True), check.text
-    assert bool(check.advice) == (state != "ok")
+    assert bool(check.remedy.words) == (state != "ok")
 
 
 def test_each_node_with_a_share_must_reach_other_hosts() -> None:
@@ -67,7 +67,7 @@ def test_each_node_with_a_share_must_reach_other_hosts() -> None:
     nodes = tuple(replace(node, share=1 / 3) for node in explanation.nodes)
     shared = replace(explanation, nodes=nodes)
 
-    def check(*served_by: str) -> findings.Check | None:
+    def check(*served_by: str) -> findings.Finding | None:
         report = msgspec.structs.replace(GOOD, served_by=tuple(MACS[name] for name in served_by))
         return findings.check_shares(VIP, clients(GOOD, report, GOOD), shared)
 
@@ -91,10 +91,9 @@ def test_a_node_from_which_the_service_does_not_answer_is_named() -> None:
 def test_speakers_that_do_not_answer_or_do_not_reach_each_other() -> None:
     assert [check.state for check in findings.check_speakers(cluster())] == ["ok"]
     (check,) = findings.check_speakers(cluster(silent=["iris2"]))
-    assert (check.state, check.text) == (
-        "fail", "the speaker on iris2 does not answer: no answer within 8 s",
+    assert (check.state, str(check)) == ("fail", "iris2: its speaker did not answer: no answer within 8 s",
     )  # fmt: skip
-    assert "describe pod speaker-iris2" in check.advice
+    assert "logs speaker-iris2" in check.remedy.command
 
 
 @pytest.mark.parametrize("has_joined", [False, True])
@@ -108,7 +107,7 @@ def test_speakers_that_have_just_started_must_reach_each_other(has_joined: bool)
     young = DataPlaneStatus(uptime=10.0)
     document = msgspec.structs.replace(first.document, members=tuple(members), dataplane=young)
     (check,) = findings.check_speakers(replace(state, speakers=(replace(first, document=document), *others)))
-    assert (check.state, check.text) == ("fail", "iris1 does not reach iris3 by gossip")
+    assert (check.state, check.text) == ("fail", "the speaker on iris3 has not joined the others")
 
 
 @pytest.mark.parametrize("created", [None, "", "yesterday"])
@@ -124,7 +123,7 @@ def test_the_reason_for_a_missing_announcement_is_that_of_crier_why() -> None:
     broken = cluster(l2_advertisements=())
     check = findings.check_announcement(VIP, explain(broken, broken.services["default/web"]))
     assert check.state == "fail"
-    assert "layer 2: no node announces it" in check.text
+    assert "layer 2: no L2Advertisement selects" in check.text
 
 
 def test_routes_are_compared_with_the_plan() -> None:

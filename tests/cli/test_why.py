@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
 import msgspec
 import pytest
 
-from crier.cli._checks import Check
 from crier.cli._command import CliError, Exit
-from crier.cli._examination import find_about
 from crier.cli.why import Explanation, explain, find_service
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import Controller
-from crier.inspect.overview import overview
 from crier.inspect.speaker_documents import (
     Connection,
     ControllerDocument,
@@ -24,8 +21,11 @@ from crier.inspect.speaker_documents import (
     SpeakerBgpSession,
     WhyDocument,
 )
+from crier.inspect.surroundings import Surroundings
+from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
 from tests.cli.builders import AT, cluster, pod, taken
+from tests.diagnosis.test_checks import TWO_NETWORKS, policy, with_host
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
 
 
@@ -168,9 +168,10 @@ def test_the_reason_for_the_node() -> None:
 def test_the_end_is_a_remedy_for_what_clients_see() -> None:
     state = cluster()
     key = "default/web"
-    owner = explain(state, state.services[key]).owner
+    web = replace(state.services[key], selector={"app": "web"})
+    owner = explain(state, web).owner
 
-    def tried(error: str, proxy: str, checks: Iterable[Check] = ()) -> Explanation:
+    def tried(error: str, proxy: str, *policies: NetworkPolicy) -> Explanation:
         connections = (Connection("10.20.30.1", 80, error=error),)
         speakers = []
         for speaker in state.speakers:
@@ -180,16 +181,19 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
             document = msgspec.structs.replace(speaker.document, kube_proxy=status)
             why = WhyDocument(speaker.node, connections=connections if here else ())
             speakers.append(replace(speaker, document=document, why=why))
-        return explain(replace(state, speakers=tuple(speakers)), state.services[key], (), checks)
+        around = Surroundings(policies=policies)
+        return explain(
+            replace(state, speakers=tuple(speakers), services={key: web}, surroundings=around), web
+        )
 
     well = tried("", "works")
     assert well.conclusion == "It works."
     assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy
-    policy = Check("network-policy", "warn", "NetworkPolicy a admits no client to default/web", "add a rule")
-    explained = tried("no answer within 1 s", "works", [policy])
-    assert (explained.conclusion, explained.remedy) == (f"It does not work: {policy.text}", "add a rule")
+    explained = tried("no answer within 1 s", "works", policy())
+    assert explained.conclusion.startswith("It does not work: NetworkPolicy default/closed admits no client")
+    assert explained.command == "kubectl -n default edit networkpolicy closed"
     assert f"the address reaches {owner}, whose kube-proxy does not serve port 80" in broken.conclusion
     assert broken.remedy.startswith("restart it: kubectl")
     late = tried("", "silent")
@@ -202,29 +206,35 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
     web = state.services["default/web"]
     owner = explain(state, web).owner
     other = next(name for name in state.nodes if name != owner)
-    checks = [
-        Check("rp_filter", "warn", f"the kernel drops packets: {name} (eth0)", "sysctl")
-        for name in (other, owner)
-    ]
-    checks += [Check("realtime", "warn", f"no priority on {owner}"), Check("mtu", "ok", owner)]
-    explanation = explain(state, web, (), checks)
-    assert [step.text for step in explanation.steps if step.state != "ok"] == [checks[1].text]
+    strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}
+    assert explain(with_host(state, other, **strict), web).conclusion.startswith("It works up to")
+    explanation = explain(with_host(state, owner, **strict), web)
+    assert [step.step for step in explanation.steps if step.state != "ok"] == ["rp_filter"]
     assert explanation.healthy
     assert explanation.conclusion.startswith("It works for the nodes, but maybe not for clients: the kernel")
-    assert explanation.remedy == "sysctl"
+    assert explanation.command.startswith("sysctl")
 
 
-@pytest.mark.parametrize(
-    ("text", "count"),
-    [
-        ("pods of default/web", 1), ("pods of default/web2", 0), ("192.0.2.1: x", 1), ("192.0.2.10", 0),
-        ("node-1, node-2", 1), ("node-1.example", 0), ("node-10", 0), ("from node-1.", 1),
-    ],
-)  # fmt: skip
-def test_a_finding_names_exactly_the_node_address_or_service(text: str, count: int) -> None:
-    checks = [Check("clock", "fail", text)]
-    assert len([*find_about(checks, ("default/web", "192.0.2.1", "node-1", ""))]) == count
-    assert [*find_about(checks, ("",))] == []
+def test_a_fault_of_50_services_is_named_for_each() -> None:
+    state = cluster({f"s{n}": (f"10.20.30.{n + 1}",) for n in range(50)})
+    services = {key: replace(each, selector={"app": "web"}) for key, each in state.services.items()}
+    state = replace(state, services=services, surroundings=Surroundings(policies=(policy(),)))
+    for each in services.values():
+        assert "NetworkPolicy default/closed admits no client" in explain(state, each).conclusion
+
+
+def test_a_fault_of_50_nodes_is_named_for_each(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = [f"n{n}" for n in range(50)]
+    monkeypatch.setattr("tests.cli.builders.NODES", nodes)
+    state = cluster(
+        {node: (f"10.20.30.{n}",) for n, node in enumerate(nodes, 1)},
+        local=dict(zip(nodes, nodes, strict=True)),
+    )
+    for node in nodes:
+        state = with_host(state, node, interfaces=TWO_NETWORKS, sysctls={"all": {"rp_filter": 1}})
+    for node in nodes:
+        explanation = explain(state, state.services[f"default/{node}"])
+        assert (explanation.owner, "the kernel drops packets" in explanation.conclusion) == (node, True)
 
 
 def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> None:
@@ -232,7 +242,7 @@ def test_the_remedy_for_a_service_without_an_address_is_the_controllers() -> Non
     document = ControllerDocument(leading=True, refusals=(refusal,))
     state = cluster({"db": ()}, controllers=(Controller(pod("c", "controller"), document),))
     explanation = explain(state, state.services["default/db"])
-    assert explanation.conclusion == "It does not work: it has no address: no available IPs"
+    assert explanation.conclusion == "It does not work: no address: no available IPs"
     assert explanation.remedy == "add addresses"
 
 
@@ -253,6 +263,8 @@ def test_an_address_that_routers_have_needs_no_layer_2() -> None:
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
+    assert "its routes were sent, but a router can refuse them" in explanation.conclusion
+    assert "import policy" in explanation.remedy
 
 
 def test_a_service_is_found_by_its_short_and_full_name() -> None:
@@ -274,7 +286,7 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         )
         for name in ("iris1", "iris2")
     )
-    for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
+    for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "warn"])):
         speakers = tuple(
             replace(speaker, document=msgspec.structs.replace(speaker.document, vips=(), bgp=(session,)))
             for speaker, session in zip(state.speakers, (down, second, up), strict=True)
@@ -285,7 +297,8 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         )
         steps = [step for step in explanation.steps if step.step == "bgp"]
         assert [step.state for step in steps] == expected
-        why = "10.20.30.1: no router has its route from iris1: the session with tor is Active: cannot connect"
-        assert why in [step.text for step in steps]
+        why = "the session with tor is Active: cannot connect"
+        assert steps[1].text.startswith("iris1")
+        assert steps[1].text.endswith(why)
         first = next(node for node in explanation.nodes if node.node == "iris1")
-        assert (first.bgp_peers, first.bgp_objection) == ((), why.partition("iris1: ")[2])
+        assert (first.bgp_peers, first.bgp_objection) == ((), why)

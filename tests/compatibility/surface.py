@@ -40,9 +40,9 @@ LIBRARIES = (
 """The modules in the libraries' READMEs.  Without names: all that they export."""
 DOCUMENTS = {
     "crier doctor": "crier.cli.doctor:Report", "crier drain": "crier.cli.drain:Drained",
-    "crier events": "crier.inspect.records:Event", "crier pools": "crier.inspect.overview:PoolLine",
+    "crier events": "crier.inspect.records:Event", "crier pools": "crier.diagnosis.overview:PoolLine",
     "crier rebalance": "crier.cli.rebalance:Rebalanced", "crier simulate": "crier.cli.simulate:Simulation",
-    "crier status": "crier.inspect.overview:Overview", "crier undrain": "crier.cli.undrain:Undrained",
+    "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier.cli.undrain:Undrained",
     "crier verify": "crier.cli.verify:Verification", "crier why": "crier.cli.why:Explanation",
     "crier-controller /status": "crier.inspect.speaker_documents:ControllerDocument",
     "crier-speaker /host": "crier.inspect.speaker_documents:HostDocument",

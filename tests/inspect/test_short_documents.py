@@ -12,9 +12,9 @@ import pytest
 import trio
 
 from crier.cli._election import elect, read_availability
+from crier.diagnosis.overview import overview
 from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
-from crier.inspect.overview import overview
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.records import ProgramPod
 from crier.inspect.short_documents import WITNESSES

@@ -26,7 +26,7 @@ from typing import Final
 
 import trio
 
-from crier.ops.remedies import split_command
+from crier.diagnosis.sentences import read_remedy
 from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
@@ -66,7 +66,7 @@ class Row:
         named = self.named
         cells = [self.fault.broken]
         if named is not None:
-            words, command = split_command(named.remedy)
+            words, command = read_remedy(named.remedy)
             remedy = ": ".join(filter(None, (words, f"`{command}`" * bool(command))))
             cells += [named.text, remedy, f"{self.seconds:.0f} s, `{named.tool}`"]
         else:

@@ -14,7 +14,8 @@ from typing import Final
 import pytest
 
 from allocator.page import html
-from crier.inspect.overview import FamilyLine, Overview, Problem
+from crier.diagnosis.lines import FamilyLine
+from crier.diagnosis.overview import Overview, Problem
 from tests.page.test_status_page import busy
 from tests.waiting import PATIENCE
 

@@ -17,10 +17,12 @@ from hypothesis import strategies as st
 from allocator.page import html
 from allocator.page.serve import OPTIONS, StatusPage
 from allocator.page.timeline import draw, find_announcements
+from crier.diagnosis.history import Move, Outage
+from crier.diagnosis.lines import PoolLine
+from crier.diagnosis.overview import Overview, Problem, overview
+from crier.diagnosis.vips import VipLine
 from crier.inspect import cluster as reader
 from crier.inspect.cluster import ClusterReader
-from crier.inspect.history import Move, Outage
-from crier.inspect.overview import Overview, PoolLine, Problem, VipLine, overview
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube import resources
 from crier.kube.client import Api

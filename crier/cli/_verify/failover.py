@@ -6,7 +6,6 @@ from typing import Final
 
 import trio
 
-from crier.cli._checks import Check
 from crier.cli._cluster import read_what_is_there
 from crier.cli._command import Command
 from crier.cli._drain_steps import read_owners
@@ -14,9 +13,11 @@ from crier.cli._verify.backend import GREETING
 from crier.cli._verify.client import PORT
 from crier.cli._verify.findings import GUIDE, CheckedVip, longest_gap
 from crier.cli._verify.stage import Stage
-from crier.inspect.address_groups import AddressGroup
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ReadOptions, Speaker
 from crier.kube.resources import PODS
+from crier.ops.remedies import Remedy, kubectl
 
 RESTART_TIMEOUT: Final = 30.0
 POLL_INTERVAL: Final = 0.5
@@ -31,7 +32,7 @@ SEND_INTERVAL: Final = 0.2
 _SPEAKERS: Final = ReadOptions(kinds=frozenset({"pods"}))
 
 
-async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Check:
+async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
     """Restart the speaker of the first VIP that a node answers for in layer 2.  Raises ApiError."""
     speakers = (await read_what_is_there(command, _SPEAKERS)).speakers
     owners = await read_owners(command, speakers, [vip.address for vip in vips])
@@ -40,10 +41,10 @@ async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, 
         speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
         if speaker is not None:
             return await _restart(command, stage, vip, speaker)
-    return Check("failover", "skipped", "no node answers for an address in layer 2")
+    return step("failover", "skipped", "no node answers for an address in layer 2")
 
 
-async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Speaker) -> Check:
+async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Speaker) -> Finding:
     command.say(f"restarting the speaker on {speaker.node}, which answers for {vip.address}")
     connections = Connections(vip.address)
     async with trio.open_nursery() as nursery:
@@ -57,7 +58,12 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
         nursery.cancel_scope.cancel()
     if not is_back:
         text = f"{speaker.node} has no working speaker {RESTART_TIMEOUT:.0f} s after its restart"
-        return Check("failover", "fail", text, f"kubectl -n {command.namespace} get pods -o wide")
+        return step(
+            "failover",
+            "error",
+            text,
+            Remedy("look at its pod", kubectl(command.namespace, "get", "pods", "-o", "wide")),
+        )
     gap, node = longest_gap(clients, vip.address, earlier)
     parts = [
         f"longest time without an answer {gap:.2f} s (asked from {node})" if node else "no node could ask"
@@ -66,8 +72,8 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
         parts.append(f"{ended} of {connections.opened} connections from this machine ended")
     text = f"{vip.address}: the speaker on {speaker.node} was restarted; {'; '.join(parts)}"
     if gap > LONG_GAP or ended:
-        return Check("failover", "warn", text, f"{GUIDE}, The address does not answer")
-    return Check("failover", "ok", text)
+        return step("failover", "warning", text, Remedy(f"{GUIDE}, The address does not answer"))
+    return step("failover", "ok", text)
 
 
 async def _wait_for_successor(command: Command, before: Speaker) -> bool:

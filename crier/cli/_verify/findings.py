@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from crier.cli._checks import Check
-from crier.cli._checks.programs import check_balancing
-from crier.cli._checks.result import some
 from crier.cli._drain_routes import Announcements
 from crier.cli._verify.objects import Target
 from crier.cli._verify.reports import Report, VipReport
 from crier.cli.why import Explanation
+from crier.diagnosis.checks.gossip import members
+from crier.diagnosis.checks.programs import balancing, speakers
+from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.health import DOCTOR
+from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
+from crier.ops.remedies import Remedy, shell
+from crier.ops.text import some
 
 GUIDE: Final = "docs/operating.md"
 NO_CONNECTION: Final = VipReport(error="no report")
@@ -49,82 +53,86 @@ class CheckedVip:
         return f"{self.address} ({self.target})"
 
 
-def check_speakers(cluster: ClusterState) -> Iterator[Check]:
+def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     """Check that each speaker answers and reaches the others, and takes part in balancing if one does."""
-    if not cluster.speakers:
-        yield Check("speakers", "fail", "there is no speaker pod", "install Crier (docs/installation.md)")
-    silent = [speaker for speaker in cluster.speakers if speaker.error]
-    for speaker in silent:
-        text = f"the speaker on {speaker.node or speaker.pod.name} does not answer: {speaker.error}"
-        advice = f"find out why: kubectl -n {cluster.namespace} describe pod {speaker.pod.name}"
-        yield Check("speakers", "fail", text, advice)
-    # `crier status` excuses speakers that have just started, but this check must prove that they work
-    documents, is_split = cluster.documents, False
-    for node, document in documents.items():
-        if missing := sorted(document.find_unreached(documents)):
-            is_split = True
-            advice = "open port 7946, TCP and UDP; if it is open, find out more: crier doctor"
-            yield Check("speakers", "fail", f"{node} does not reach {some(missing)} by gossip", advice)
-    if documents and not silent and not is_split:
-        yield Check("speakers", "ok", f"all {len(documents)} answer and reach each other")
-    yield from (check for check in check_balancing(cluster) if check.state != "ok")
+    # `crier status` excuses speakers that are away or new, but this check must prove that they work
+    survey = Survey(cluster)
+    found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
+    absent = [
+        node.name
+        for node in survey.nodes
+        if node.speaker and not (node.responding and node.reachable_for == node.asked)
+    ]
+    if absent and not found:
+        found = [
+            step(
+                "speakers",
+                "error",
+                f"the speaker on {some(absent)} has not joined the others",
+                Remedy("try again in a minute"),
+            )
+        ]
+    yield from (replace(each, severity="error", check="speakers") for each in found)
+    if not found:
+        yield step("speakers", "ok", f"all {len(survey.documents)} answer and reach each other")
+    yield from (each for each in balancing.run(survey) if each.is_problem)
 
 
-def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Check:
+def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
     if vip.address:
-        return Check("address", "ok", f"{vip} after {vip.seconds:.1f} s")
+        return step("address", "ok", f"{vip} after {vip.seconds:.1f} s")
     text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
-    remedy = explanation.remedy if explanation else f"{GUIDE}, A Service has no address"
-    return Check("address", "fail", text, remedy)
+    remedy = explanation.fix if explanation else Remedy(f"{GUIDE}, A Service has no address")
+    return step("address", "error", text, remedy)
 
 
-def check_announcement(vip: CheckedVip, explanation: Explanation) -> Check:
+def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
     """Check that one node answers for the VIP, or that nodes announce it by BGP."""
     if not explanation.healthy:
-        return Check("announcement", "fail", f"{vip}{_reason(explanation)}", explanation.remedy)
+        return step("announcement", "error", f"{vip}{_reason(explanation)}", explanation.fix)
     if is_in_layer2(explanation):
-        return Check("announcement", "ok", f"{vip}: {explanation.owner} answers")
-    return Check("announcement", "ok", f"{vip}: announced by BGP only")
+        return step("announcement", "ok", f"{vip}: {explanation.owner} answers")
+    return step("announcement", "ok", f"{vip}: announced by BGP only")
 
 
 def is_in_layer2(explanation: Explanation) -> bool:
-    return any(step.step == "layer 2" and step.state == "ok" for step in explanation.steps)
+    return any(each.step == "layer 2" and each.state == "ok" for each in explanation.steps)
 
 
 def _reason(explanation: Explanation | None) -> str:
-    failed = [step for step in explanation.steps if step.state == "fail"] if explanation else []
+    failed = [each for each in explanation.steps if each.state == "fail"] if explanation else []
     return f": {failed[0].step}: {failed[0].text}" if failed else ""
 
 
-def check_clients(clients: Sequence[Client]) -> Iterator[Check]:
+def check_clients(clients: Sequence[Client]) -> Iterator[Finding]:
     """Report the nodes from which nothing could be asked."""
     for client in clients:
         if not client.reports:
             text = f"the test's pod on {client.node} does not run: {client.error}"
-            yield Check("nodes", "fail", text, "check the node and its kubelet")
+            yield step("nodes", "error", text, Remedy("check the node and its kubelet"))
 
 
-def check_backend(reason: str) -> Check:
+def check_backend(reason: str) -> Finding:
     """Report that the test's own server does not run.  `reason`: the reason that Kubernetes gives."""
     text = f"the server of the test does not run: {reason}"
     advice = "remove this reason; the server is a normal pod with the image of the speakers"
-    return Check("nodes", "fail", text, advice)
+    return step("nodes", "error", text, Remedy(advice))
 
 
-def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Check:
+def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
     """Check that programs on all nodes can connect to the VIP."""
     clients = [client for client in clients if client.reports]
     errors = {client.node: error for client in clients if (error := client.last(vip.address).error)}
     if errors:
         text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
-        advice = "check kube-proxy and NetworkPolicies on these nodes: crier doctor"
-        return Check("service", "fail", text, advice)
+        advice = Remedy("check kube-proxy and NetworkPolicies on these nodes", DOCTOR)
+        return step("service", "error", text, advice)
     if not clients:
-        return Check("service", "skipped", f"{vip}: no node could be asked")
-    return Check("service", "ok", f"{vip}: answers on all {len(clients)} nodes")
+        return step("service", "skipped", f"{vip}: no node could be asked")
+    return step("service", "ok", f"{vip}: answers on all {len(clients)} nodes")
 
 
-def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Check:
+def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding:
     """Check that exactly one host answers for the VIP on the LAN, and that it accepts connections.
 
     The owner's own client is left out, because a node does not receive its own queries.
@@ -133,9 +141,8 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Check:
     if not asking:
         errors = [client.reports[-1].lan_error for client in clients if client.reports]
         reason = next(filter(None, errors), "there is no second node")
-        return Check(
-            "lan", "skipped", f"{vip}: {reason}", "ask from another host: crier why SERVICE --lan eth0"
-        )
+        remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
+        return step("lan", "skipped", f"{vip}: {reason}", remedy)
     names = node_names(clients)
     reports = {client.node: client.last(vip.address) for client in asking}
     hosts = sorted({names.get(mac, mac) for report in reports.values() for mac in report.macs})
@@ -146,18 +153,18 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Check:
         query = "ARP" if vip.target.family == "IPv4" else "ND"
         text = f"{vip}: no host answers {query} queries from {some(silent)}"
         advice = f"the network between the nodes drops them ({advice})"
-        return Check("lan", "fail", text, advice)
+        return step("lan", "error", text, Remedy(advice))
     if len(hosts) > 1:
         advice = f"{GUIDE}, Two hosts answer for one address"
-        return Check("lan", "fail", f"{vip}: several hosts answer: {some(hosts)}", advice)
+        return step("lan", "error", f"{vip}: several hosts answer: {some(hosts)}", Remedy(advice))
     if closed:
         text = f"{vip}: {hosts[0]} answers ARP and ND, but accepts no connection from {some(closed)}"
-        return Check("lan", "fail", text, f"check firewall and rp_filter on {hosts[0]} ({advice})")
+        return step("lan", "error", text, Remedy(f"check firewall and rp_filter on {hosts[0]} ({advice})"))
     text = f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}"
-    return Check("lan", "ok", text)
+    return step("lan", "ok", text)
 
 
-def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explanation) -> Check | None:
+def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explanation) -> Finding | None:
     """Check that the answers of each node that serves the VIP reach other hosts.
 
     Return None without layer 2 balancing.  At first some nodes are missing, because each gets only a part of
@@ -178,11 +185,11 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
     ]
     serving = {names.get(mac, mac) for report in reports for mac in report.served_by}
     if missing := sorted(shares - serving):
-        return Check(
-            "balancing", "fail", f"{vip}: other hosts get no answer from {some(missing)}",
-            f"{GUIDE}, Balancing does not work: a switch may drop its answers",
+        return step(
+            "balancing", "error", f"{vip}: other hosts get no answer from {some(missing)}",
+            Remedy(f"{GUIDE}, Balancing does not work: a switch may drop its answers"),
         )  # fmt: skip
-    return Check("balancing", "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
+    return step("balancing", "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
 
 
 def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
@@ -190,7 +197,7 @@ def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
     return {mac: client.node for client in clients if client.reports for mac in client.reports[-1].macs}
 
 
-def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> Check:
+def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> Finding:
     """Compare the routes that BGP peers received with those that the speakers should announce."""
     key = next((key for key, service in cluster.services.items() if vip.address in service.ingress_ips), "")
     placements = {node: plan.bgp for node, plan in cluster.placements(key).items()}
@@ -203,15 +210,15 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     if missing:
         node, peers = next(iter(missing.items()))
         text = f"{vip}: {node} should announce it to {some(sorted(peers))}, and has not"
-        return Check("bgp", "fail", text, "check the sessions: crier status")
+        return step("bgp", "error", text, Remedy("check the sessions", DOCTOR))
     if routes.errors:
-        return Check("bgp", "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
+        return step("bgp", "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
     told = [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]
     if not told:
         reason = next((placement.objection for placement in placements.values() if placement.objection), "")
         text = f"{vip}: no node announces it to a BGP peer{f': {reason}' if reason else ''}"
-        return Check("bgp", "fail", text, "create a BGPPeer and a BGPAdvertisement, or omit --bgp")
-    return Check("bgp", "ok", f"{vip}: announced by {'; '.join(told)}")
+        return step("bgp", "error", text, Remedy("create a BGPPeer and a BGPAdvertisement, or omit --bgp"))
+    return step("bgp", "ok", f"{vip}: announced by {'; '.join(told)}")
 
 
 def longest_gap(clients: Sequence[Client], address: str, since: Mapping[str, int]) -> tuple[float, str]:

@@ -8,12 +8,13 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crier.cli._checks import Check
 from crier.cli._verify.client import PORT
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import parse_time
+from crier.ops.remedies import Remedy
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABELS: Final = {MANAGED_BY: "crier-verify"}
@@ -49,32 +50,33 @@ class Target:
         return f"pool {self.pool}, {self.family}"
 
 
-def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[Target], list[Check]]:
+def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[Target], list[Finding]]:
     """Return a target for each pool and address family, and a check for each pool that cannot be tested.
 
     `only`: the names of the pools to test; without a name, all of them.
     """
-    valid, problems = read_pools(cluster.pools.values())
+    valid = read_pools(cluster.pools.values())[0]
     pools = [each for each in valid if not only or each.name in only]
     checks = [
-        Check("pools", "fail", problem, "correct this IPAddressPool")
-        for problem in problems
-        if not only or problem.partition(": ")[0] in only
+        step("pools", "error", problem, Remedy("correct this IPAddressPool"))
+        for problem in read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)[1]
     ]
     if not pools and not checks:
-        return [], [Check("pools", "fail", "there is no IPAddressPool", "create one (docs/installation.md)")]
+        return [], [
+            step("pools", "error", "there is no IPAddressPool", Remedy("create one (docs/installation.md)"))
+        ]
     targets = []
     for each in pools:
         if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
-                Check("pools", "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
+                step("pools", "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
             )
             continue
         families = sorted({f"IPv{network.version}" for network in each.networks})
         targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:
         text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"
-        checks.append(Check("pools", "skipped", text, "select others with --pool"))
+        checks.append(step("pools", "skipped", text, Remedy("select others with --pool")))
     return targets[:MAX_TARGETS], checks
 
 

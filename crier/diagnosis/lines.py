@@ -1,4 +1,4 @@
-"""Summarises the state of a cluster for `crier status` and the status page.  Does no I/O.
+"""Makes the lines of the tables of nodes, pools and controllers.
 
 `--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
 removed or get another meaning.
@@ -8,18 +8,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
-from crier.inspect.bgp_routes import ESTABLISHED, session_problem
+from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
+from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, Controller, Speaker
-from crier.inspect.history import Move, Outage, moves, outages
-from crier.inspect.problems import Problem, find_problems, some
 from crier.inspect.speaker_documents import SpeakerBgpSession, SpeakerMember
-from crier.inspect.vips import VipLine, vip_lines
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Counters, PoolObject
-from crier.kube.model.timestamps import format_time
+from crier.ops.text import some
 from crier.version import sort_key
 
 TONES: Final[Mapping[str, str]] = {
@@ -31,7 +29,6 @@ TONES: Final[Mapping[str, str]] = {
     "info": "info",
 }
 """How good or bad a state is, so that it gets a colour."""
-MAX_MOVES: Final = 200
 MAX_INT64: Final = 2**63 - 1
 
 
@@ -139,49 +136,6 @@ class VersionLine:
     """ "" for pods that did not answer, or that are MetalLB's."""
     speakers: int
     controllers: int
-
-
-@dataclass(frozen=True, slots=True)
-class Overview:
-    at: str
-    """Time at which the cluster was read, as text (RFC 3339)."""
-    namespace: str
-    nodes: tuple[NodeLine, ...]
-    pools: tuple[PoolLine, ...]
-    vips: tuple[VipLine, ...]
-    controllers: tuple[ControllerLine, ...]
-    moves: tuple[Move, ...]
-    """The last changes of the nodes that announce Services, the newest first."""
-    outages: tuple[Outage, ...] = field(default=(), kw_only=True)
-    """The times in which no node served a Service."""
-    problems: tuple[Problem, ...]
-    versions: tuple[VersionLine, ...] = ()
-    """The versions that run, the newest first.  There are several during an update."""
-
-    @property
-    def healthy(self) -> bool:
-        return not any(problem.severity == "error" for problem in self.problems)
-
-
-def overview(cluster: ClusterState) -> Overview:
-    """Summarise a cluster."""
-    vips = vip_lines(cluster)
-    nodes = node_lines(cluster, vips)
-    pools = pool_lines(cluster)
-    owners = {service: vip.owner for vip in vips for service in vip.services}
-    controllers = tuple(_controller_line(controller) for controller in cluster.controllers)
-    return Overview(
-        at=format_time(cluster.at),
-        namespace=cluster.namespace,
-        nodes=nodes,
-        pools=pools,
-        vips=vips,
-        controllers=controllers,
-        moves=moves(cluster.events, owners)[:MAX_MOVES],
-        outages=outages(cluster.events)[-MAX_MOVES:],
-        problems=find_problems(cluster, nodes, pools, vips),
-        versions=_count_versions(nodes, controllers),
-    )
 
 
 # ------------------------------------------------------------------------------------------------ nodes
@@ -306,7 +260,7 @@ def _family_lines(addresses: Iterable[str], counters: Counters) -> Iterator[Fami
 # ------------------------------------------------------------------------------------------- controllers
 
 
-def _count_versions(
+def count_versions(
     nodes: Iterable[NodeLine], controllers: Iterable[ControllerLine]
 ) -> tuple[VersionLine, ...]:
     """Return a line for each version, the newest first, which shows how far an update is."""
@@ -316,7 +270,7 @@ def _count_versions(
     return tuple(VersionLine(each, speakers[each], others[each]) for each in versions)
 
 
-def _controller_line(controller: Controller) -> ControllerLine:
+def controller_line(controller: Controller) -> ControllerLine:
     pod, document = controller.pod, controller.document
     leading = document is not None and document.leading
     version = document.version if document else ""

@@ -1,17 +1,19 @@
-"""Finds the moves after which all nodes have about the same number of VIPs.  Does no I/O."""
+"""Finds the moves after which all nodes have about the same number of VIPs."""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import cache
 from itertools import accumulate
 from typing import NamedTuple
 
+from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.diagnosis.lines import NodeLine
+from crier.diagnosis.vips import VipLine
 from crier.election.candidate_list import Candidates, Tiers
-from crier.inspect.address_groups import AddressGroup, address_groups
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerVip
 
@@ -143,3 +145,21 @@ def _trace(reached: Mapping[str, tuple[str, Kind] | None], target: str) -> list[
         path.append((step[0], step[1], target))
         target = step[0]
     return path
+
+
+def uneven_vips(
+    cluster: ClusterState, vips: Iterable[VipLine], nodes: Iterable[NodeLine]
+) -> tuple[Relocation, ...]:
+    """Return the moves that spread the VIPs evenly over all nodes that work."""
+    owners = {
+        vip.address: vip.owner
+        for vip in vips
+        if vip.owner and (vip.health == "ok" or (vip.health == "unknown" and vip.answering == (vip.owner,)))
+    }
+    leaving = {name for name, node in cluster.nodes.items() if node.leaving}
+    usable = {
+        node.name
+        for node in nodes
+        if node.responding and node.reachable_for == node.asked and not node.draining
+    }
+    return find_moves(cluster, owners, usable - leaving)

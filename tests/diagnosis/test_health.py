@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.health`: what clients see, and why."""
+"""Tests `crier.diagnosis.health`: what clients see, and why."""
 
 from __future__ import annotations
 
@@ -6,9 +6,12 @@ from typing import Any
 
 import pytest
 
-from crier.inspect.health import FRESH, KUBE_PROXY_FRESH, Cause, Observations, RouteFault, Verdict, judge
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.health import FRESH, KUBE_PROXY_FRESH, Observations, RouteFault, Verdict, judge
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.speaker_documents import Connection, KubeProxyStatus, SpeakerVip
 from crier.kube.model.node_addresses import NodeAddress
+from tests.cli.builders import AT, change_documents, cluster
 
 NOW = 1_800_000_000.0
 VIP = "192.0.2.200"
@@ -54,7 +57,7 @@ def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) ->
     verdict = seen({"n2": others, "n3": others})
     assert verdict.health == "unknown"
     assert verdict.cause
-    assert verdict.cause.remedy == "ask from a host on its network: crier why default/web --lan eth0"
+    assert str(verdict.cause.remedy) == "ask from a host on its network: crier why default/web --lan eth0"
 
 
 def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
@@ -83,13 +86,13 @@ def test_answers_that_reach_no_node_reach_no_client() -> None:
     assert verdict.cause
     assert verdict.note == "n2, n3 get no answer from n1"
     assert verdict.cause.about == "n1"
-    assert verdict.cause.remedy.startswith("let n1 answer for addresses that are not its own")
+    assert str(verdict.cause.remedy).startswith("let n1 answer for addresses that are not its own")
 
     verdict = seen({"n2": silent})
     assert verdict.health == "anomaly"
     assert verdict.cause
     assert verdict.cause.text == "n2 gets no answer from n1, but n3 does"
-    assert verdict.cause.remedy == "check the network between n1 and n2"
+    assert str(verdict.cause.remedy) == "check the network between n1 and n2"
 
 
 def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
@@ -98,7 +101,7 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
     reports = {node: report(node, **(silent if node != "n1" else {})) for node in NODES}
     verdict = judge(Observations(address="fd00::200", now=NOW, reports=reports, responding=frozenset(NODES)))
     assert verdict.cause
-    assert "MLD" in verdict.cause.remedy
+    assert "MLD" in str(verdict.cause.remedy)
 
 
 @pytest.mark.parametrize(("host", "about"), [(STRANGER, f"host {STRANGER}"), ("n3", "n3")])
@@ -115,7 +118,7 @@ def test_an_interface_that_no_node_has() -> None:
     assert verdict.health == "unanswered"
     assert verdict.note == "n1 has no interface eth9; no host answers"
     assert verdict.cause
-    assert "spec.interfaces" in verdict.cause.remedy
+    assert "spec.interfaces" in str(verdict.cause.remedy)
     others = {"n1": {"owner": "n2"}, "n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
     again = seen({**others, "n1": {"owner": "n2", "answering": False}})
     assert again.note.startswith("n2 has no interface eth9")
@@ -123,7 +126,7 @@ def test_an_interface_that_no_node_has() -> None:
 
 
 def test_why_no_node_may_announce_it() -> None:
-    cause = Cause("", "no L2Advertisement selects its pool", "create one")
+    cause = Finding("error", "no L2Advertisement selects its pool")
     assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
     verdict = judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), obstacle=cause))
     assert (verdict.health, verdict.cause) == ("unanswered", cause)
@@ -156,8 +159,8 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     assert verdict.health == "unknown", "its rules for older Services still work"
     assert "`crier why default/web` tests its ports" in verdict.note
     assert verdict.cause
-    assert "its kube-proxy does not answer" in verdict.cause.text
-    assert "spec.nodeName=n1" in verdict.cause.remedy
+    assert "whose kube-proxy does not answer" in verdict.cause.text
+    assert "spec.nodeName=n1" in str(verdict.cause.remedy)
 
     served = {"n1": (Connection(VIP, 80),)}
     assert seen(kube_proxies=BROKEN, connections=served).health == "ok"
@@ -180,8 +183,11 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
 def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
     state: Any, others: Any, age: float, health: str
 ) -> None:
-    states = {"n1": KubeProxyStatus(state, NOW - age), "n2": KubeProxyStatus(others, NOW - 1)}
-    assert seen(kube_proxies=states).health == health
+    odd, usual = KubeProxyStatus(state, AT - age), KubeProxyStatus(others, AT - 1)
+    found = change_documents(
+        cluster(placed={"web": "iris1"}), kube_proxy=lambda node: odd if node == "iris1" else usual
+    )
+    assert vip_lines(found)[0].health == health
 
 
 def test_pods_that_do_not_answer_the_owner_are_named() -> None:
@@ -190,10 +196,10 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
     assert verdict.health == "unserved"
     assert verdict.note.startswith("the address reaches n1, but pods on n3 do not answer there")
     assert verdict.cause
-    assert verdict.cause.remedy == "check the network between n1 and n3, and the pods there"
+    assert str(verdict.cause.remedy) == "check the network between n1 and n3, and the pods there"
     verdict = seen(connections={"n1": (Connection(VIP, 80, error="refused"), pods[1])})
     assert verdict.cause
-    assert "kubectl -n default describe service web" in verdict.cause.remedy
+    assert "kubectl -n default describe service web" in str(verdict.cause.remedy)
 
 
 def test_several_nodes_and_other_hosts() -> None:
@@ -210,9 +216,9 @@ def test_a_routed_address() -> None:
         return judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), **fields))
 
     assert routed(announced_by=("n1",)).health == "ok"
-    why = "the session with tor is Active. Remedy: correct peerASN"
+    why = "the session with tor is Active"
     verdict = routed(unreceived={"n1": RouteFault("tor", why)})
     assert verdict.health == "unanswered"
     assert verdict.cause
-    assert verdict.cause.remedy == "correct peerASN"
+    assert verdict.cause.suspects == (("BGPPeer", "tor"),)
     assert routed(announced_by=("n1",), kube_proxies=BROKEN).health == "unknown"

@@ -11,11 +11,11 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.inspect.address_groups import AddressGroup
-from crier.inspect.balance import Kind, spread_evenly
-from crier.inspect.overview import node_lines, overview
-from crier.inspect.problems import uneven_vips
-from crier.inspect.vips import vip_lines
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.lines import node_lines
+from crier.diagnosis.overview import overview
+from crier.diagnosis.spread import Kind, spread_evenly, uneven_vips
+from crier.diagnosis.vips import vip_lines
 from tests.cli.builders import NODES, cluster
 
 VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}

@@ -1,4 +1,4 @@
-"""Tests `crier.cli._checks`: a healthy cluster passes every check, and each fault fails its check."""
+"""Tests `crier.diagnosis.checks`: a healthy cluster passes every check, and each fault fails its check."""
 
 from __future__ import annotations
 
@@ -9,26 +9,25 @@ from typing import Any
 import msgspec
 import pytest
 
-from crier.cli._checks import Check, check_cluster
-from crier.cli._checks.network_policies import NetworkPolicy, check_network_policies
-from crier.cli._examination import find_problems
+from crier.cli.doctor import Check
+from crier.diagnosis.overview import overview
+from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import vip_lines
 from crier.inspect.speaker_documents import (
     ControlPlaneStatus,
+    DataPlaneStatus,
     KernelRoute,
     PortCheck,
     SpeakerBgpSession,
     SpeakerInterface,
+    SpeakerMember,
 )
+from crier.inspect.surroundings import Surroundings
+from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.states import ConfigurationState
 from crier.kube.model.timestamps import format_time
-from tests.cli.builders import NODES, cluster, event, host
+from tests.cli.builders import NODES, change_documents, cluster, event, examine, host
 from tests.speaker.controlplane.builders import ad_object, node, pool_object
-
-
-def examine(state: ClusterState, kube_proxy: str = "mode: iptables") -> list[Check]:
-    return list(check_cluster(state, kube_proxy))
 
 
 def states(checks: list[Check]) -> dict[str, str]:
@@ -58,7 +57,10 @@ def test_bgp_sessions_are_checked() -> None:
         (SpeakerBgpSession("tor", state="Active", last_error=why), {"bgp": "fail"}),
         (SpeakerBgpSession("tor", state="Established", wanted=1, withheld=(6,)), {"bgp": "fail"}),
         (SpeakerBgpSession("tor", state="Established", held="it failed on iris1"), {"bgp": "warn"}),
-        (SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error=why), {"bfd": "warn"}),
+        (
+            SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error=why),
+            {"bgp": "ok", "bfd": "warn"},
+        ),
     )
     state = cluster()
     for session, expected in sessions:
@@ -72,7 +74,7 @@ def test_bgp_sessions_are_checked() -> None:
         ]
         assert states(found) == expected
         if session.last_error or session.bfd_error:
-            assert {check.advice for check in found} == {"configure one"}
+            assert {check.advice for check in found if check.state != "ok"} == {"configure one"}
 
 
 def closed_ports(name: str, how: str) -> tuple[PortCheck, ...]:
@@ -106,7 +108,7 @@ NODE_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
 @pytest.mark.parametrize("fault", NODE_FAULTS)
 def test_a_fault_of_one_node(fault: str) -> None:
     fields, name, expected = NODE_FAULTS[fault]
-    checks = examine(with_host(cluster(), "iris1", **fields), kube_proxy="")
+    checks = examine(with_host(cluster(), "iris1", **fields))
     assert states(checks)[name] == expected
     for check in checks:
         assert check.advice or check.state in ("ok", "skipped"), "every problem has a remedy"
@@ -123,7 +125,12 @@ def test_a_speaker_that_reports_its_node_too_late() -> None:
 
 def test_strict_arp_that_is_configured_without_effect() -> None:
     state = with_host(cluster(), "iris1", **IPVS)
-    assert states(examine(state, 'mode: "ipvs"\nipvs:\n  strictARP: true\n'))["kube-proxy"] == "warn"
+    assert (
+        states(examine(replace(state, surroundings=Surroundings(proxy_mode="ipvs", strict_arp=True))))[
+            "kube-proxy"
+        ]
+        == "warn"
+    )
 
 
 def test_a_clock_that_differs() -> None:
@@ -133,15 +140,15 @@ def test_a_clock_that_differs() -> None:
     )
     clocks = [each for each in examine(replace(state, speakers=speakers)) if each.name == "clock"]
     assert [(check.state, check.text.split()[3]) for check in clocks] == [
-        ("warn", "iris2"),
         ("fail", "iris3"),
+        ("warn", "iris2"),
     ]
 
 
 def test_the_gossip_port_of_a_dead_node_is_not_checked() -> None:
     found = states(examine(cluster(dead=["iris3"])))
     assert found["gossip-udp"] != "fail"
-    assert found["gossip"] == "warn"
+    assert found["speakers"] == "fail"
 
 
 SILENT = {"tcp": "no answer within 1.2 s", "udp": "no answer within 3.6 s"}
@@ -177,7 +184,7 @@ def test_a_closed_port_is_no_dead_node() -> None:
     assert "iris3 does not answer iris1, iris2 on TCP and UDP port 7946, only on" in found["gossip-tcp"].text
     assert found["gossip-tcp"].advice.startswith("open TCP and UDP port 7946 on iris3")
     assert found["gossip-udp"].text == found["gossip-tcp"].text, "it is one problem"
-    assert len([*find_problems(found.values())]) == 1
+    assert len(overview(with_ports(cluster(), blocked)).problems) == 1
     blocked["iris1", "iris3"] = {"udp": "no answer"}
     found = gossip_problems(with_ports(cluster(), blocked))
     assert found["gossip-udp"].advice.startswith("open UDP port 7946 on iris3")
@@ -188,17 +195,58 @@ def test_a_speaker_with_another_port_is_named_and_not_the_others() -> None:
     refused = {"tcp": "Connection refused", "udp": "Connection refused"}
     pairs = {(asker, "iris2"): refused for asker in ("iris1", "iris3")}
     pairs |= {("iris2", target): refused | {"port": 7947} for target in ("iris1", "iris3")}
-    found = [*find_problems(gossip_problems(with_ports(cluster(), pairs)).values())]
-    assert [check.text.partition(" does")[0] for check in found] == ["iris2"]
-    assert "METALLB_ML_BIND_PORT" in found[0].advice
+    state = with_ports(cluster(), pairs)
+    (rejected,) = overview(state).problems
+    assert rejected.text.startswith("iris2 does not answer")
+    assert "its speaker has the port open, so a firewall" in rejected.text
+    (problem,) = overview(with_own_member(state, "iris2", port=7947)).problems
+    assert problem.text.endswith("its speaker uses port 7947")
+    assert "METALLB_ML_BIND_PORT" in problem.remedy
 
 
-def test_a_node_that_is_down_and_a_speaker_that_is_away() -> None:
-    for answers, expected, words in ((False, "fail", "it is down"), (True, "skipped", "the node serves")):
+def with_own_member(state: ClusterState, name: str, **fields: Any) -> ClusterState:
+    """Change what the speaker on a node says about its own gossip."""
+
+    def members(here: str) -> tuple[SpeakerMember, ...]:
+        usual = state.documents[here].members
+        return tuple(
+            msgspec.structs.replace(each, **fields) if each.name == here == name else each for each in usual
+        )
+
+    return change_documents(state, members=members)
+
+
+def test_silence_on_the_gossip_port_is_not_always_a_firewall() -> None:
+    silent = {(asker, "iris3"): SILENT for asker in ("iris1", "iris2")}
+    state = with_ports(cluster(), silent)
+    taken = {"iris3": DataPlaneStatus(gossip_problem="the port is in use")}
+    dark = with_ports(cluster(), dict.fromkeys(silent, SILENT | {"node_answers": False}))
+    for broken, cause in (
+        (
+            change_documents(state, dataplane=lambda node: taken.get(node, DataPlaneStatus())),
+            "the port is in use",
+        ),
+        (with_own_member(state, "iris3", address="192.0.2.42"), "its speaker has the address 192.0.2.42"),
+        (dark, "the cause is unknown"),
+    ):
+        (problem,) = overview(broken).problems
+        assert cause in problem.text
+        assert "open" not in problem.remedy
+
+
+def test_there_is_no_advice_about_a_deleted_node() -> None:
+    gone = PortCheck("gone", "192.0.2.9", 7946, node_answers=True, **SILENT)
+    state = with_host(cluster(), "iris1", gossip=(gone,))
+    dead = SpeakerMember("gone", "192.0.2.9", 7946, "dead")
+    assert overview(change_documents(state, members=(*state.documents["iris1"].members, dead))).problems == ()
+
+
+def test_a_node_that_is_down_and_a_speaker_that_does_not_run() -> None:
+    for answers, expected, words in ((False, "error", "answers on no port"), (True, "error", "is not ready")):
         silent = {(asker, "iris3"): SILENT | {"node_answers": answers} for asker in ("iris1", "iris2")}
-        (check,) = gossip_problems(with_ports(cluster(dead=["iris3"]), silent)).values()
-        assert (check.name, check.state) == ("gossip", expected)
-        assert words in check.text
+        (problem,) = overview(with_ports(cluster(dead=["iris3"]), silent)).problems
+        assert (problem.about, problem.severity) == ("iris3", expected)
+        assert words in problem.text
 
 
 def test_another_gossip_key_is_no_closed_port() -> None:
@@ -229,7 +277,7 @@ def test_a_smaller_mtu_is_named_with_its_interface() -> None:
         state, "iris2", gossip=second.gossip, interfaces=(SpeakerInterface("eth0", True, mtu=1500),)
     )
     check = only(examine(small), "mtu")
-    assert "packets of 9000 octets from iris1, iris3 do not reach iris2" in check.text
+    assert "packets of 9000 bytes from iris1, iris3 do not reach iris2" in check.text
     assert check.advice == "eth0 has an MTU of 1500; on iris2: ip link set eth0 mtu 9000"
     assert "switch" in only(examine(state), "mtu").advice
 
@@ -307,13 +355,14 @@ def test_a_network_policy_that_admits_no_client() -> None:
         ([policy(**pods, policyTypes=["Egress"])], "ok"),
         ([policy(podSelector={"matchLabels": {"app": "other"}})], "ok"),
     ):
-        (check,) = check_network_policies(selected, policies)
+        checks = examine(replace(selected, surroundings=Surroundings(policies=tuple(policies))))
+        (check,) = (each for each in checks if each.name == "network-policy")
         assert check.state == expected, policies
         assert expected == "ok" or "default/closed" in check.text
 
 
 CLUSTER_FAULTS: Mapping[str, tuple[dict[str, Any], str, str]] = {
-    "no CRDs": ({"gaps": {"ipaddresspools": "Crier's CRDs are not installed"}}, "crds", "fail"),
+    "no CRDs": ({"unknown_kinds": ("ipaddresspools",)}, "crds", "fail"),
     "no pools": ({"pools": {}}, "pools", "warn"),
     "bad pool": ({"pools": {"p": pool_object("p", "10.0.0.9-10.0.0.1")}}, "configuration", "fail"),
     "no advertisement": ({"l2_advertisements": ()}, "advertisements", "warn"),
@@ -374,11 +423,18 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
     )
     checks = examine(cluster(states=(state,)))
     service, pool = (check for check in checks if check.name == "duplicates")
-    assert service.text == f"{WEB}: it is also an address of node iris2 (interface eth1)"
+    assert service.text == f"{WEB} (default/web): it is also an address of node iris2 (interface eth1)"
     assert service.advice.endswith(f"ip address del {WEB} dev eth1")
     assert pool.text == "10.20.30.7 of pool default is also an address of node iris2 (interface eth0)"
     (vip,) = vip_lines(cluster(states=(state,)))
     assert (vip.health, vip.note) == ("conflict", "it is also an address of node iris2 (interface eth1)")
+
+
+def test_the_name_of_an_interface_is_no_command() -> None:
+    state = ConfigurationState(
+        namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=x;id"
+    )
+    assert only(examine(cluster(states=(state,))), "duplicates").command == f"ip address del {WEB} dev 'x;id'"
 
 
 def test_a_second_node_that_answers_is_named() -> None:
@@ -391,7 +447,7 @@ def test_a_second_node_that_answers_is_named() -> None:
 def test_a_router_with_proxy_arp() -> None:
     state = with_report(with_host(cluster(), "iris2", routes=routes(LAN)), claimed_by=MAC)
     check = only(examine(state), "duplicates")
-    assert check.text == f"{WEB}: router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
+    assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) uses it, too, as iris1 reports"
     assert "proxy_arp=0" in check.advice
     (vip,) = vip_lines(state)
     assert vip.cause.remedy == check.advice, "crier status has the same remedy"
@@ -401,7 +457,7 @@ def test_another_host_may_be_a_router_or_another_cluster() -> None:
     two = {"web": (WEB,), "mail": ("10.20.30.2",)}
     state = with_report(cluster(two), answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only(examine(state), "duplicates")
-    assert check.text == f"{WEB}, 10.20.30.2: host {MAC}: it uses addresses of Services"
+    assert check.text == f"host {MAC}: it uses addresses of Services; it affects 2 addresses of pool default"
     for words in ("MAC table", "proxy ARP", "another load balancer or cluster"):
         assert words in check.advice
 
@@ -418,13 +474,13 @@ def test_a_router_that_answers_queries_is_named() -> None:
     state = with_host(cluster(), "iris2", routes=routes(LAN))
     state = with_report(state, answered_by=("iris1", MAC), anomaly="answered_twice")
     check = only(examine(state), "duplicates")
-    assert check.text == f"{WEB}: router 10.20.30.254 ({MAC}) answers, too, as iris1 reports"
+    assert check.text == f"{WEB} (default/web): router 10.20.30.254 ({MAC}) answers, too, as iris1 reports"
 
 
 def test_a_controller_is_not_missing_because_the_user_may_not_list_pods() -> None:
     state = cluster({"web": ()}, speakers=(), controllers=(), gaps={"pods": "forbidden"})
     check = only(examine(state), "services")
-    assert check.text == "default/web: has no address: the controller could not be asked: forbidden"
+    assert check.text == "default/web: no address: the controller could not be asked: forbidden"
 
 
 def test_a_node_that_answers_is_no_other_host() -> None:

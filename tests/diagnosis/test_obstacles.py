@@ -7,11 +7,12 @@ import shlex
 from dataclasses import replace
 from typing import Any
 
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.obstacles import find_obstacle
+from crier.diagnosis.vips import explain_obstacle
 from crier.election.candidates import L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
-from crier.inspect.health import Cause
-from crier.inspect.obstacles import add_command, find_cause
+from crier.inspect.cluster import ClusterState
 from crier.kube.model.endpoints import Endpoint, EndpointSlice
-from crier.ops.remedies import split_command
 from tests.speaker.controlplane.builders import node, service, slice_of
 
 
@@ -23,25 +24,28 @@ def test_the_remedy_is_for_the_node_with_the_pods() -> None:
         ({"a": local, "b": local}, "externalTrafficPolicy"),
     ):
         decision = ServiceDecision("default/web", objection=L2Objection.NO_CANDIDATE, excluded=nodes)
-        cause = find_cause(decision)
+        cause = find_obstacle(decision)
         assert cause
         assert words in cause.remedy
 
 
 def complete(
     objection: L2Objection, *slices: EndpointSlice, has_bgp: bool = False, **condition: Any
-) -> Cause:
+) -> Finding:
     web = replace(service("web", "192.0.2.1"), selector={"app": "web", "tier": "front"})
-    cause = find_cause(ServiceDecision(web.key, objection=objection), has_bgp=has_bgp)
+    cause = find_obstacle(ServiceDecision(web.key, objection=objection), has_bgp=has_bgp)
     assert cause
-    return add_command(cause, web, slices, {"n": replace(node("n"), **condition)}, pool="lan", namespace="lb")
+    state = ClusterState(
+        namespace="lb", at=0, services={web.key: web}, nodes={"n": replace(node("n"), **condition)}
+    )
+    return explain_obstacle(state, cause, web.key, "lan", slices)
 
 
 def test_a_missing_advertisement_can_be_created_with_the_command() -> None:
     """It selects only this pool, so that nothing else is announced."""
     for has_bgp, kind in ((False, "L2Advertisement"), (True, "BGPAdvertisement")):
         cause = complete(L2Objection.NO_ADVERTISEMENT, has_bgp=has_bgp)
-        words = shlex.split(split_command(cause.remedy)[1])
+        words = shlex.split(cause.remedy.command)
         created = json.loads(words[1])
         assert (created["kind"], created["spec"]) == (kind, {"ipAddressPools": ["lan"]})
         assert words[2:] == ["|", "kubectl", "-n", "lb", "create", "-f", "-"]
@@ -49,15 +53,14 @@ def test_a_missing_advertisement_can_be_created_with_the_command() -> None:
 
 def test_pods_that_do_not_exist_are_not_taken_for_unready_ones() -> None:
     missing = complete(L2Objection.NO_ENDPOINT, slice_of("web"))
-    assert missing.detail == "its selector app=web,tier=front matches no running pod"
-    assert missing.remedy.endswith("spec.selector: kubectl -n default edit service web")
+    assert missing.text == "its selector app=web,tier=front matches no running pod"
+    assert str(missing.remedy).endswith("spec.selector: kubectl -n default edit service web")
     unready = complete(L2Objection.NO_ENDPOINT, slice_of("web", Endpoint(("10.1.1.1",), "n", ready=False)))
-    assert unready.detail == "its pod is not ready"
-    assert split_command(unready.remedy)[1] == "kubectl -n default describe pods -l 'app=web,tier=front'"
+    assert unready.text == "its pod is not ready"
+    assert unready.remedy.command == "kubectl -n default describe pods -l app=web,tier=front"
     for condition, words in (({"pressures": ("DiskPressure",)}, "crictl rmi"), ({"ready": False}, "kubelet")):
         evicted = complete(
             L2Objection.NO_ENDPOINT, slice_of("web", Endpoint(("10.1.1.1",), "n", ready=False)), **condition
         )
-        assert evicted.detail.startswith("its pod is not ready, because n ")
-        assert words in evicted.remedy
-    assert missing == unready, "Services without endpoints are one problem"
+        assert evicted.text.startswith("its pod is not ready, because n ")
+        assert words in str(evicted.remedy)

@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from crier.diagnosis.overview import overview
+from crier.diagnosis.sentences import read_mistake, read_remedy
 from crier.inspect.cluster import ClusterState, Controller
-from crier.inspect.corrections import correct_mistake, explain_waiting
 from crier.inspect.speaker_documents import ControllerDocument
 from crier.kube.model.bgppeer import BgpPeerObject
 from tests.cli.builders import cluster, pod
@@ -42,11 +43,11 @@ def state() -> ClusterState:
     ],
 )
 def test_the_object_with_the_mistake_is_opened(state: ClusterState, problem: str, kind: str) -> None:
-    assert correct_mistake(problem, state).endswith(f": kubectl -n metallb-system edit {kind} lan")
+    assert read_mistake(problem, state)[1].command == f"kubectl -n metallb-system edit {kind} lan"
 
 
 def test_a_message_about_an_unknown_object_has_no_command(state: ClusterState) -> None:
-    assert "kubectl" not in correct_mistake("$(reboot): spec.addresses: no", state)
+    assert not read_mistake("$(reboot): spec.addresses: no", state)[1].command
 
 
 def test_why_services_wait_for_an_address() -> None:
@@ -58,6 +59,22 @@ def test_why_services_wait_for_an_address() -> None:
         ((idle,), "no controller is the leader", "delete pod controller-c"),
         (cluster().controllers, "the controller has not allocated one", "logs controller-c"),
     ):
-        why, remedy = explain_waiting(replace(cluster(), controllers=controllers))
-        assert why == words
-        assert command in remedy
+        (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems
+        assert problem.text.endswith(words)
+        assert command in problem.command
+
+
+@pytest.mark.parametrize(
+    ("remedy", "words", "command"),
+    [
+        ("restart it: kubectl delete pod a", "restart it", "kubectl delete pod a"),
+        ("on node-1: ip address del fd00::1 dev eth0", "on node-1", "ip address del fd00::1 dev eth0"),
+        ("crier undrain node-1", "", "crier undrain node-1"),
+        ("create it: echo '{a: 1}' | kubectl apply -f -", "create it", "echo '{a: 1}' | kubectl apply -f -"),
+        ("check the switch", "check the switch", ""),
+        ("find the program: it writes", "find the program: it writes", ""),
+        ("", "", ""),
+    ],
+)  # fmt: skip
+def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
+    assert read_remedy(remedy) == (words, command)

@@ -1,9 +1,10 @@
-"""Finds the Services whose status another load balancer writes, too.  Does no I/O."""
+"""Finds the Services whose status another load balancer writes, too."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from crier.diagnosis.sentences import first_sentence
 from crier.election.own_addresses import find_own_addresses
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.pool import PoolIndex
@@ -15,10 +16,6 @@ RECENT: Final = 600.0
 """Seconds for which such an Event counts, while the status has something else than Crier's addresses."""
 FIGHT: Final = 15.0
 """Seconds for which it counts in any case.  Both programs write in turn, so the status can be right now."""
-REMEDY: Final = (
-    "stop the other load balancer (K3s: --disable servicelb), or create the Service again with a "
-    "loadBalancerClass that only one of them serves"
-)
 
 
 def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
@@ -30,7 +27,5 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
         if service is None or event.reason not in REASONS or event.last < since:
             continue
         if event.last >= just or find_own_addresses(service, pools) != service.ingress_ips:
-            found[event.about] = (
-                f"another load balancer writes its status: {event.message.partition('.  ')[0]}"
-            )
+            found[event.about] = f"another load balancer writes its status: {first_sentence(event.message)}"
     return found

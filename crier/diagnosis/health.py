@@ -1,22 +1,21 @@
-"""Judges whether clients reach an address, from what speakers have observed.  Does no I/O.
+"""Judges whether clients reach an address, from what speakers have observed.
 
 `judge` is the only function that decides about the health of an address.  `crier status`, `why`, `doctor`
 and `verify`, and the status page use it.  A plan is no observation, and an old observation counts no more.
-
-A `Cause` says why an address does not work, and what ends that.  Addresses with equal causes are one problem.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from crier.diagnosis.finding import Finding, Severity, Symptom, named
 from crier.inspect.speaker_documents import Connection, KubeProxyStatus, SpeakerVip
 from crier.kube.model.node_addresses import NodeAddress
-from crier.ops.remedies import edit
+from crier.ops.remedies import Remedy, edit, kubectl, shell
+from crier.ops.text import some
 
 Health: TypeAlias = Literal[
     "ok", "moving", "unanswered", "several", "conflict", "anomaly", "unserved", "unknown"
@@ -32,9 +31,8 @@ EXPLANATIONS: Final[Mapping[Health, str]] = {
     "unserved": "it reaches its node, but the node does not serve it",
     "unknown": "nothing shows whether it works",
 }
-GOSSIP: Final = "gossip"
 DUPLICATES: Final = "duplicates"
-KUBE_PROXY: Final = "kube-proxy"
+DOCTOR: Final = shell("crier", "doctor")
 FRESH: Final = 180.0
 """Seconds for which the answer to a query counts.  Speakers ask once a minute for each VIP."""
 QUERIES: Final = 5.0
@@ -44,32 +42,19 @@ KUBE_PROXY_FRESH: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Cause:
-    """Why an address does not work."""
-
-    about: str
-    """The node or object to which the remedy applies, for example `node-1`; "" if it is the address."""
-    text: str
-    remedy: str = field(compare=False)
-    """The remedy that ends the fault, in the form of `crier.ops.remedies`.  It can name one of several
-    Services."""
-    check: str = field(default="", compare=False)
-    """The checks of `crier doctor` that can name a deeper cause; see `Problem.check`."""
-    detail: str = field(default="", compare=False)
-    """More exactly, why one of these addresses does not work; "" if `text` says it."""
-
-
-@dataclass(frozen=True, slots=True)
 class Verdict:
     """The health of an address, and how it is known."""
 
     health: Health
     note: str = ""
     """A short text about this address; "" if there is nothing to say."""
-    cause: Cause | None = None
-    """None if the address works.  If its health is unknown, the remedy says how to find out."""
+    cause: Finding | None = None
+    """None if the address works.  Addresses with the same `about` and text are one problem.  If the health
+    is unknown, the remedy says how to find out."""
     seen: str = ""
     """The observation that shows the health, with its age."""
+    is_obstacle: bool = False
+    """True if the cause is the speakers' reason why no node may announce it."""
 
 
 class RouteFault(NamedTuple):
@@ -102,7 +87,7 @@ class Observations:
     """Nodes whose route to the address a BGP peer has received."""
     unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
     """Nodes whose route to the address has reached no BGP peer although it should, each with the reason."""
-    obstacle: Cause | None = None
+    obstacle: Finding | None = None
     """Why no node may announce the address; None if one may."""
     kube_proxies: Mapping[str, KubeProxyStatus] = field(default_factory=dict)
     """The state of each node's kube-proxy."""
@@ -116,6 +101,14 @@ class Observations:
     @property
     def service(self) -> str:
         return self.services[0] if self.services else "SERVICE"
+
+    @property
+    def read_events(self) -> Remedy:
+        return Remedy("read why in its events", shell("crier", "events", self.service))
+
+    @property
+    def ask_lan(self) -> Remedy:
+        return Remedy("ask from a host on its network", shell("crier", "why", self.service, "--lan", "eth0"))
 
     @property
     def answering(self) -> tuple[str, ...]:
@@ -147,54 +140,48 @@ def judge(seen: Observations) -> Verdict:
     return _judge_node(seen, verdict)
 
 
-def kube_proxy_problem(kube_proxies: Mapping[str, KubeProxyStatus], node: str, now: float) -> str:
+def _wrong(
+    health: Health,
+    note: str,
+    remedy: Remedy,
+    symptom: Symptom = Symptom.NONE,
+    *nodes: str,
+    about: str = "",
+    text: str = "",
+) -> Verdict:
+    """Return a verdict with its cause.  `nodes`: the suspects.  `text`: the note for many addresses."""
+    severity: Severity = "skipped" if health == "unknown" else "warning" if health == "moving" else "error"
+    cause = Finding(
+        severity, text or note, remedy, about=about, symptom=symptom, suspects=named("Node", *nodes)
+    )
+    return Verdict(health, note, cause)
+
+
+def kube_proxy_problem(status: KubeProxyStatus | None, now: float) -> str:
     """Return why a node's kube-proxy does not work; "" if it works, or if nothing is known.
 
-    Some clusters have no kube-proxy.  So it may only be missing if none works on any node, nor did before.
+    Some clusters have no kube-proxy.  So it is only missing if it has worked.
     """
-    status = kube_proxies.get(node)
     if status is None or abs(now - status.at) > KUBE_PROXY_FRESH:
         return ""
-    if status.state == "silent":
-        return "does not answer"
-    if status.state == "unhealthy":
-        return "reports that it does not work"
-    is_expected = status.has_worked or any(other.state == "works" for other in kube_proxies.values())
-    if status.state == "absent" and is_expected:
-        return "does not run"
-    return ""
+    if status.state == "absent":
+        return "does not run" if status.has_worked else ""
+    return {"silent": "does not answer", "unhealthy": "reports that it does not work"}.get(status.state, "")
 
 
-def kube_proxy_cause(node: str, problem: str) -> Cause:
-    return Cause(
-        node,
-        f"its kube-proxy {problem}, so new and changed Services do not work there",
-        "restart it: kubectl -n kube-system delete pod -l k8s-app=kube-proxy "
-        f"--field-selector spec.nodeName={node}",
-    )
+def kube_proxy_fault(node: str, problem: str) -> Finding:
+    which = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
+    remedy = Remedy("restart it", kubectl("kube-system", "delete", "pod", *which))
+    text = f"its kube-proxy {problem}, so new and changed Services do not work there"
+    return Finding("error", text, remedy, explains=Symptom.NO_PORT)
 
 
-def free_address(address: str, holder: NodeAddress, namespace: str) -> str:
+def free_address(address: str, holder: NodeAddress, namespace: str) -> Remedy:
     """Return the remedy for an address that a pool and a node have."""
-    node = holder.node
     if not holder.interface:
-        return f"remove it from the pool: {edit('ipaddresspools', namespace)}"
-    return (
-        f"remove it from the pool or, if {node} does not need it, on {node}: "
-        f"ip address del {address} dev {holder.interface}"
-    )
-
-
-def split_remedy(why: str, namespace: str, peer: str) -> tuple[str, str]:
-    """Divide a speaker's text about a BGP session into finding and remedy.
-
-    The remedy is that of `bgp_lite`, which says "here" for this end.  If the BGPPeer `peer` can be wrong, the
-    command that opens it is added.
-    """
-    finding, _, remedy = why.partition(". Remedy: ")
-    remedy = remedy or "compare the BGPPeer with the router's configuration"
-    is_ours = "BGPPeer" in remedy or re.search(r"\b(here|address)\b", remedy)
-    return finding, f"{remedy}: {edit('bgppeers', namespace, peer)}" if is_ours else remedy
+        return Remedy("remove it from the pool", edit("ipaddresspools", namespace))
+    words = f"remove it from the pool or, if {holder.node} does not need it, on {holder.node}"
+    return Remedy(words, shell("ip", "address", "del", address, "dev", holder.interface))
 
 
 def since(seconds: float) -> str:
@@ -215,11 +202,8 @@ def _judge_path(seen: Observations) -> Verdict:
         return conflict
     answering = seen.answering
     if len(answering) > 1:
-        names = " and ".join(answering)
-        remedy = f"open port 7946 (TCP and UDP) between {names}, so that their speakers reach each other"
-        return Verdict(
-            "several", f"{', '.join(answering)} answer", Cause(names, "both answer", remedy, GOSSIP)
-        )
+        text, remedy = f"{', '.join(answering)} answer", Remedy("test the gossip between them", DOCTOR)
+        return _wrong("several", text, remedy, Symptom.SPLIT, *answering)
     has_candidates = any(report.candidates for report in seen.reports.values())
     if not answering and not has_candidates and (seen.announced_by or seen.unreceived):
         return _judge_routes(seen)
@@ -229,52 +213,50 @@ def _judge_path(seen: Observations) -> Verdict:
     owners = {report.owner for report in seen.reports.values() if report.owner}
     if not away and owners != {answering[0]}:
         others = " or ".join(sorted(owners)) or "unknown"
-        remedy = f"read why in its events: crier events {seen.service}"
-        cause = Cause(others, "it should take over and has not", remedy)
-        return Verdict("moving", f"{answering[0]} answers, but the owner is {others}", cause)
+        note, text = f"{answering[0]} answers, but the owner is {others}", "it should take over and has not"
+        return _wrong(
+            "moving", note, seen.read_events, Symptom.SPLIT, *answering, *owners, about=others, text=text
+        )
     return _judge_answers(seen, answering[0], away or answering[0])
 
 
 def _find_conflict(seen: Observations) -> Verdict | None:
     if seen.holder:
         text = f"it is also an address of {seen.holder}"
-        return Verdict(
-            "conflict",
-            text,
-            Cause("", text, free_address(seen.address, seen.holder, seen.namespace), DUPLICATES),
-        )
+        remedy = free_address(seen.address, seen.holder, seen.namespace)
+        return Verdict("conflict", text, Finding("error", text, remedy, check=DUPLICATES))
     for node, report in seen.reports.items():
-        if mac := report.claimed_by:
-            cause = other_host(mac, seen.routers)
-            note = f"{cause.about.removeprefix('host ')} uses it, too, as {node} reports"
-            return Verdict("conflict", note, cause)
+        if report.claimed_by:
+            cause = other_host(report.claimed_by, seen.routers)
+            return Verdict("conflict", f"{cause.about} uses it, too, as {node} reports", cause)
     return None
 
 
-def other_host(mac: str, routers: Mapping[str, str]) -> Cause:
-    """Return the cause for a host that is no node, but answers for VIPs.  `routers`: see `Observations`."""
-    if router := routers.get(mac):
-        remedy = (
-            "turn off proxy ARP on its interface to the nodes "
-            "(Linux: sysctl net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
-        )
-        return Cause(f"router {router} ({mac})", "it answers for addresses of Services", remedy, DUPLICATES)
-    remedy = (
+def other_host(mac: str, routers: Mapping[str, str]) -> Finding:
+    """Return the finding for a host that is no node, but answers for VIPs.  `routers`: see `Observations`."""
+    about, text = f"host {mac}", "it uses addresses of Services"
+    words = (
         "find it in the MAC table of the switch and change its address, or remove the address from the pool; "
         "if it is a router, turn off proxy ARP; if it is another load balancer or cluster, give it other "
         "addresses"
     )
-    return Cause(f"host {mac}", "it uses addresses of Services", remedy, DUPLICATES)
+    if router := routers.get(mac):
+        about, text = f"router {router} ({mac})", "it answers for addresses of Services"
+        words = (
+            "turn off proxy ARP on its interface to the nodes "
+            "(Linux: sysctl net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
+        )
+    return Finding("error", text, Remedy(words), about=about, check=DUPLICATES)
 
 
 def _judge_routes(seen: Observations) -> Verdict:
-    """Judge an address that is announced by BGP only."""
+    """Judge an address that is announced by BGP only.  BGP does not say whether a router accepts a route."""
     if seen.announced_by:
-        return Verdict("ok", seen=f"routers have its route from {', '.join(seen.announced_by)}")
+        return Verdict("ok", seen=f"its route was sent by {some(seen.announced_by)}")
     node, (peer, why) = min(seen.unreceived.items())
-    finding, remedy = split_remedy(why, seen.namespace, peer)
-    text = f"no router has its route; {node}: {finding}"
-    return Verdict("unanswered", text, Cause(f"BGPPeer {peer}", text, remedy))
+    text, remedy = f"no router has its route; {node}: {why}", Remedy("check the sessions", DOCTOR)
+    cause = Finding("error", text, remedy, symptom=Symptom.NO_ROUTE, suspects=named("BGPPeer", peer))
+    return Verdict("unanswered", text, cause)
 
 
 def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
@@ -301,8 +283,7 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     if not any(node in seen.reports[answering].candidates for node in others):
         return Verdict("ok", note, seen=f"{answering} answers; no other node can ask the LAN for it")
     text = f"{answering} should answer, but no other node has got its answer lately"
-    remedy = f"ask from a host on its network: crier why {seen.service} --lan eth0"
-    return Verdict("unknown", text, Cause("", text, remedy))
+    return _wrong("unknown", text, seen.ask_lan)
 
 
 def _is_from(expected: AbstractSet[str], report: SpeakerVip) -> bool:
@@ -322,50 +303,49 @@ def _explain_faults(
 
     `confirming`: the nodes that get the right answer.
     """
-    askers = ", ".join(sorted(faults))
-    hosts = sorted({host for node in faults for host in seen.reports[node].answered_by} - expected)
-    if hosts:
-        host = other_host(hosts[0], seen.routers)
-        note = f"{host.about.removeprefix('host ')} answers, too, as {askers} reports"
-        if ":" in hosts[0]:
-            return Verdict("anomaly", note, host)
-        remedy = (
-            "find the interface that has it; if this is kube-ipvs0, set strictARP of kube-proxy; on "
-            f"{hosts[0]}: ip address show to {seen.address}"
+    askers = some(sorted(faults))
+    if hosts := sorted({host for node in faults for host in seen.reports[node].answered_by} - expected):
+        host, too = hosts[0], f"answers, too, as {askers} reports"
+        if ":" in host:
+            cause = other_host(host, seen.routers)
+            return Verdict("anomaly", f"{cause.about} {too}", cause)
+        words = (
+            f"find the interface that has it; if this is kube-ipvs0, set strictARP of kube-proxy; on {host}"
         )
-        return Verdict(
-            "anomaly", note, Cause(hosts[0], f"it also answers for addresses of {owner}", remedy, KUBE_PROXY)
-        )
-    get, does = "gets" if len(faults) == 1 else "get", "does" if len(confirming) == 1 else "do"
+        remedy = Remedy(words, shell("ip", "address", "show", "to", seen.address))
+        text, symptom = f"it also answers for addresses of {owner}", Symptom.SECOND_NODE | Symptom.SPLIT
+        return _wrong("anomaly", f"{host} {too}", remedy, symptom, host, about=host, text=text)
+    note = f"{askers} {'gets' if len(faults) == 1 else 'get'} no answer from {owner}"
     if confirming:
-        text = f"{askers} {get} no answer from {owner}, but {', '.join(confirming)} {does}"
-        return Verdict(
-            "anomaly", text, Cause("", text, f"check the network between {owner} and {askers}", GOSSIP)
-        )
-    remedy = (
+        note += f", but {some(confirming)} {'does' if len(confirming) == 1 else 'do'}"
+        remedy = Remedy(f"check the network between {owner} and {askers}")
+        return _wrong("anomaly", note, remedy, Symptom.NO_ANSWER, owner, *faults)
+    words = (
         f"let {owner} answer for addresses that are not its own: turn off the protection against spoofing "
-        "(port security, ARP inspection, MAC filter) for its port of the switch or hypervisor; on Wi-Fi: "
-        "ip link set wlan0 promisc on"
+        "(port security, ARP inspection, MAC filter) for its port of the switch or hypervisor; on Wi-Fi, "
+        "turn on promiscuous mode"
     )
     if ":" in seen.address:
-        remedy = (
-            f"let the switch forward multicast to {owner}: turn off MLD snooping, or add an MLD querier; if "
-            f"it does, {remedy}"
-        )
-    cause = Cause(owner, "it answers, but no answer arrives at any other node", remedy)
-    return Verdict("unanswered", f"{askers} {get} no answer from {owner}", cause)
+        words = f"turn off MLD snooping, or add an MLD querier; if multicast reaches {owner}, {words}"
+    text = "it answers, but no answer arrives at any other node"
+    return _wrong("unanswered", note, Remedy(words), Symptom.NO_ANSWER, owner, about=owner, text=text)
 
 
 def _judge_silence(seen: Observations) -> Verdict:
     """Judge an address for which no speaker answers."""
     if not seen.responding:
-        text = "no speaker responded"
-        return Verdict("unknown", text, Cause("speakers", text, "find out why: crier doctor"))
+        return _wrong("unknown", "no speaker responded", Remedy("find out why", DOCTOR))
     if seen.obstacle is not None:
-        return Verdict("unanswered", seen.obstacle.detail or seen.obstacle.text, seen.obstacle)
-    lacking = {node: report for node, report in seen.reports.items() if report.missing_interfaces}
-    if lacking:
-        return _explain_interfaces(*min(lacking.items()), seen.namespace)
+        return Verdict("unanswered", seen.obstacle.text, seen.obstacle, is_obstacle=True)
+    for node, report in sorted(seen.reports.items()):
+        if report.missing_interfaces:
+            names = ", ".join(report.wanted_interfaces) or "that the L2Advertisement names"
+            remedy = Remedy("correct or remove its spec.interfaces", edit("l2advertisements", seen.namespace))
+            note, text = (
+                f"{node} has no interface {names}; no host answers",
+                f"the nodes have no interface {names}",
+            )
+            return _wrong("unanswered", note, remedy, about="L2Advertisement", text=text)
     owner = min((report.owner for report in seen.reports.values() if report.owner), default="")
     faults = {node: report.anomaly for node, report in seen.reports.items() if report.anomaly}
     if owner and faults:
@@ -373,25 +353,13 @@ def _judge_silence(seen: Observations) -> Verdict:
     if owner and owner not in seen.responding:
         return _judge_unseen_owner(seen, owner)
     if owner:
-        text = f"{owner} should answer and does not"
-        remedy = f"read why in its events: crier events {seen.service}"
-        cause = Cause(owner, "it should answer and does not", remedy)
-        return Verdict("unanswered", text, cause)
-    is_planned = any(report.candidates for report in seen.reports.values())
-    text = "no candidate for it works" if is_planned else "no node may announce it"
-    remedy = f"read the reason for each node: crier why {seen.service}"
-    return Verdict("unanswered", text, Cause("", text, remedy))
-
-
-def _explain_interfaces(node: str, report: SpeakerVip, namespace: str) -> Verdict:
-    names = ", ".join(report.wanted_interfaces)
-    text = f"{node} has no interface {names or 'that the L2Advertisement names'}; no host answers"
-    cause = Cause(
-        "L2Advertisement",
-        f"the nodes have no interface {names or 'that it names'}, so no host answers",
-        f"correct or remove its spec.interfaces: {edit('l2advertisements', namespace)}",
-    )
-    return Verdict("unanswered", text, cause)
+        return _wrong(
+            "unanswered", f"{owner} should answer and does not", seen.read_events, Symptom.SPLIT, owner
+        )
+    remedy = Remedy("read the reason for each node", shell("crier", "why", seen.service))
+    if any(report.candidates for report in seen.reports.values()):
+        return _wrong("unanswered", "no candidate for it works", remedy, Symptom.NO_ANSWER, *seen.reports)
+    return _wrong("unanswered", "no node may announce it", remedy)
 
 
 def _judge_unseen_owner(seen: Observations, owner: str) -> Verdict:
@@ -407,8 +375,7 @@ def _judge_unseen_owner(seen: Observations, owner: str) -> Verdict:
             "ok", note, seen=f"{', '.join(sorted(ages))} got its answer {since(min(ages.values()))}"
         )
     text = f"its owner is {owner}, whose speaker did not respond"
-    remedy = f"ask from a host on its network: crier why {seen.service} --lan eth0"
-    return Verdict("unknown", text, Cause("", text, remedy))
+    return _wrong("unknown", text, seen.ask_lan)
 
 
 # --------------------------------------------------------------------------------------- behind the node
@@ -418,7 +385,7 @@ def _judge_node(seen: Observations, verdict: Verdict) -> Verdict:
     """Judge whether the nodes that get the packets serve them.  `verdict`: that for the way to the nodes."""
     answering = {seen.reports[node].stand_in_for or node for node in seen.answering}
     for node in sorted({*answering, *seen.announced_by}):
-        problem = kube_proxy_problem(seen.kube_proxies, node, seen.now)
+        problem = kube_proxy_problem(seen.kube_proxies.get(node), seen.now)
         tried = [each for each in seen.connections.get(node, ()) if each.address == seen.address]
         pods = [each for each in seen.connections.get(node, ()) if each.node]
         failed = [each for each in tried if each.error]
@@ -428,7 +395,7 @@ def _judge_node(seen: Observations, verdict: Verdict) -> Verdict:
             text = (
                 f"it reaches {node}, whose kube-proxy {problem}; `crier why {seen.service}` tests its ports"
             )
-            return Verdict("unknown", text, kube_proxy_cause(node, problem))
+            return _wrong("unknown", text, kube_proxy_fault(node, problem).remedy, Symptom.NO_PORT, node)
     return verdict
 
 
@@ -442,20 +409,17 @@ def _explain_connections(
     ports = ", ".join(str(port) for port in sorted({each.port for each in failed}))
     unserved = f"the address reaches {node}, whose kube-proxy does not serve port {ports}"
     if failed and problem:
-        return Verdict("unserved", unserved, kube_proxy_cause(node, problem))
+        return _wrong("unserved", unserved, kube_proxy_fault(node, problem).remedy, Symptom.NO_PORT, node)
     silent = [pod for pod in pods if pod.error]
     if not silent:
-        remedy = (
-            f"read its log (the lines of {node}): kubectl -n kube-system logs -l k8s-app=kube-proxy --prefix"
-        )
-        return Verdict("unserved", f"{unserved}: {failed[0].error}", Cause(node, unserved, remedy))
-    where = ", ".join(sorted({pod.node for pod in silent}))
+        logs = kubectl("kube-system", "logs", "-l", "k8s-app=kube-proxy", "--prefix")
+        remedy = Remedy(f"read its log (the lines of {node})", logs)
+        return _wrong("unserved", f"{unserved}: {failed[0].error}", remedy, Symptom.NO_PORT, node)
+    where = some(sorted(pod.node for pod in silent))
     text = f"the address reaches {node}, but pods on {where} do not answer there: {silent[0].error}"
     namespace, _, name = seen.service.rpartition("/")
-    remedy = (
-        "compare its targetPort with the port of its pods, and check NetworkPolicies: "
-        f"kubectl -n {namespace} describe service {name}"
-        if len(silent) == len(pods)
-        else f"check the network between {node} and {where}, and the pods there"
-    )
-    return Verdict("unserved", text, Cause("", text, remedy))
+    remedy = Remedy(f"check the network between {node} and {where}, and the pods there")
+    if len(silent) == len(pods):
+        words = "compare its targetPort with the port of its pods, and check NetworkPolicies"
+        remedy = Remedy(words, kubectl(namespace, "describe", "service", name))
+    return _wrong("unserved", text, remedy, Symptom.NO_POD, node)

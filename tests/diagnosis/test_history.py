@@ -1,11 +1,11 @@
-"""Tests `crier.inspect.history`: moves derived from Events."""
+"""Tests `crier.diagnosis.history`: moves derived from Events."""
 
 from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.inspect.history import Move, Outage, moves, outages
+from crier.diagnosis.history import Move, Outage, moves, outages
 from speaker.controlplane.events import assigned, not_announced
 from tests.cli.builders import event, taken
 from tests.speaker.controlplane.builders import service

@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.overview`: the summary of a cluster."""
+"""Tests `crier.diagnosis.overview`: the summary of a cluster."""
 
 from __future__ import annotations
 
@@ -9,9 +9,12 @@ from typing import Any
 import msgspec
 import pytest
 
+from crier.diagnosis.lines import VersionLine
+from crier.diagnosis.overview import Overview, overview
+from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
-from crier.inspect.overview import Overview, VersionLine, VipLine, overview
 from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSession
+from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from tests.cli.builders import NODES, cluster, event
 from tests.speaker.controlplane.builders import ad_object
@@ -174,7 +177,7 @@ def test_a_pod_failover_that_does_not_work_is_an_error() -> None:
 
 
 def test_errors_come_before_warnings() -> None:
-    faults = {"Service default/x": "spec: not an object"}
+    faults = {ObjectName("Service", "default", "x"): "spec: not an object"}
     problems = overview(cluster(gaps={"nodes": "forbidden"}, faults=faults)).problems
     assert [(problem.about, problem.severity) for problem in problems] == [
         ("Service default/x", "error"),
@@ -248,7 +251,7 @@ def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes(
         nodes[name] = replace(state.nodes[name], internal_ips=(own,))
         sessions[name] = SpeakerBgpSession("tor", state="Active", wanted=2, last_error=refused.format(own))
     summary = overview(replace(with_sessions(state, **sessions), nodes=nodes))
-    session = next(problem for problem in summary.problems if "BGP session" in problem.text)
+    session = next(problem for problem in summary.problems if problem.check == "bgp")
     assert session == summary.problems[0]
     assert (session.severity, session.about) == ("error", "iris1, iris2, iris3")
     assert session.remedy == "configure the neighbor 192.0.2.1, 192.0.2.2, 192.0.2.3 on the router"
@@ -273,7 +276,7 @@ def test_bfd_that_does_not_come_up_is_a_problem() -> None:
     summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=UP, iris3=UP))
     (problem,) = summary.problems
     assert (problem.severity, problem.about) == ("warning", "iris1")
-    assert problem.text == "BGP session with tor: BFD is Down: no BFD packet has arrived"
+    assert problem.text == "the session with tor: BFD is Down: no BFD packet has arrived"
 
 
 class Counted(tuple):  # type: ignore[type-arg]  # noqa: SLOT001

@@ -1,4 +1,4 @@
-"""Finds out which BGP peers have received the routes of a Service.  Does no I/O.
+"""Finds out which BGP peers have received the routes of a Service.
 
 A ServiceBGPStatus only says to which peers a node should announce the Service.  A peer gets the route only if
 its session carries it.  The node's speaker reports the sessions.
@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from crier.diagnosis.health import RouteFault
+from crier.diagnosis.sentences import read_session_error
 from crier.inspect.cluster import Speaker
-from crier.inspect.health import RouteFault
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus
 
@@ -84,4 +85,4 @@ class RouteReceivers:
         version = 6 if ":" in address else 4
         if session.state == ESTABLISHED and version not in session.withheld:
             return ""
-        return session_problem(session)
+        return read_session_error(session_problem(session), "", peer)[0]

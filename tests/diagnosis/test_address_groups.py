@@ -1,8 +1,8 @@
-"""Tests `crier.inspect.address_groups`."""
+"""Tests `crier.diagnosis.address_groups`."""
 
 from __future__ import annotations
 
-from crier.inspect.address_groups import AddressGroup, address_groups
+from crier.diagnosis.address_groups import AddressGroup, address_groups
 from tests.cli.builders import cluster
 
 

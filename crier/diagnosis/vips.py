@@ -1,29 +1,54 @@
-"""Collects what was observed of each VIP, and judges its health.  Does no I/O."""
+"""Collects what was observed of each VIP, and judges its health."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import msgspec
 
+from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peers
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.health import Health, Observations, Verdict, judge
+from crier.diagnosis.obstacles import Fix, complete, explain_endpoints
+from crier.diagnosis.overwritten import find_overwritten
+from crier.diagnosis.sentences import read_fix, read_remedy
 from crier.election.cluster_state import group_by_service
-from crier.inspect.bgp_routes import RouteReceivers, merge_peers, planned_peers
 from crier.inspect.cluster import ClusterState
-from crier.inspect.health import Cause, Health, Observations, Verdict, judge
-from crier.inspect.obstacles import add_command
-from crier.inspect.overwritten import find_overwritten
-from crier.inspect.speaker_documents import Connection, KubeProxyStatus, SpeakerVip, WhyDocument
+from crier.inspect.speaker_documents import (
+    Connection,
+    HinderedServices,
+    KubeProxyStatus,
+    SpeakerVip,
+    WhyDocument,
+)
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.states import ServiceStatus
+from crier.ops.text import some
 
 TOLERATED_SKEW: Final = 10.0
 """Difference between two clocks, in seconds, that does not matter for the age of an answer."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """A `Finding` in the JSON of an address."""
+
+    about: str
+    text: str
+    remedy: str
+    check: str = ""
+    detail: str = ""
+
+    @classmethod
+    def of(cls, finding: Finding) -> Cause:
+        return cls(finding.about, finding.text, str(finding.remedy), finding.check, finding.evidence)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +82,15 @@ class VipLine:
 
 def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     """Return a line for each address of a Service, sorted."""
+    return tuple(line for line, _ in judge_vips(cluster))
+
+
+def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, Verdict]]:
     announcing = _announcing_nodes(cluster.l2_statuses)
-    lines = []
     for seen in observe(cluster):
         layer2 = {node for service in seen.services for node in announcing.get(service, ())}
-        lines.append(_vip_line(seen, sorted(layer2), judge(seen)))
-    return tuple(lines)
+        verdict = judge(seen)
+        yield _vip_line(seen, sorted(layer2), verdict), verdict
 
 
 def observe(cluster: ClusterState) -> Iterable[Observations]:
@@ -71,7 +99,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
     reports: dict[str, dict[str, SpeakerVip]] = {}
     kube_proxies = read_kube_proxies(cluster)
     connections: dict[str, tuple[Connection, ...]] = {}
-    obstacles: dict[str, Cause] = {}
+    obstacles: dict[str, HinderedServices] = {}
     slices = group_by_service(cluster.slices)
     index, has_slices = pool_index(cluster), "endpointslices" not in cluster.gaps and bool(cluster.slices)
     macs, routers = cluster.macs, cluster.routers
@@ -87,7 +115,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
             reports.setdefault(report.address, {})[speaker.node] = known
         if not obstacles:  # all speakers have the same plan
             for group in speaker.document.unannounced:
-                obstacles.update(dict.fromkeys(group.services, Cause(group.about, group.why, group.remedy)))
+                obstacles.update(dict.fromkeys(group.services, group))
     tested = {each.address for tried in connections.values() for each in tried}
     planned, receivers = planned_peers(cluster.bgp_statuses), RouteReceivers(cluster.speakers)
     vips, overwritten = cluster.vips, find_overwritten(cluster, index)
@@ -101,10 +129,8 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
         pool = _find_pool(cluster, index, address, services)
         obstacle = None
         if hindered:
-            service, ends = cluster.services[hindered], slices.get(hindered, ()) if has_slices else None
-            obstacle = add_command(
-                obstacles[hindered], service, ends, cluster.nodes, pool=pool, namespace=cluster.namespace
-            )
+            ends = slices.get(hindered, ()) if has_slices else None
+            obstacle = explain_obstacle(cluster, obstacles[hindered], hindered, pool, ends)
         yield Observations(
             address=text,
             services=tuple(services),
@@ -124,13 +150,41 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
         )
 
 
+def explain_obstacle(
+    cluster: ClusterState,
+    obstacle: HinderedServices,
+    key: str,
+    pool: str,
+    slices: Iterable[EndpointSlice] | None,
+) -> Finding:
+    """Add to a speaker's reason what it does not know.  `slices`: those of the Service, if they were read."""
+    fix, service = read_fix(obstacle), cluster.services[key]
+    if fix is Fix.START_PODS and slices is not None and service.selector:
+        return replace(explain_endpoints(service, slices, cluster.nodes), subjects=())
+    remedy = (
+        complete(fix, key, pool, cluster.namespace) if fix else read_remedy(obstacle.remedy, obstacle.command)
+    )
+    wanted = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}.get(fix) if fix else None
+    ignored = some(str(each) for each in cluster.surroundings.misplaced if each.kind == wanted)
+    return Finding(
+        "error", obstacle.why, remedy, evidence=ignored and f"Crier ignores {ignored} in another namespace"
+    )
+
+
 def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
-    """Return the state of each node's kube-proxy, with its time by the reader's clock."""
+    """Return the state of each node's kube-proxy, with its time by the reader's clock.
+
+    If one works, each node should have one.
+    """
+    documents = cluster.documents
+    is_used = any(each.kube_proxy.state == "works" for each in documents.values())
     return {
-        node: msgspec.structs.replace(
-            each.kube_proxy, at=each.kube_proxy.at + (cluster.at - each.time if each.time else 0.0)
+        node: KubeProxyStatus(
+            each.kube_proxy.state,
+            each.kube_proxy.at + (cluster.at - each.time if each.time else 0.0),
+            each.kube_proxy.has_worked or is_used,
         )
-        for node, each in cluster.documents.items()
+        for node, each in documents.items()
     }
 
 
@@ -178,7 +232,7 @@ def _vip_line(seen: Observations, layer2: Sequence[str], verdict: Verdict) -> Vi
         note=verdict.note or _explain_routes(seen),
         shares=seen.reports[owner].shares if owner in seen.reports else {},
         seen=verdict.seen,
-        cause=verdict.cause,
+        cause=Cause.of(verdict.cause) if verdict.cause else None,
     )
 
 

@@ -1,0 +1,1 @@
+"""Judges what `crier.inspect` has read.  Does no I/O."""

@@ -1,0 +1,1 @@
+"""The checks.  Each fault has one; `crier.diagnosis.diagnose` runs them."""

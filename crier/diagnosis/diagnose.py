@@ -1,0 +1,57 @@
+"""Runs all checks, and finds out which findings are only effects of others."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, get_args
+
+from crier.diagnosis.checks import addresses, bgp, configuration, gossip, hosts, nodes, programs
+from crier.diagnosis.finding import Finding, Severity, Subject
+from crier.diagnosis.survey import Rule, Survey
+from crier.inspect.cluster import ClusterState
+
+RULES: Final = tuple(
+    rule
+    for module in (addresses, bgp, configuration, programs, gossip, nodes, hosts)
+    for rule in vars(module).values()
+    if isinstance(rule, Rule)
+)
+
+
+def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
+    """Return the results of all checks: the worst first, then those that affect the most addresses."""
+    survey = cluster if isinstance(cluster, Survey) else Survey(cluster)
+    findings = _link([finding for rule in RULES for finding in rule.run(survey)])
+    order = get_args(Severity).index
+    return tuple(sorted(findings, key=lambda f: (order(f.severity), f.is_effect, -len(f.names("Address")))))
+
+
+def _link(findings: Sequence[Finding]) -> list[Finding]:
+    """Mark the effects.  Their cause gets their addresses and Services, and is an error if they are.
+
+    A cause can be an effect, too, if it has a symptom.  So those without one come first.
+    """
+    explaining: dict[Subject, list[int]] = {}
+    for place, finding in sorted(enumerate(findings), key=lambda pair: bool(pair[1].symptom)):
+        for subject in finding.subjects if finding.explains and not finding.is_effect else ():
+            explaining.setdefault(subject, []).append(place)
+    linked = list(findings)
+    for place, effect in enumerate(findings):
+        causes = {
+            subject: cause
+            for subject in (*effect.suspects, *effect.subjects)
+            for cause in reversed(explaining.get(subject, ()))
+            if findings[cause].explains & effect.symptom and not (effect.explains and findings[cause].symptom)
+        }
+        # the cause for one of its addresses must not hide the others
+        if {each.kind for each in causes} - {each.kind for each in effect.subjects if each not in causes}:
+            first = min(causes.values(), key=lambda cause: bool(findings[cause].symptom))
+            cause, affected = linked[first], (each for each in linked[place].subjects if each.kind != "Node")
+            linked[place] = replace(linked[place], is_effect=True)
+            linked[first] = replace(
+                cause,
+                severity="error" if linked[place].severity == "error" else cause.severity,
+                subjects=tuple(dict.fromkeys((*cause.subjects, *affected))),
+            )
+    return linked

@@ -1,0 +1,113 @@
+"""The one type for all that a check finds."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import KW_ONLY, dataclass, replace
+from enum import Flag, auto
+from typing import Literal, NamedTuple, TypeAlias
+
+from crier.ops.remedies import Remedy
+from crier.ops.text import some
+
+Severity: TypeAlias = Literal["error", "warning", "hint", "note", "skipped", "ok"]
+"""Errors and warnings are problems.  A hint says what could be better, and a note needs no action."""
+State: TypeAlias = Literal["ok", "warn", "fail", "skipped"]
+"""The severity in `crier doctor`, `why` and `verify`."""
+Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
+
+
+class Subject(NamedTuple):
+    kind: Kind
+    name: str
+
+
+def named(kind: Kind, *names: str) -> tuple[Subject, ...]:
+    return tuple(Subject(kind, name) for name in names)
+
+
+class Symptom(Flag):
+    """The visible effect of a fault.  Another check can know the cause."""
+
+    NONE = 0
+    NO_ADDRESS = auto()
+    SPLIT = auto()
+    """Speakers do not agree who is there, or who has an address."""
+    SECOND_NODE = auto()
+    """A node answers for an address although its speaker does not."""
+    NO_ANSWER = auto()
+    """ARP or ND queries get no answer."""
+    NO_ROUTE = auto()
+    NO_PORT = auto()
+    """The address reaches its node, which does not accept the connection."""
+    NO_POD = auto()
+    """Pods do not answer the node."""
+    CLIENTS = auto()
+    """Clients fail although the nodes' own tests succeed."""
+    UNREACHABLE = NO_ANSWER | NO_PORT | NO_POD | CLIENTS
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A result of a check.  Its texts are for people: no code reads them."""
+
+    severity: Severity
+    text: str
+    remedy: Remedy = Remedy()
+    subjects: tuple[Subject, ...] = ()
+    """All that it concerns, however many the text names."""
+    _: KW_ONLY
+    about: str = ""
+    """The words before the text, such as `node-1, node-2`."""
+    evidence: str = ""
+    """The observations, or the causes that are ruled out."""
+    check: str = ""
+    """The name in `crier doctor`.  Scripts use it, so it does not change between versions."""
+    symptom: Symptom = Symptom.NONE
+    suspects: tuple[Subject, ...] = ()
+    """Where the cause of the symptom can be, besides the subjects."""
+    explains: Symptom = Symptom.NONE
+    """The symptoms that this fault causes at its subjects."""
+    is_effect: bool = False
+    """True if another finding has the cause."""
+
+    def __str__(self) -> str:
+        return f"{self.about}: {self.details}" if self.about else self.details
+
+    @property
+    def details(self) -> str:
+        return f"{self.text}; {self.evidence}" if self.evidence else self.text
+
+    @property
+    def is_problem(self) -> bool:
+        return self.severity in ("error", "warning")
+
+    @property
+    def state(self) -> State:
+        states: dict[Severity, State] = {
+            "error": "fail",
+            "warning": "warn",
+            "hint": "warn",
+            "skipped": "skipped",
+        }
+        return states.get(self.severity, "ok")
+
+    def names(self, kind: Kind) -> tuple[str, ...]:
+        return tuple(subject.name for subject in self.subjects if subject.kind == kind)
+
+
+def step(check: str, severity: Severity, text: str, remedy: Remedy = Remedy()) -> Finding:
+    """Return the result of a step of `crier why` or `verify`, which concerns only their Service."""
+    return Finding(severity, text, remedy, check=check)
+
+
+def join(kind: Kind, findings: Iterable[tuple[str, Finding]]) -> Iterator[Finding]:
+    """Make one finding of those with the same text, each of which comes with the name of its subject.
+
+    The remedy is that for the first subject.
+    """
+    groups: dict[str, tuple[Finding, list[str]]] = {}
+    for name, finding in findings:
+        groups.setdefault(finding.text, (finding, []))[1].append(name)
+    for finding, names in groups.values():
+        yield replace(finding, about=some(names), subjects=(*named(kind, *names), *finding.subjects))

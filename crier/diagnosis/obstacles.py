@@ -1,0 +1,158 @@
+"""Says why no node may announce a Service, and what ends that.  Speakers know the reason, and report it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from enum import Enum
+from itertools import chain
+from typing import Final
+
+from crier.diagnosis.finding import Finding, named
+from crier.election.candidates import Exclusion, L2Objection, NodeExclusion, ServiceDecision, WithoutSpeaker
+from crier.election.reasons import Limit, NotAnnounceable, UsedByNode
+from crier.election.subnets import OutsideSubnet
+from crier.inspect.speaker_documents import HinderedServices
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.node import EXCLUDE_LABEL, Node
+from crier.kube.model.service import Service
+from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
+from crier.ops.text import some
+
+
+class Fix(Enum):
+    """The remedies whose command depends on the Service.  Speakers report the names."""
+
+    ADVERTISE = "create an L2Advertisement"
+    ROUTE = "create a BGPAdvertisement"
+    SELECT_NODES = "correct spec.nodeSelectors"
+    START_PODS = "start pods that its selector matches, or repair those that are not ready"
+    MOVE_PODS = "start its pods, or set externalTrafficPolicy to Cluster"
+    ADD_TO_POOL = "add its addresses to an IPAddressPool"
+
+
+OWN_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
+_REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
+    NotAnnounceable.OTHER_CLASS: Remedy("set its loadBalancerClass to that of the speakers' --lb-class"),
+    NotAnnounceable.NO_CONFIGURATION: Remedy("find the object with a mistake", shell("crier", "doctor")),
+    NotAnnounceable.INVALID_ADDRESS: Remedy("find the program that writes its status"),
+    NotAnnounceable.NOT_IN_POOL: Fix.ADD_TO_POOL,
+    UsedByNode: Remedy("remove it from the IPAddressPool, and give the Service another address"),
+    Limit.TOO_MANY_VIPS: Remedy("delete some of the Services of this namespace"),
+    L2Objection.NO_ADVERTISEMENT: Fix.ADVERTISE,
+    L2Objection.NO_ENDPOINT: Fix.START_PODS,
+    NodeExclusion.NOT_SELECTED: Fix.SELECT_NODES,
+    NodeExclusion.NO_LOCAL_ENDPOINT: Fix.MOVE_PODS,
+    OutsideSubnet: Remedy(OWN_SUBNET),
+}
+
+
+def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
+    """Return the remedy for a reason of the election.  `node`: a node that it excludes."""
+    match reason:
+        case NodeExclusion.NETWORK_UNAVAILABLE:
+            return Remedy(f"repair the pod network (CNI) on {node}")
+        case NodeExclusion.EXCLUDED:
+            return Remedy("remove the label", shell("kubectl", "label", "node", node, f"{EXCLUDE_LABEL}-"))
+        case NodeExclusion.DRAINED:
+            return Remedy("end the drain", shell("crier", "undrain", node))
+        case WithoutSpeaker():
+            words = "let the speakers' DaemonSet tolerate its taints and select it, or remove the taint"
+            return Remedy(words, shell("kubectl", "edit", "node", node))
+    return _REMEDIES.get(reason) or _REMEDIES.get(type(reason), Remedy())
+
+
+def hindered(why: str, remedy: Fix | Remedy) -> HinderedServices:
+    if isinstance(remedy, Fix):
+        return HinderedServices(why, remedy.value, command="", fix=remedy.name)
+    return HinderedServices(why, str(remedy), command=remedy.command)
+
+
+def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
+    """Return why a Service has no candidate in layer 2; None if it has one.
+
+    `has_bgp`: True if the cluster has BGP peers.  Then a BGPAdvertisement is probably missing.
+    """
+    objection = decision.objection
+    if objection is L2Objection.NO_CANDIDATE and decision.excluded:
+        return _explain_nodes(decision.excluded)
+    if objection is L2Objection.NO_ADVERTISEMENT and has_bgp:
+        return hindered("no BGPAdvertisement or L2Advertisement selects its pool and its labels", Fix.ROUTE)
+    return hindered(objection.text, find_remedy(objection)) if objection else None
+
+
+def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
+    """Return why none of the nodes is a candidate.  The reason of most nodes decides about the remedy.
+
+    With externalTrafficPolicy Local, nodes without an endpoint do not count: another reason excludes those
+    that have one.
+    """
+    nodes: dict[str, list[str]] = {}
+    for node, exclusion in sorted(excluded.items()):
+        nodes.setdefault(exclusion.text, []).append(node)
+    able = [names for names in nodes.values() if excluded[names[0]] is not NodeExclusion.NO_LOCAL_ENDPOINT]
+    first = max(able or nodes.values(), key=len)[0]
+    reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
+    return hindered(f"no node may announce it ({reasons})", find_remedy(excluded[first], first))
+
+
+def complete(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
+    """Return the remedy for a Service, with its command.  `pool`: "" if it has none."""
+    commands = {
+        Fix.ADVERTISE: _advertise("L2Advertisement", pool, namespace),
+        Fix.ROUTE: _advertise("BGPAdvertisement", pool, namespace),
+        Fix.SELECT_NODES: edit("l2advertisements", namespace),
+        Fix.ADD_TO_POOL: edit("ipaddresspools", namespace),
+        Fix.MOVE_PODS: edit_service(service),
+    }
+    return Remedy(fix.value, commands.get(fix, ""))
+
+
+def _advertise(kind: str, pool: str, namespace: str) -> str:
+    item = {
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": kind,
+        "metadata": {"generateName": f"{pool or 'all'}-"},
+        "spec": {"ipAddressPools": [pool]} if pool else {},
+    }
+    return f"{shell('echo', json.dumps(item))} | {kubectl(namespace, 'create', '-f', '-')}"
+
+
+def explain_endpoints(
+    service: Service, slices: Iterable[EndpointSlice], nodes: Mapping[str, Node]
+) -> Finding:
+    """Return why no pod of a Service serves it.  `nodes`: all nodes by name."""
+    pods = {each.addresses: each.node_name for part in slices for each in part.endpoints}
+    selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
+    if not pods:
+        text = f"its selector {selector} matches no running pod"
+        # an evicted pod is no endpoint any more
+        if fault := next(chain.from_iterable(map(find_pressures, nodes.values())), None):
+            return replace(fault, text=f"{text}, perhaps because {fault.text}")
+        remedy = Remedy("start its pods, or correct its spec.selector", edit_service(service.key))
+        return Finding("error", text, remedy)
+    text = "its pod is not ready" if len(pods) == 1 else f"none of its {len(pods)} pods is ready"
+    for node in (nodes[name] for name in sorted({*pods.values()}) if name in nodes):
+        for fault in find_pressures(node):
+            return replace(fault, text=f"{text}, because {fault.text}")
+        if not node.ready:
+            remedy = Remedy(
+                "check its power, network and kubelet", shell("kubectl", "describe", "node", node.name)
+            )
+            return Finding("error", f"{text}, because {node.name} is not ready", remedy)
+    command = kubectl(service.namespace, "describe", "pods", "-l", selector)
+    return Finding("error", text, Remedy("find out why they are not ready", command))
+
+
+def find_pressures(node: Node) -> Iterator[Finding]:
+    """Yield what the node lacks, so that its kubelet ends pods."""
+    name, prune = node.name, shell("crictl", "rmi", "--prune")
+    for kind in node.pressures:
+        what, remedy = {
+            "DiskPressure": ("disk space", Remedy(f"delete old logs and unused images; on {name}", prune)),
+            "MemoryPressure": ("memory", Remedy(f"give the pods on {name} memory limits, or move some away")),
+            "PIDPressure": ("process ids", Remedy(f"find the pod on {name} that starts too many processes")),
+        }[kind]
+        text = f"{name} has no free {what} ({kind}): its kubelet ends pods and starts no new ones"
+        yield Finding("error", text, remedy, named("Node", name))

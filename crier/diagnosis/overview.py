@@ -1,0 +1,104 @@
+"""Summarises a cluster for `crier status` and the status page.
+
+`--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
+removed or get another meaning.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.history import Move, Outage, moves, outages
+from crier.diagnosis.lines import (
+    ControllerLine,
+    NodeLine,
+    PoolLine,
+    VersionLine,
+    controller_line,
+    count_versions,
+)
+from crier.diagnosis.survey import Survey
+from crier.diagnosis.vips import VipLine
+from crier.inspect.cluster import ClusterState
+from crier.kube.model.timestamps import format_time
+from crier.ops.remedies import Remedy
+
+MAX_MOVES: Final = 200
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A `Finding` in the JSON of `crier status`."""
+
+    severity: Literal["error", "warning", "info"]
+    about: str
+    text: str
+    remedy: str = ""
+    addresses: tuple[str, ...] = ()
+    check: str = ""
+    command: str = ""
+
+    @classmethod
+    def of(cls, finding: Finding) -> Problem:
+        addresses, remedy = finding.names("Address"), finding.remedy
+        effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
+        return cls(
+            "error" if finding.severity == "error" else "warning" if finding.is_problem else "info",
+            finding.about or finding.check, finding.details + effect, str(remedy), addresses, finding.check,
+            remedy.command,
+        )  # fmt: skip
+
+    def __str__(self) -> str:
+        """Return the problem for people.  The name of a check says nothing to them."""
+        return self.text if self.about == self.check else f"{self.about}: {self.text}"
+
+    @property
+    def fix(self) -> Remedy:
+        return Remedy.read(self.remedy, self.command)
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    at: str
+    """Time at which the cluster was read, as text (RFC 3339)."""
+    namespace: str
+    nodes: tuple[NodeLine, ...]
+    pools: tuple[PoolLine, ...]
+    vips: tuple[VipLine, ...]
+    controllers: tuple[ControllerLine, ...]
+    moves: tuple[Move, ...]
+    """The last changes of the nodes that announce Services, the newest first."""
+    outages: tuple[Outage, ...] = field(default=(), kw_only=True)
+    """The times in which no node served a Service."""
+    problems: tuple[Problem, ...]
+    versions: tuple[VersionLine, ...] = ()
+    """The versions that run, the newest first.  There are several during an update."""
+    unchecked: tuple[str, ...] = ()
+    """The checks that could not run, or not for all their subjects."""
+
+    @property
+    def healthy(self) -> bool:
+        return not any(problem.severity == "error" for problem in self.problems)
+
+
+def overview(cluster: ClusterState) -> Overview:
+    survey = Survey(cluster)
+    findings = [finding for finding in diagnose(survey) if finding.severity != "ok" and not finding.is_effect]
+    owners = {service: vip.owner for vip in survey.vips for service in vip.services}
+    controllers = tuple(map(controller_line, cluster.controllers))
+    return Overview(
+        at=format_time(cluster.at),
+        namespace=cluster.namespace,
+        nodes=survey.nodes,
+        pools=survey.pools,
+        vips=survey.vips,
+        controllers=controllers,
+        moves=moves(cluster.events, owners)[:MAX_MOVES],
+        outages=outages(cluster.events)[-MAX_MOVES:],
+        problems=tuple(Problem.of(each) for each in findings if each.severity != "skipped"),
+        versions=count_versions(survey.nodes, controllers),
+        unchecked=tuple(dict.fromkeys(each.check for each in findings if each.severity == "skipped")),
+    )

@@ -1,0 +1,64 @@
+"""Declares checks, and gives them their input."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, replace
+
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.lines import node_lines, pool_lines
+from crier.diagnosis.vips import judge_vips, pool_index
+from crier.inspect.cluster import ClusterState
+
+
+class Survey:
+    """A cluster, and what several checks derive from it."""
+
+    def __init__(self, cluster: ClusterState) -> None:
+        self.cluster = cluster
+        self.namespace = cluster.namespace
+        self.documents = cluster.documents
+        self.hosts = cluster.hosts
+        self.index = pool_index(cluster)
+        self.verdicts = tuple(judge_vips(cluster))
+        """The line of each address and the verdict about it."""
+        self.vips = tuple(line for line, _ in self.verdicts)
+        self.nodes = node_lines(cluster, self.vips)
+        self.pools = pool_lines(cluster)
+
+    def pod_of(self, node: str) -> str:
+        return next(line.speaker for line in self.nodes if line.name == node)
+
+    def lacks(self, need: str) -> str:
+        """Return why an input is missing; "" if it is there.  `need`: see `check`."""
+        if why := self.cluster.unread.get(need) or self.cluster.gaps.get(need):
+            return f"{need} were not read: {why}"
+        if need == "hosts" and not self.hosts:
+            return "no speaker reported the settings of its node"
+        return "no speaker answered" if need == "speakers" and not self.documents else ""
+
+
+@dataclass(frozen=True, slots=True)
+class Rule:
+    name: str
+    well: str
+    needs: tuple[str, ...]
+    find: Callable[[Survey], Iterable[Finding]]
+
+    def run(self, survey: Survey) -> Iterator[Finding]:
+        if why := next(filter(None, map(survey.lacks, self.needs)), ""):
+            found = [Finding("skipped", why)]
+        else:
+            found = list(self.find(survey)) or [Finding("ok", self.well)] * bool(self.well)
+        return (replace(finding, check=finding.check or self.name) for finding in found)
+
+
+def check(name: str, well: str = "", *needs: str) -> Callable[[Callable[[Survey], Iterable[Finding]]], Rule]:
+    """Declare a function of a module in `checks` as a check.
+
+    Args:
+        name: see `Finding.check`.
+        well: what `crier doctor` says if the function finds nothing.
+        needs: without these inputs it is skipped: resources, `speakers` for `/status`, `hosts` for `/host`.
+    """
+    return lambda find: Rule(name, well, needs, find)

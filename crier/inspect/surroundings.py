@@ -1,0 +1,87 @@
+"""Reads objects that are not Crier's, but can keep it from working."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.network_policy import NetworkPolicy
+from crier.kube.model.wire import decode_meta
+
+CONFIGURATION: Final = (
+    resources.IP_ADDRESS_POOLS, resources.L2_ADVERTISEMENTS, resources.BGP_ADVERTISEMENTS,
+    resources.BGP_PEERS, resources.BFD_PROFILES, resources.COMMUNITIES,
+)  # fmt: skip
+NOT_NEEDED: Final = "`crier doctor` reads them"
+
+
+class ObjectName(NamedTuple):
+    kind: str
+    namespace: str
+    name: str
+
+    @classmethod
+    def read(cls, resource: resources.Resource, item: bytes) -> ObjectName:
+        with suppress(DecodeError):
+            meta = decode_meta(item)
+            return cls(resource.kind, meta.namespace or "", meta.name)
+        return cls(resource.kind, "", "?")
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.namespace}{self.namespace and '/'}{self.name}"
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    misplaced: tuple[ObjectName, ...] = ()
+    """Pools, advertisements and peers outside Crier's namespace."""
+    policies: tuple[NetworkPolicy, ...] = ()
+    proxy_mode: str = ""
+    """The mode in kube-proxy's ConfigMap; "" if it is unknown."""
+    strict_arp: bool = False
+    unread: Mapping[str, str] = field(default_factory=dict)
+    """See `ClusterState.unread`."""
+
+
+NOT_READ: Final = Surroundings(unread=dict.fromkeys(("other namespaces", "networkpolicies"), NOT_NEEDED))
+
+
+async def read_surroundings(api: Api, namespace: str) -> Surroundings:
+    """Raises Unavailable."""
+    unread: dict[str, str] = {}
+
+    async def list_all(resource: resources.Resource, name: str) -> list[bytes]:
+        try:
+            return [bytes(item) async for page in api.list_pages(resource) for item in page.items]
+        except Forbidden:
+            unread[name] = f"you may not list {resource.plural} of all namespaces"
+        except NotFound:
+            pass  # the check `crds` reports it
+        return []
+
+    names = [
+        ObjectName.read(kind, item)
+        for kind in CONFIGURATION
+        for item in await list_all(kind, "other namespaces")
+    ]
+    policies = []
+    for item in await list_all(resources.NETWORK_POLICIES, "networkpolicies"):
+        with suppress(DecodeError):  # no problem of Crier's
+            policies.append(NetworkPolicy.decode(item))
+    text = ""
+    with suppress(ApiError, LookupError, TypeError):  # only kubeadm stores it in this way
+        data = await api.get(resources.CONFIG_MAPS, "kube-proxy", namespace="kube-system")
+        text = str(msgspec.json.decode(data, type=dict[str, Any])["data"]["config.conf"])
+    mode = re.search(r"^\s*mode:\s*\"?([a-z]+)", text, re.MULTILINE)
+    strict_arp = re.search(r"^\s*strictARP:\s*true", text, re.MULTILINE) is not None
+    misplaced = tuple(name for name in names if name.namespace != namespace)
+    return Surroundings(misplaced, tuple(policies), mode[1] if mode else "", strict_arp, unread)
