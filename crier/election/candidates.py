@@ -149,7 +149,7 @@ class NodeSelection:
             names += " IPv6"
         return replace(
             self,
-            tiers=tuple(tier for nodes in self.tiers if (tier := nodes - outside.keys())),
+            tiers=tuple(tier for nodes in self.tiers if (tier := nodes.difference(outside))),
             excluded={**self.excluded, **outside},
             restriction=_hash(f"{self.restriction} {names}"),
             lan=tuple(map(str, self.subnets.find_lan(zones))),

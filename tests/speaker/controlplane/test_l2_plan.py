@@ -336,3 +336,13 @@ def test_the_random_clusters_cover_all_decisions() -> None:
         if not missing:
             return
     assert not missing
+
+
+@given(views())
+def test_the_candidates_without_a_list_are_those_of_the_list(world: ClusterView) -> None:
+    made = plan(world, "a", ServiceOptions())
+    found = [each for each in map(made.find_candidates, made.grouped.vips) if each]
+    for candidates, vip in zip(found, made.vips, strict=True):
+        assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
+        assert {node for node in world.nodes if node in candidates} == {*vip.candidates}
+        assert all(isinstance(tier, frozenset) for tier in candidates.tiers), "they are keys of caches"
