@@ -77,6 +77,10 @@ NOTIFICATIONS: Final = {
     (6, 2): ("an administrator shut this neighbor down", "enable it on the router"),
     (6, 3): ("the neighbor was removed from the router's configuration", _CONFIGURE),
     (6, 5): ("it has no neighbor {local}, or refuses it at present", _CONFIGURE),
+    (6, 7): (
+        "it has another connection with {local}; if this repeats, another BGP program on this host has it",
+        "stop the other program's session, or connect from another source address",
+    ),
     (6, 8): ("it is short of memory or of sessions", "check the router"),
     (6, 10): (
         "BFD on the router does not receive this host's packets",

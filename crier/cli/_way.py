@@ -99,6 +99,10 @@ class Way:
             yield from self._explain_candidates()
             yield from self._explain_answers()
             yield from self._explain_ports()
+        if ranges := some(self.service.source_ranges, MAX_NAMES):
+            yield step(
+                "source-ranges", "ok", f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
+            )
         yield from (replace(each, severity="warning") if each.is_problem else each for each in self._found)
 
     def _explain_service(self) -> Finding:
@@ -191,7 +195,7 @@ class Way:
             yield step(
                 "node", "warning", f"annotation {NODE_ANNOTATION}: there is no node {printable(placed, 100)}"
             )
-        history = moves(self.cluster.events, {self.service.key: owner})
+        history = [move for move in moves(self.cluster.events, {self.service.key: owner}) if not move.second]
         last = next(
             (move for move in history if (move.service, move.node) == (self.service.key, owner)), None
         )

@@ -28,25 +28,23 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
 
 
 def _link(findings: Sequence[Finding]) -> list[Finding]:
-    """Mark the effects.  Their cause gets their addresses and Services, and is an error if they are.
-
-    A cause can be an effect, too, if it has a symptom.  So those without one come first.
-    """
+    """Mark the effects.  Their cause gets their addresses and Services, and is an error if they are."""
     explaining: dict[Subject, list[int]] = {}
-    for place, finding in sorted(enumerate(findings), key=lambda pair: bool(pair[1].symptom)):
+    for place, finding in enumerate(findings):
         for subject in finding.subjects if finding.explains and not finding.is_effect else ():
             explaining.setdefault(subject, []).append(place)
     linked = list(findings)
-    for place, effect in enumerate(findings):
+    # a cause can be an effect, too: it first collects its own effects, and then passes them on
+    for place, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
         causes = {
             subject: cause
             for subject in (*effect.suspects, *effect.subjects)
-            for cause in reversed(explaining.get(subject, ()))
-            if findings[cause].explains & effect.symptom and not (effect.explains and findings[cause].symptom)
+            for cause in explaining.get(subject, ())
+            if findings[cause].explains & effect.symptom and not findings[cause].symptom & effect.explains
         }
         # the cause for one of its addresses must not hide the others
         if {each.kind for each in causes} - {each.kind for each in effect.subjects if each not in causes}:
-            first = min(causes.values(), key=lambda cause: bool(findings[cause].symptom))
+            first = next(iter(causes.values()))
             cause, affected = linked[first], (each for each in linked[place].subjects if each.kind != "Node")
             linked[place] = replace(linked[place], is_effect=True)
             linked[first] = replace(

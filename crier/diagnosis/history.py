@@ -29,6 +29,8 @@ class Move:
     """The node that announced the Service before; "" if the Events do not show it."""
     why: str = ""
     """The reason that the speaker gives; "" for BGP and for MetalLB's speakers."""
+    second: str = ""
+    """A node that answered, too, while `node` kept the Service."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,8 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
     Args:
         owners: the current owner of each Service.  The time of an Event has a resolution of one second.  If
             several nodes started in the same last second, the current owner was the last.  In other cases,
-            the Events of the same second are sorted by resource version.
+            the Events of the same second are sorted by resource version.  If another node started after the
+            owner, the owner has never stopped.  The other one was cut off, and only a second owner.
     """
     starts: list[tuple[int, Move]] = []
     """The moves, each with the resource version of its Event."""
@@ -79,6 +82,12 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
         if before != move.node:  # if equal, the speaker restarted or the Event was repeated
             history.append(replace(move, before=before))
     history.reverse()
+    for place, move in enumerate(history):
+        is_last = move.protocol == "layer2" and announcing.pop(move.service, "")
+        owner = owners.get(move.service) or move.node
+        if is_last and owner != move.node and move.before in ("", owner):
+            why = f"{move.node} was a second owner" + (move.why and f": {move.why}")
+            history[place] = replace(move, node=owner, before=owner, why=why, second=move.node)
     return tuple(history)
 
 

@@ -30,6 +30,10 @@ class Fix(Enum):
     START_PODS = "start pods that its selector matches, or repair those that are not ready"
     MOVE_PODS = "start its pods, or set externalTrafficPolicy to Cluster"
     ADD_TO_POOL = "add its addresses to an IPAddressPool"
+    ROUTE_FROM_NODES = "correct spec.nodeSelectors of the BGPAdvertisement"
+    ROUTE_TO_PEERS = "correct spec.peers of the BGPAdvertisement"
+    PEER_WITH_NODES = "create a BGPPeer for these nodes, or correct spec.nodeSelectors of one"
+    DEFINE_COMMUNITIES = "define them in a Community, or correct spec.communities"
 
 
 OWN_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
@@ -51,6 +55,8 @@ _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
 def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     """Return the remedy for a reason of the election.  `node`: a node that it excludes."""
     match reason:
+        case Fix():
+            return reason
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")
         case NodeExclusion.EXCLUDED:
@@ -99,20 +105,22 @@ def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
 
 def complete(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
     """Return the remedy for a Service, with its command.  `pool`: "" if it has none."""
-    commands = {
-        Fix.ADVERTISE: _advertise("L2Advertisement", pool, namespace),
-        Fix.ROUTE: _advertise("BGPAdvertisement", pool, namespace),
-        Fix.SELECT_NODES: edit("l2advertisements", namespace),
-        Fix.ADD_TO_POOL: edit("ipaddresspools", namespace),
-        Fix.MOVE_PODS: edit_service(service),
+    if fix in (Fix.ADVERTISE, Fix.ROUTE):
+        return Remedy(fix.value, _advertise("BGP" if fix is Fix.ROUTE else "L2", pool, namespace))
+    if fix in (Fix.START_PODS, Fix.MOVE_PODS):
+        return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
+    kinds = {
+        Fix.SELECT_NODES: "l2advertisements",
+        Fix.ADD_TO_POOL: "ipaddresspools",
+        Fix.PEER_WITH_NODES: "bgppeers",
     }
-    return Remedy(fix.value, commands.get(fix, ""))
+    return Remedy(fix.value, edit(kinds.get(fix, "bgpadvertisements"), namespace))
 
 
-def _advertise(kind: str, pool: str, namespace: str) -> str:
+def _advertise(protocol: str, pool: str, namespace: str) -> str:
     item = {
         "apiVersion": "metallb.io/v1beta1",
-        "kind": kind,
+        "kind": f"{protocol}Advertisement",
         "metadata": {"generateName": f"{pool or 'all'}-"},
         "spec": {"ipAddressPools": [pool]} if pool else {},
     }

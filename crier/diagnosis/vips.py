@@ -99,7 +99,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
     reports: dict[str, dict[str, SpeakerVip]] = {}
     kube_proxies = read_kube_proxies(cluster)
     connections: dict[str, tuple[Connection, ...]] = {}
-    obstacles: dict[str, HinderedServices] = {}
+    obstacles = _read_obstacles(cluster)
     slices = group_by_service(cluster.slices)
     index, has_slices = pool_index(cluster), "endpointslices" not in cluster.gaps and bool(cluster.slices)
     macs, routers = cluster.macs, cluster.routers
@@ -113,9 +113,6 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
             # without gossip, a speaker does not know the hardware addresses of the others
             known = msgspec.structs.replace(report, claimed_by="") if report.claimed_by in macs else report
             reports.setdefault(report.address, {})[speaker.node] = known
-        if not obstacles:  # all speakers have the same plan
-            for group in speaker.document.unannounced:
-                obstacles.update(dict.fromkeys(group.services, group))
     tested = {each.address for tried in connections.values() for each in tried}
     planned, receivers = planned_peers(cluster.bgp_statuses), RouteReceivers(cluster.speakers)
     vips, overwritten = cluster.vips, find_overwritten(cluster, index)
@@ -148,6 +145,33 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
             vips=len(vips),
             namespace=cluster.namespace,
         )
+
+
+def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
+    """Return the speakers' reason why no node announces each Service.  It counts only if none does."""
+    documents = cluster.documents
+    # all speakers have the same plan for layer 2
+    groups = next(filter(None, (each.unannounced for each in documents.values())), ())
+    obstacles = {key: group for group in groups for key in group.services}
+    reports: dict[str, dict[str, HinderedServices]] = {}
+    for node, document in documents.items():
+        for group in document.unrouted or ():
+            for key in group.services:
+                reports.setdefault(key, {})[node] = group
+    for key, obstacle in obstacles.items():
+        fix, nodes = read_fix(obstacle), reports.get(key, {})
+        first = next(iter(nodes.values()), None)
+        if fix not in (Fix.ADVERTISE, Fix.ROUTE) or (first and read_fix(first) is Fix.ROUTE):
+            continue
+        if first:
+            same = some(node for node, group in nodes.items() if group.why == first.why)
+            obstacles[key] = msgspec.structs.replace(
+                first, why=f"no node announces it by BGP ({same}: {first.why})"
+            )
+        elif cluster.bgp_advertisements or (fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread):
+            why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
+            obstacles[key] = HinderedServices(why, "read the reason of each node with `crier why`")
+    return obstacles
 
 
 def explain_obstacle(

@@ -223,6 +223,9 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     speaker is older."""
     unannounced: tuple[HinderedServices, ...] = ()
     """The Services that no node may announce in layer 2."""
+    unrouted: tuple[HinderedServices, ...] | None = None
+    """Those of them that this node announces to no BGP peer; None if the speaker is older.  The view `own`
+    has only those with the policy Local whose pods are here."""
     keeping: KeepingStatus = KeepingStatus()
     desired_state: DesiredStateStatus = DesiredStateStatus()
     groups: tuple[CandidateGroup, ...] = ()

@@ -93,7 +93,9 @@ class Documents:
             keeping=self._report.describe_keeping(connections),
             desired_state=DesiredStateStatus(self._planned().generation),
         )
-        return Response.long_json(self._look().status(head, view, self._watches.speaker_nodes()))
+        return Response.long_json(
+            self._look().status(head, view, self._watches.speaker_nodes(), self._bgp.routes)
+        )
 
     async def _ask_for_status(self, query: Mapping[str, str]) -> Response:
         """Return a view of `/status`, perhaps after new queries on the LAN, or with the connections.

@@ -37,6 +37,7 @@ from crier.inspect.speaker_documents import (
 )
 from crier.ops.clock import unix_time
 from speaker.connections.shares import Weights, find_portions
+from speaker.controlplane.bgp.reasons import find_unrouted
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import L2Plan
@@ -85,7 +86,11 @@ class Snapshot:
     # --------------------------------------------------------------------------------------------- /status
 
     def status(
-        self, head: SpeakerDocument, view: str = "", speakers: AbstractSet[str] = frozenset()
+        self,
+        head: SpeakerDocument,
+        view: str = "",
+        speakers: AbstractSet[str] = frozenset(),
+        routes: Routes | None = None,
     ) -> Iterator[bytes]:
         """Yield the pieces of `/status`.
 
@@ -93,18 +98,23 @@ class Snapshot:
             head: the fields that are not about VIPs and members.
             view: `all`, `own`, or anything else for the whole document.
             speakers: the nodes that have a speaker's pod.
+            routes: the plan for BGP.
         """
+        decisions = routes.decisions if routes else {}
         head = replace(head, joined=self._dataplane.joined, time=unix_time())
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
             head = self._add_unusual_members(head, speakers)
             vips = yield from self._choose_own()
+            unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
             emptied = set() if view == "all" else self._find_emptied()
             members = tuple(_member(each, emptied) for each in self._dataplane.member_statuses)
             groups = tuple(map(self._group, self._plan.grouped.groups)) if view == "all" else ()
             head = replace(head, members=members, unannounced=unannounced, groups=groups)
+            unrouted = [decisions[key] for each in unannounced for key in each.services if key in decisions]
+        head = replace(head, unrouted=find_unrouted(unrouted, self._node))
         reports = (self._vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
         yield from _fill(replace(head, vips=_GAP), b"[]", map(msgspec.json.encode, reports))
 
@@ -229,6 +239,7 @@ class Snapshot:
 
     def _place(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
         decision, routed = self._plan.decisions[key], routes.decisions.get(key)
+        objection = (routed.objection or routed.root) if routed else None
         owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
         return ServicePlacement(
             addresses=decision.addresses,
@@ -236,9 +247,7 @@ class Snapshot:
             objection=decision.objection.text if decision.objection else None,
             nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
             here=reason.text if (reason := decision.why_not(self._node)) else None,
-            bgp=BgpPlacement(routed.peers, routed.objection.text if routed.objection else None)
-            if routed
-            else BgpPlacement(),
+            bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
             shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
             digest=digest(decision.candidates) if is_own else 0,
         )

@@ -103,8 +103,8 @@ class KubeProxyWatch:
         self._node, self._record, self._changed = node, record, changed
         self.status = KubeProxyStatus()
         self.works: bool | None = None
-        """False after `MAX_FAILURES` questions without a good answer, and before kube-proxy's first sync;
-        None before the first result."""
+        """False after `MAX_FAILURES` questions without a good answer, before kube-proxy's first sync, and
+        while the node is being deleted; None before the first result."""
         self._failures = 0
         self._awaits_sync = False
 
@@ -116,12 +116,16 @@ class KubeProxyWatch:
             await trio.sleep(CHECK_INTERVAL if is_urgent else REST_INTERVAL)
 
     async def check(self) -> None:
-        reply = await ask(*HEALTH, "/healthz")
+        host, port = HEALTH
+        reply = await ask(host, port, "/healthz")
         if reply.state == "absent":
-            reply = await ask("::1", HEALTH[1], "/healthz")  # K3s with IPv6
+            reply = await ask(host := "::1", port, "/healthz")  # K3s with IPv6
+        # on a node that is being deleted, it works but wants no new connections (KEP-3836)
+        is_leaving = reply.state == "unhealthy" and await is_healthy(host, port, "/livez")
+        reply = Reply("works") if is_leaving else reply
         self._failures = 0 if reply.state == "works" else self._failures + 1
-        self._awaits_sync = not self._failures and not self.works and await _awaits_first_sync()
-        works = not self._failures and not self._awaits_sync
+        self._awaits_sync = not (self._failures or self.works or is_leaving) and await _awaits_first_sync()
+        works = not (self._failures or self._awaits_sync or is_leaving)
         if self._failures in (0, MAX_FAILURES) and works != self.works:
             self.works = works
             self._changed(works)

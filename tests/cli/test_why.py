@@ -23,6 +23,7 @@ from crier.inspect.speaker_documents import (
 )
 from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
+from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
 from tests.cli.builders import AT, cluster, pod, taken
 from tests.diagnosis.test_checks import TWO_NETWORKS, policy, with_host
@@ -302,3 +303,12 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         assert steps[1].text.endswith(why)
         first = next(node for node in explanation.nodes if node.node == "iris1")
         assert (first.bgp_peers, first.bgp_objection) == ((), why)
+
+
+def test_source_ranges_have_a_step() -> None:
+    spec = {"type": "LoadBalancer", "loadBalancerSourceRanges": ["192.0.2.0/24", "2001:db8::/32"]}
+    web = Service.decode(
+        msgspec.json.encode({"metadata": {"namespace": "default", "name": "web"}, "spec": spec})
+    )
+    texts = {step.step: step.text for step in explain(cluster(), web).steps}
+    assert texts["source-ranges"].startswith("only clients in 192.0.2.0/24, 2001:db8::/32 may connect")

@@ -71,3 +71,12 @@ def test_events_of_an_earlier_second_are_ordered_by_resource_version() -> None:
 @given(st.text(), st.text(max_size=40))
 def test_any_message_is_at_most_one_move(message: str, at: str) -> None:
     assert len(moves([event("default/web", "nodeAssigned", message, at)])) <= 1
+
+
+def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
+    """The owner has no newer Event, so it has never stopped.  Its own Event can have expired."""
+    events = [taken("default/web", "a", FIRST), taken("default/web", "b", THEN)]
+    for known in (events, events[1:]):
+        last = moves(known, {"default/web": "a"})[0]
+        assert last == Move(THEN, "default/web", "a", "layer2", "a", "b was a second owner", "b")
+    assert moves(events, {"default/web": "c"})[0].node == "b", "the Event of c is on its way"

@@ -182,7 +182,7 @@ def _explain_port(
         evidence = "the cause is unknown; its speaker runs"
         words = f"capture packets on port {port.port} of both nodes, to see where they get lost"
     nodes = targets if len(targets) <= len(askers) else askers
-    return replace(_fault("", text, Remedy(words), nodes), evidence=evidence)
+    return replace(_fault("", text, Remedy(words), nodes), evidence=evidence, symptom=Symptom.SILENT_PORT)
 
 
 def _check_sizes(survey: Survey, reports: Mapping[Pair, PortCheck]) -> Iterator[Finding]:

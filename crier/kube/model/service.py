@@ -81,6 +81,7 @@ class _ServiceWire(msgspec.Struct, frozen=True):
 _DECODER: Final = msgspec.json.Decoder(_ServiceWire)
 _LABELS: Final = msgspec.json.Decoder(dict[str, str] | None)
 _PORTS: Final = msgspec.json.Decoder(tuple[_PortWire, ...] | None)
+_RANGES: Final = msgspec.json.Decoder(tuple[str, ...] | None)
 MAX_SHARED_PORTS: Final = 2000
 """Largest number of ports of a Service that shares its address.  The controller compares them."""
 _SMALL: Final = 4096
@@ -131,6 +132,8 @@ class Service(Namespaced):
     """True if a node sends connections to its own pods, unless it has none (trafficDistribution)."""
     has_source_ranges: bool = False
     """True if only some clients may connect (loadBalancerSourceRanges)."""
+    source_ranges: tuple[str, ...] = ()
+    """Their networks.  Only `decode` sets them."""
     selector: Mapping[str, str] = field(default=NO_LABELS)
     ports: tuple[ServicePort, ...] = ()
     labels: Mapping[str, str] = field(default=NO_LABELS)
@@ -164,6 +167,7 @@ class Service(Namespaced):
             _make_small(meta, spec, status),
             load_balancer_ip=spec.load_balancer_ip or "",
             external_ips=spec.external_ips or (),
+            source_ranges=wire.decode(_RANGES, spec.load_balancer_source_ranges) or (),
             selector=spec.selector or NO_LABELS,
             ports=tuple(
                 ServicePort(port.protocol or "TCP", port.port, port.name or "", port.node_port or 0)

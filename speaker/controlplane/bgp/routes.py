@@ -34,7 +34,7 @@ V = TypeVar("V")
 class NotRouted(Reason):
     """Reasons why this node announces a valid Service to no peer.
 
-    The names of the reasons are MetalLB's, except that of the last one, which MetalLB does not have.
+    The names of the reasons are MetalLB's, except those of the last three, which MetalLB does not have.
     """
 
     NOT_SELECTED = "notOwner", "no BGPAdvertisement of its pool selects this node"
@@ -50,6 +50,8 @@ class NotRouted(Reason):
     )
     NO_ENDPOINT = "noEndpoints", "no endpoint is ready or serving"
     WAITING = "waitingForCommunity", "its BGPAdvertisements name communities that are not defined"
+    NO_PEER = "noPeer", "no BGPPeer selects this node"
+    OTHER_PEERS = "otherPeers", "its BGPAdvertisements name no BGPPeer of this node and this address family"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +64,10 @@ class RouteDecision:
     """Sorted names of the peers, including peers without an established session."""
     overruled: tuple[str, ...] = ()
     """The errors of the BGPAdvertisements that are not used for a route, because older ones contradict."""
+    is_local: bool = field(default=False, compare=False)
+    """True if the Service has the policy Local, and an endpoint on this node."""
+    root: Obstacle | NotRouted | None = field(default=None, compare=False)
+    """The reason to remove first if no node announces the Service; None if only other nodes can know it."""
 
 
 class RouteTable(dict[Prefix, Path]):
@@ -206,7 +212,7 @@ class RoutePlanner:
         if result is NotAnnounceable.OTHER_CLASS:
             return None, ()
         if not isinstance(result, tuple):
-            return RouteDecision(key, result), ()
+            return self._refuse(service, view, result), ()
         ips, ads = result
         is_draining = _drains(self._node, ips)
         is_local = find_only_nodes(service, view.slices.get(key, ())) is not None
@@ -233,9 +239,31 @@ class RoutePlanner:
             if paths:
                 grouped_routes.setdefault(tuple(paths.items()), []).append(peer.name)
         peers = tuple(sorted(name for names in grouped_routes.values() for name in names))
+        if not peers:  # as in MetalLB, this is no objection
+            reason = NotRouted.OTHER_PEERS if self._peers else NotRouted.NO_PEER
+            return replace(self._refuse(service, view, reason), objection=None), ()
         return RouteDecision(key, peers=peers, overruled=tuple(sorted(overruled))), tuple(
             (tuple(names), items) for items, names in grouped_routes.items()
         )
+
+    def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
+        """Return the decision not to announce a Service.  Reasons that all nodes have are the root."""
+        if self._bgp is None or self._bgp.is_empty:
+            return RouteDecision(service.key, objection)
+        located = locate_pool(service, view.configuration, view.node_addresses, self._rules.lb_class)
+        ads = self._bgp.attached.get(located[1].name, ()) if isinstance(located, tuple) else ()
+        slices = view.slices.get(service.key, ())
+        is_local = find_only_nodes(service, slices) is not None
+        root: Obstacle | NotRouted | None = objection
+        if not any(ad.selects_service(service.labels) for ad in ads):
+            return RouteDecision(service.key, objection, root=NotRouted.NO_ADVERTISEMENT)
+        if not _has_endpoint(slices):
+            root, is_local = NotRouted.NO_ENDPOINT, False
+        elif is_local and not _has_endpoint(slices, self._me):
+            root, is_local = None, False
+        elif objection is NotRouted.NO_ADVERTISEMENT:  # the one for its labels is for other nodes
+            root = NotRouted.NOT_SELECTED
+        return RouteDecision(service.key, objection, is_local=is_local, root=root)
 
     def _path(self, ad: BgpAdvertisement, *, is_draining: bool, internal: bool) -> Path:
         """Return the path of an advertisement.  All its routes share one object, so comparisons are fast.

@@ -68,3 +68,16 @@ async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkey
     paths.clear()
     await watch.check()
     assert paths == ["/healthz"], "the metrics are long"
+
+
+@pytest.mark.parametrize(("livez", "warnings"), [("works", 0), ("unhealthy", 1)])
+async def test_a_node_that_is_being_deleted_gets_no_connections_and_no_warning(monkeypatch, livez, warnings):
+    async def ask(host, port, path):
+        return Reply(livez if path == "/livez" else "unhealthy")
+
+    monkeypatch.setattr(kube_proxy, "ask", ask)
+    recorded = []
+    watch = KubeProxyWatch("a", recorded.append)
+    for _ in range(MAX_FAILURES):
+        await watch.check()
+    assert (watch.works, len(recorded), bool(watch.problem)) == (False, warnings, bool(warnings))

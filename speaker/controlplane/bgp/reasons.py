@@ -1,0 +1,37 @@
+"""Reports why this node announces Services to no BGP peer, with the remedies."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from msgspec.structs import replace
+
+from crier.diagnosis.obstacles import Fix, find_remedy, hindered
+from crier.election.candidates import NodeExclusion
+from crier.election.reasons import Obstacle
+from crier.inspect.speaker_documents import HinderedServices
+from speaker.controlplane.bgp.routes import NotRouted, RouteDecision
+
+_REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
+    NotRouted.NO_ADVERTISEMENT: Fix.ROUTE,
+    NotRouted.NO_ENDPOINT: Fix.START_PODS,
+    NotRouted.NOT_SELECTED: Fix.ROUTE_FROM_NODES,
+    NotRouted.NO_PEER: Fix.PEER_WITH_NODES,
+    NotRouted.OTHER_PEERS: Fix.ROUTE_TO_PEERS,
+    NotRouted.WAITING: Fix.DEFINE_COMMUNITIES,
+    NotRouted.NETWORK_UNAVAILABLE: NodeExclusion.NETWORK_UNAVAILABLE,
+    NotRouted.EXCLUDED: NodeExclusion.EXCLUDED,
+}
+
+
+def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
+    """Return those of the Services for which this node knows a reason, by the reason."""
+    services: dict[Obstacle | NotRouted, list[str]] = {}
+    for decision in decisions:
+        if decision.root is not None:
+            services.setdefault(decision.root, []).append(decision.service)
+    return tuple(
+        replace(hindered(root.text, find_remedy(_REMEDIES.get(root, root), node)), services=tuple(keys))
+        for root, keys in services.items()
+    )

@@ -1,0 +1,62 @@
+"""Tests that the tools pass on why no speaker announces a Service by BGP."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from crier.cli.why import explain
+from crier.diagnosis.obstacles import Fix, hindered
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import HinderedServices
+from speaker.controlplane.bgp.reasons import find_unrouted
+from tests.cli.builders import NODES, change_documents, cluster
+from tests.speaker.controlplane.builders import endpoint, node, service, slice_of
+from tests.speaker.controlplane.test_bgp_routes import WEB4, ad, bgp, look, peer, routes
+
+NOT_THIRD = {
+    "matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["iris3"]}]
+}
+NOWHERE = [{"matchLabels": {"rack": "none"}}]
+
+
+def unannounced(unrouted: Any) -> ClusterState:
+    layer2 = hindered("no BGPAdvertisement or L2Advertisement selects it", Fix.ROUTE)
+    group = HinderedServices(layer2.why, layer2.remedy, services=("default/web",), fix=layer2.fix)
+    state = cluster(l2_advertisements=(), bgp_advertisements=(ad(),), peers=(peer(),))
+    return change_documents(state, unannounced=(group,), unrouted=unrouted)
+
+
+@pytest.mark.parametrize(
+    ("objects", "pods", "cause", "remedy"),
+    [
+        ((peer(), ad(nodeSelectors=NOWHERE)), (), "no endpoint is ready", "start pods"),
+        ((peer(nodeSelectors=[NOT_THIRD]), ad()), ("iris3",), "(iris3: no BGPPeer selects", "edit bgppeers"),
+        ((peer(), ad(nodeSelectors=NOWHERE)), NODES, "pool selects this node", "nodeSelectors of the"),
+        ((peer(), ad(peers=["typo"])), NODES, "name no BGPPeer of this node", "correct spec.peers"),
+        ((peer(), ad(serviceSelectors=NOWHERE)), NODES, "no BGPAdvertisement or L2", "create a BGP"),
+    ],
+)  # fmt: skip
+def test_the_reason_is_that_of_the_speakers(
+    objects: Any, pods: tuple[str, ...], cause: str, remedy: str
+) -> None:
+    web, ends = service("web", WEB4, local=len(pods) == 1), slice_of("web", *map(endpoint, pods))
+    view = look(web, at=[ends], found=[node(name) for name in NODES])
+
+    def report(name: str) -> tuple[HinderedServices, ...]:
+        return find_unrouted(routes(bgp(*objects, on=node(name)), view, name).decisions.values(), name)
+
+    state = unannounced(report)
+    (problem,) = overview(state).problems
+    explanation = explain(state, state.services["default/web"])
+    for text, advice in ((problem.text, problem.remedy), (explanation.conclusion, explanation.remedy)):
+        assert cause in text
+        assert remedy in advice
+
+
+def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
+    (problem,) = overview(unannounced(None)).problems
+    assert "no speaker names the cause" in problem.text
+    assert "create" not in problem.remedy
