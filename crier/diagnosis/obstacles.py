@@ -30,7 +30,9 @@ class Fix(Enum):
     START_PODS = "start pods that its selector matches, or repair those that are not ready"
     MOVE_PODS = "start its pods, or set externalTrafficPolicy to Cluster"
     ADD_TO_POOL = "add its addresses to an IPAddressPool"
-    ROUTE_FROM_NODES = "correct spec.nodeSelectors of the BGPAdvertisement"
+    ROUTE_FROM_NODES = (
+        "correct nodeSelectors or ipAddressPools of the BGPAdvertisement, or create another one"
+    )
     ROUTE_TO_PEERS = "correct spec.peers of the BGPAdvertisement"
     PEER_WITH_NODES = "create a BGPPeer for these nodes, or correct spec.nodeSelectors of one"
     DEFINE_COMMUNITIES = "define them in a Community, or correct spec.communities"

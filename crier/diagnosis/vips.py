@@ -160,17 +160,18 @@ def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
                 reports.setdefault(key, {})[node] = group
     for key, obstacle in obstacles.items():
         fix, nodes = read_fix(obstacle), reports.get(key, {})
-        first = next(iter(nodes.values()), None)
-        if fix not in (Fix.ADVERTISE, Fix.ROUTE) or (first and read_fix(first) is Fix.ROUTE):
+        may_be_routed = cluster.bgp_advertisements or (
+            fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread
+        )
+        if fix not in (Fix.ADVERTISE, Fix.ROUTE) or not may_be_routed:
             continue
-        if first:
-            same = some(node for node, group in nodes.items() if group.why == first.why)
-            obstacles[key] = msgspec.structs.replace(
-                first, why=f"no node announces it by BGP ({same}: {first.why})"
-            )
-        elif cluster.bgp_advertisements or (fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread):
-            why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
-            obstacles[key] = HinderedServices(why, "read the reason of each node with `crier why`")
+        why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
+        obstacles[key] = HinderedServices(why, "read the reason of each node with `crier why`")
+        if nodes:  # a node that is selected knows more than the others
+            best = min(nodes.values(), key=lambda group: group.fix == Fix.ROUTE_FROM_NODES.name)
+            same = some(node for node, group in nodes.items() if group.why == best.why)
+            why = f"no L2Advertisement selects it, and no node announces it by BGP ({same}: {best.why})"
+            obstacles[key] = msgspec.structs.replace(best, why=why)
     return obstacles
 
 

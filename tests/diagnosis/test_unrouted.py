@@ -34,9 +34,9 @@ def unannounced(unrouted: Any) -> ClusterState:
     [
         ((peer(), ad(nodeSelectors=NOWHERE)), (), "no endpoint is ready", "start pods"),
         ((peer(nodeSelectors=[NOT_THIRD]), ad()), ("iris3",), "(iris3: no BGPPeer selects", "edit bgppeers"),
-        ((peer(), ad(nodeSelectors=NOWHERE)), NODES, "pool selects this node", "nodeSelectors of the"),
+        ((peer(), ad(nodeSelectors=NOWHERE)), NODES, "pool selects this node", "correct nodeSelectors"),
         ((peer(), ad(peers=["typo"])), NODES, "name no BGPPeer of this node", "correct spec.peers"),
-        ((peer(), ad(serviceSelectors=NOWHERE)), NODES, "no BGPAdvertisement or L2", "create a BGP"),
+        ((peer(), ad(serviceSelectors=NOWHERE)), NODES, "pool selects its labels", "create a BGP"),
     ],
 )  # fmt: skip
 def test_the_reason_is_that_of_the_speakers(

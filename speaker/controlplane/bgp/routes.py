@@ -247,23 +247,16 @@ class RoutePlanner:
         )
 
     def _refuse(self, service: Service, view: ClusterView, objection: Obstacle | NotRouted) -> RouteDecision:
-        """Return the decision not to announce a Service.  Reasons that all nodes have are the root."""
+        """Return the decision not to announce a Service."""
         if self._bgp is None or self._bgp.is_empty:
             return RouteDecision(service.key, objection)
-        located = locate_pool(service, view.configuration, view.node_addresses, self._rules.lb_class)
-        ads = self._bgp.attached.get(located[1].name, ()) if isinstance(located, tuple) else ()
         slices = view.slices.get(service.key, ())
-        is_local = find_only_nodes(service, slices) is not None
-        root: Obstacle | NotRouted | None = objection
-        if not any(ad.selects_service(service.labels) for ad in ads):
-            return RouteDecision(service.key, objection, root=NotRouted.NO_ADVERTISEMENT)
         if not _has_endpoint(slices):
-            root, is_local = NotRouted.NO_ENDPOINT, False
-        elif is_local and not _has_endpoint(slices, self._me):
-            root, is_local = None, False
-        elif objection is NotRouted.NO_ADVERTISEMENT:  # the one for its labels is for other nodes
-            root = NotRouted.NOT_SELECTED
-        return RouteDecision(service.key, objection, is_local=is_local, root=root)
+            return RouteDecision(service.key, objection, root=NotRouted.NO_ENDPOINT)
+        is_local = find_only_nodes(service, slices) is not None
+        if is_local and not _has_endpoint(slices, self._me):
+            return RouteDecision(service.key, objection)
+        return RouteDecision(service.key, objection, is_local=is_local, root=objection)
 
     def _path(self, ad: BgpAdvertisement, *, is_draining: bool, internal: bool) -> Path:
         """Return the path of an advertisement.  All its routes share one object, so comparisons are fast.
