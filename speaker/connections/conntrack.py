@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from bgp_lite import netlink
-from speaker.connections.nftables import decode_attributes
+from speaker.connections.nftables import NETLINK_NETFILTER, decode_attributes
 from speaker.connections.sets import IPV4, Family, port_key
 
-_NETLINK_NETFILTER: Final = 12
 _GET: Final = 1 << 8 | 1
 """linux/netfilter/nfnetlink_conntrack.h: IPCTNL_MSG_CT_GET of the subsystem for connection tracking."""
 _HEADER: Final = struct.Struct("!BxH")
@@ -57,7 +56,7 @@ def find_connections(family: Family, vips: Collection[bytes], limit: int) -> lis
 def _read(family: Family, vips: Collection[bytes]) -> Iterator[bytes]:
     """Yield the key of each open connection to these addresses.  Raises OSError."""
     number = socket.AF_INET if family is IPV4 else socket.AF_INET6
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as sock:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as sock:
         sock.settimeout(_TIMEOUT)
         sock.send(netlink.encode(_GET, netlink.DUMP, _HEADER.pack(number, 0)))
         read = 0

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, TypeAlias
 from bgp_lite import netlink
 from bgp_lite.netlink import encode_attribute
 
-_NETLINK_NETFILTER: Final = 12
+NETLINK_NETFILTER: Final = 12
 _BATCH_BEGIN, _BATCH_END = 0x10, 0x11
 _SUBSYSTEM: Final = 10
 INET, NETDEV = 1, 5
@@ -191,10 +191,10 @@ def remove(name: str, key: int, value: int | None = None) -> bytes:
     return _change_set(name, 2, key, value, 0)
 
 
-def hash_registers(source: int, length: int, modulus: int, to: int) -> bytes:
-    """Load a number below `modulus` that depends on `length` octets (Jenkins hash), the same on all nodes."""
+def hash_registers(source: int, length: int, modulus: int, offset: int, to: int) -> bytes:
+    """Load a Jenkins hash of `length` bytes, the same on all nodes: `offset` plus less than `modulus`."""
     return _expression(
-        "hash", {1: _register(source), 2: _register(to), 3: length, 4: modulus, 5: 0, 6: 0, 7: 0}
+        "hash", {1: _register(source), 2: _register(to), 3: length, 4: modulus, 5: 0, 6: offset, 7: 0}
     )
 
 
@@ -430,7 +430,7 @@ class Kernel:
 
     def __init__(self) -> None:
         """Open the socket.  Raises OSError if the kernel has no nftables."""
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
         self._socket.settimeout(_TIMEOUT)
         try:  # Without this, a transaction has at most some 200 kB.  It needs the capability NET_ADMIN.
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)

@@ -17,6 +17,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import product
 from typing import Final, TypeAlias
 
 from crier.ops.packets import ACK, RST, SYN
@@ -65,6 +66,7 @@ from speaker.connections.nftables import (
     update,
 )
 from speaker.connections.sets import FAMILIES, Family
+from speaker.connections.shares import first_row
 
 PRIORITY: Final = -500
 QUESTIONS: Final = (20_000, 250_000)
@@ -127,8 +129,8 @@ class Rules:
     """Index and name of each interface."""
     open_time: int
     """Seconds without a packet after which an open TCP connection is forgotten."""
-    modulus: int = 0
-    """Number of hashes in each table of shares; 0 without --balance."""
+    sizes: tuple[int, ...] = ()
+    """The sizes of the tables of shares; none without --balance."""
     needed_for: int = 0
     """If not 0, `needed` has an element for so many seconds after a connection has needed the rules."""
 
@@ -166,7 +168,7 @@ class _Chains:
     """The chains of one IP version.  Each method that `make` names yields the rules of one chain."""
 
     def __init__(self, family: Family, rules: Rules) -> None:
-        self._family, self._rules, self._spreads = family, rules, rules.modulus > 0
+        self._family, self._rules, self._spreads = family, rules, bool(rules.sizes)
         self._packet = Packet(family)
         self._flow = self._packet.flow
 
@@ -428,24 +430,26 @@ class _Chains:
 
     def _choose(self, flow: Flow) -> Iterator[Rule]:
         """Address the frame to the node whose share it is, or else to this node."""
-        words, modulus = self._family.words, self._rules.modulus
+        words, tables = self._family.words, [*product(("first", "second"), self._rules.sizes)]
         is_ready = RECEIVER + find("ready", 0)
         done = address_to("macs", RECEIVER) + come_back()
 
-        def find_share(ports: str, shares: str, hashed: bytes, length: int) -> bytes:
+        def find_share(ports: str, shares: str, size: int, hashed: bytes, length: int) -> bytes:
             # `hashed` uses the registers from 0, so the key comes after it.
-            row = hashed + hash_registers(0, 4 * length, modulus, VALUE + 2) + _NODE
+            row = hashed + hash_registers(0, 4 * length, size, first_row(size), VALUE + 2) + _NODE
             node = find(shares, VALUE, 0) + store(LINK, 0, 6, 0)
             return address_to(self._name(ports), flow.port) + row + node + is_ready
 
-        for shares in ("first", "second"):
-            yield find_share("services", shares, flow.key, 2 * words + 3), done
-        still_serves = self._is_in("serves", flow.port + load(LINK, 0, 6, words + 2))
+        for shares, size in tables:
+            yield find_share("services", shares, size, flow.key, 2 * words + 3), done
+        # The client's node waits in the registers after those of the port, while the frame carries the table.
+        table = address_to(self._name("sticky"), flow.port) + load(LINK, 0, 6, 6)
+        still_serves = load(LINK, 0, 6, 8) + table + find("sharing", 6) + store(LINK, 0, 6, 8)
         keep = self._keep_node("clients", flow.client, _AFFINITY_TIME)
         yield address_to(self._name("clients"), flow.client), still_serves, is_ready, keep, done
-        for shares in ("first", "second"):
+        for shares, size in tables:
             # The hash is the same for all ports, so that Services on the same nodes send a client to one.
-            chosen = find_share("sticky", shares, flow.load_client(0) + flow.load_vip(words), 2 * words)
+            chosen = find_share("sticky", shares, size, flow.load_client(0) + flow.load_vip(words), 2 * words)
             yield chosen, self._forget_node("clients", flow.client), keep, done
             yield chosen, count("clients-full"), done
         yield (_TO_ITSELF,)

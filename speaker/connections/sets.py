@@ -95,7 +95,6 @@ def _sets_of(family: Family) -> tuple[Set, ...]:
         written("spread", port),
         written("services", port, NODE),  # the table of shares of each port,
         written("sticky", port, NODE),  # or here, with sessionAffinity
-        written("serves", (*port, NODE)),  # the nodes that have a share of a sticky port
         written("gone", port),  # the ports that need an endpoint on this node, and have none
         filled("clients", (address, *port), NODE, sweep=10),  # the node of each client of a sticky port
         filled("streams", flow, sweep=5),  # the UDP flows that this node serves
@@ -118,6 +117,7 @@ SETS: Final = (
     Set("ready", (INTERFACE, NODE)),  # the nodes that can get new flows now
     Set("first", (NODE, MARK), (NODE,)),  # for each table of shares and hash, the node
     Set("second", (NODE, MARK), (NODE,)),  # and the one that gets its flows if it is not ready
+    Set("sharing", (NODE, NODE)),  # the nodes in each table of a sticky port
     Set("began", (MAC,), counted=True),
     Set("packets", (MAC,), counted=True),
     *(made for family in FAMILIES for made in _sets_of(family)),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from itertools import islice
@@ -71,12 +72,12 @@ class Table:
         for transaction in (frames, strays) if lease else ():
             transaction.clear("lease")
             transaction.add("lease", {number(index): b"" for index, _ in rules.links}, lease)
-        before, self._written = self._written, {}  # after an error, write everything again
-        if rules == self._rules:
-            self._rules = None
+        # after an error, write everything again
+        before, has_rules = self._written, rules == self._rules
+        self._rules, self._written = None, {}
+        if has_rules:
             self._writer.commit(frames, strays)
         else:
-            self._rules = None
             try:
                 self._writer.commit(*self._create(rules, egress=True), frames, strays)
             except OSError:
@@ -137,10 +138,9 @@ def count_connections() -> dict[bytes, int]:
 
     This takes seconds for a million of them.
     """
-    found: dict[bytes, int] = {}
+    found = Counter[bytes]()
     with closing(Kernel()) as kernel:
         for family in FAMILIES:
             vip = slice(family.length + 4, 2 * family.length + 4)
-            for element in kernel.read(TABLE, f"mine{family.name}"):
-                found[element.key[vip]] = found.get(element.key[vip], 0) + 1
+            found.update(element.key[vip] for element in kernel.read(TABLE, f"mine{family.name}"))
     return found

@@ -76,9 +76,8 @@ class Documents:
         }
 
     def _look(self) -> Snapshot:
-        spreading = self._keeper.spreading
-        find_weights = spreading.find_weights if spreading is not None else lambda _: ()
-        return Snapshot(copy(self._dataplane), self._planned().plan, find_weights)
+        dataplane, plan, spreading = copy(self._dataplane), self._planned().plan, self._keeper.spreading
+        return Snapshot(dataplane, plan, spreading.find_weights) if spreading else Snapshot(dataplane, plan)
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)

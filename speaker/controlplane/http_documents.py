@@ -71,13 +71,16 @@ class Snapshot:
     """The state from which one document is made.  `dataplane` must not change meanwhile."""
 
     def __init__(
-        self, dataplane: DataPlaneState, plan: L2Plan, find_weights: Callable[[str], Weights] = lambda _: ()
+        self,
+        dataplane: DataPlaneState,
+        plan: L2Plan,
+        find_weights: Callable[[str], Weights] = lambda _: Weights(),
     ) -> None:
         """`find_weights` returns the nodes that serve a Service with `--balance`."""
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
         self._list_working = cache(self._sort_working)
-        self._shareless: dict[tuple[Tiers, int], tuple[Weights, tuple[str, ...] | None]] = {}
+        self._shareless: dict[tuple[Tiers, bytes], tuple[str, ...] | None] = {}
 
     @cached_property
     def _states(self) -> dict[str, VipStatus]:
@@ -196,7 +199,7 @@ class Snapshot:
             wanted_interfaces=group.interfaces or (),
             **asdict(state),
         )
-        weights = next(filter(None, map(self._find_weights, vip.services)), ())
+        weights = next(filter(None, map(self._find_weights, vip.services)), Weights())
         if view not in ("all", "own"):
             return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
         if weights and state.owner == self._node:  # only the owner's shares count
@@ -209,12 +212,12 @@ class Snapshot:
 
     def _find_shareless(self, tiers: Tiers, weights: Weights) -> tuple[str, ...] | None:
         """Return the candidates without a share, if they are few and the others have equal shares."""
-        key = tiers, id(weights)  # its hash would read all nodes
+        key = tiers, weights.table
         if key not in self._shareless:
             without = tuple(sorted({*chain(*tiers)}.difference(name for name, _ in weights)))
             is_short = len({weight for _, weight in weights}) == 1 and len(without) < len(weights)
-            self._shareless[key] = weights, without if is_short else None
-        return self._shareless[key][1]
+            self._shareless[key] = without if is_short else None
+        return self._shareless[key]
 
     # ------------------------------------------------------------------------------------------------ /why
 

@@ -69,7 +69,8 @@ class L2Plan:
 
     grouped: GroupedVips = field(default_factory=GroupedVips)
     services: Mapping[str, PlannedService] = field(default_factory=dict)
-    """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass."""
+    """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
+    object as in the plan before if only nodes have changed."""
     selections: tuple[NodeSelection, ...] = ()
     """For each set of L2Advertisements, the nodes that it selects."""
 
@@ -217,7 +218,7 @@ class L2Planner:
             NodeGroup(each.tiers, each.interfaces, each.restriction, each.lan) for each in selected
         )
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
-        return L2Plan(grouped, services, tuple(self._selections))
+        return L2Plan(grouped, services if updates else self._plan.services, tuple(self._selections))
 
     def _take_configuration(self, view: ClusterView) -> bool:
         """Forget all Services if the configuration or the nodes' addresses changed.

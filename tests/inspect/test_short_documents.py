@@ -19,7 +19,9 @@ from crier.inspect.pod_client import Unreachable
 from crier.inspect.records import ProgramPod
 from crier.inspect.short_documents import WITNESSES
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
+from crier.kube.model.node_record import NodeRecord
 from crier.ops.clock import unix_time
+from speaker.connections.shares import weigh
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.http_documents import Snapshot
@@ -39,6 +41,7 @@ class Speakers:
         self.state = replace(
             state,
             nodes={name: node(name) for name in self.names},
+            leases=tuple(NodeRecord(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
             slices=(slice_of("s0", *map(endpoint, self.names[-2:])), *state.slices[1:]),
         )
         self.plan, self.cut = elect(self.state).plan, cut
@@ -61,8 +64,10 @@ class Speakers:
             for vip in self.plan.grouped.vips
         )  # fmt: skip
         dataplane.record(VipStatuses(1, tuple(statuses)))
-        weights = tuple((name, 1) for name in self.names[1:])
-        return Snapshot(dataplane, self.plan, lambda key: (("n01", 2),) if key == "default/s0" else weights)
+        weights = weigh(dict.fromkeys(self.names[1:], 1))
+        return Snapshot(
+            dataplane, self.plan, lambda key: weigh({"n01": 2}) if key == "default/s0" else weights
+        )
 
     async def ask(self, asked: ProgramPod, path: str, form: Any) -> Any:
         await trio.lowlevel.checkpoint()

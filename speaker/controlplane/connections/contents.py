@@ -23,10 +23,10 @@ class WantedContents:
 
     def __init__(self, paths: Paths) -> None:
         self.sets: Contents = {"former4": {}, "former6": {}}
-        self.modulus = shares.MODULI[0]
+        self.tables = shares.Tables()
         self._paths = paths
         self._nodes: tuple[int, bool] | None = None
-        self._plan: L2Plan | None = None
+        self._services: object = None
         self._statuses: VipStatuses | None = None
         self._shares: shares.Shares | None = None
 
@@ -41,8 +41,8 @@ class WantedContents:
             self.sets |= self._paths.list_elements(serves=serves)
 
     def update_vips(self, plan: L2Plan) -> None:
-        if plan is not self._plan:
-            self._plan = plan
+        if plan.services is not self._services:
+            self._services = plan.services
             self.sets |= vips.list_vips(plan)
 
     def update_owners(self, dataplane: DataPlaneState, now: float) -> None:
@@ -57,6 +57,7 @@ class WantedContents:
 
     async def update_shares(self, wanted: shares.Shares) -> None:
         if wanted is not self._shares and wanted != self._shares:
-            self.modulus, elements = await trio.to_thread.run_sync(shares.list_elements, wanted)
+            elements = await trio.to_thread.run_sync(self.tables.list_elements, wanted)
             self.sets |= elements
+            self._paths.prefer(self.tables.losers, trio.current_time())
         self._shares = wanted

@@ -269,7 +269,7 @@ class Keeper:
         return Rules(
             tuple((link.index, link.name) for link in self.links),
             conntrack.read_open_time(),
-            self._wanted.modulus if self.spreading else 0,
+            self._wanted.tables.sizes if self.spreading else (),
             0 if self._settings.keep_connections else NEEDED_TIME,
         )
 

@@ -1,19 +1,21 @@
-"""Finds the nodes that get the flows of each VIP's ports.  Pure functions."""
+"""Finds the nodes that get the flows of each VIP's ports.  Does no I/O."""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from functools import cache
+from itertools import islice
 from typing import Final, NamedTuple
 
+from crier.election.candidate_list import Candidates
 from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint
 from speaker.connections.sets import PROTOCOLS
 from speaker.connections.shares import Port, Share, Shares, Weights, weigh
 from speaker.controlplane.l2_plan import L2Plan, PlannedService
-from speaker.ipc.messages import GroupedVip, GroupedVips
+from speaker.ipc.messages import GroupedVips
 
 MAX_TEST_PORTS: Final = 8
 """Largest number of ports with which a node is tested."""
@@ -26,14 +28,6 @@ class Place(NamedTuple):
     node: str
 
 
-def find_candidates(vip: GroupedVip, cluster: GroupedVips) -> frozenset[str]:
-    """Return the nodes that may answer for a VIP."""
-    nodes = frozenset[str]().union(*cluster.groups[vip.group].tiers)
-    if vip.only_on is not None:
-        nodes = nodes.intersection(vip.only_on)
-    return nodes.difference(vip.not_on)
-
-
 def count_endpoints(endpoints: Iterable[Endpoint]) -> dict[str, int]:
     """Return the number of endpoints on each node that can get new connections.
 
@@ -44,28 +38,38 @@ def count_endpoints(endpoints: Iterable[Endpoint]) -> dict[str, int]:
     return ready or Counter(endpoint.node_name for endpoint in known if endpoint.serving)
 
 
-@dataclass(frozen=True)
-class _Planned:
-    """The shares of one Service, and what they were made from."""
+class _Kind(NamedTuple):
+    """All that the shares of a VIP depend on, except the state of the nodes.  Most VIPs are of one kind."""
+
+    group: int
+    only_on: tuple[str, ...] | None
+    not_on: tuple[str, ...]
+    """For these three, see `GroupedVip`."""
+    endpoints: frozenset[tuple[str, int]]
+    """The number of endpoints on each node, if they decide about the shares."""
+    is_local: bool
+
+
+class _Planned(NamedTuple):
+    """The part of the plan for one Service that does not depend on the state of the nodes."""
 
     service: PlannedService
-    candidates: tuple[frozenset[str], ...]
-    """For each VIP of the Service, the nodes that may answer for it."""
-    shares: Shares
-    local: frozenset[str]
-    """The nodes with an endpoint, if only these serve the Service."""
-    tests: tuple[tuple[Port, frozenset[str]], ...]
-    """The ports that any host may connect to, each with the nodes that would serve it if they were able."""
+    ports: tuple[tuple[Port, _Kind], ...] = ()
+    is_gone: bool = False
+    """See `Share`."""
 
 
 class SharePlanner:
-    """Plans the shares of all Services, and reads only those again that have changed."""
+    """Plans the shares once for each kind of VIP, and reads only the Services again that have changed."""
 
     def __init__(self, node: str) -> None:
         self._node = node
-        self._able: AbstractSet[str] = frozenset()
-        self._waiting: AbstractSet[Place] = frozenset()
+        self._services: Mapping[str, PlannedService] = {}
         self._known: dict[str, _Planned] = {}
+        self._possible: dict[_Kind, frozenset[str]] = {}
+        """For each kind, the nodes that would serve it if they were able."""
+        self._weights: dict[Weights, Weights] = {}
+        """Equal weights stay the same object, because comparing others reads all nodes."""
         self.shares: Shares = {}
 
     def plan(self, plan: L2Plan, able: AbstractSet[str], waiting: AbstractSet[Place]) -> None:
@@ -74,35 +78,34 @@ class SharePlanner:
         `able`: the nodes that can serve flows that others pass on.  `waiting`: places that get no new
         flows yet.
         """
-        stale = {place.service for place in waiting ^ self._waiting}
-        has_other_nodes = able != self._able
-        self._able, self._waiting = able, waiting
-        known: dict[str, _Planned] = {}
-        for key, service in plan.services.items():
-            is_wanted = service.service.annotations.get(BALANCE_ANNOTATION, "").strip().lower() != "false"
-            if service.vips and service.objection is None and is_wanted:
-                candidates = tuple(find_candidates(vip, plan.grouped) for vip in service.vips)
-                before = self._known.get(key)
-                if (
-                    before is None
-                    or has_other_nodes
-                    or key in stale
-                    or before.service is not service
-                    or before.candidates != candidates
-                ):
-                    before = self._divide(key, service, candidates)
-                known[key] = before
-        self._known = known
-        self.shares = {port: share for each in known.values() for port, share in each.shares.items()}
+        if plan.services is not self._services:
+            self._services, before = plan.services, self._known
+            self._known = {
+                key: before[key] if key in before and before[key].service is each else self._read(each)
+                for key, each in plan.services.items()
+            }
+        kinds = {kind for each in self._known.values() for _, kind in each.ports}
+        self._possible = {kind: _find_possible(kind, plan.grouped) for kind in kinds}
+        earlier, self._weights = self._weights, {}
+
+        @cache
+        def share(kind: _Kind, new: frozenset[str], sticky: bool, is_gone: bool) -> Share:
+            weights = _divide(self._possible[kind], able, dict(kind.endpoints), new)
+            return Share(self._weights.setdefault(weights, earlier.get(weights, weights)), sticky, is_gone)
+
+        new: dict[str, frozenset[str]] = defaultdict(frozenset)
+        for place in waiting:
+            new[place.service] |= {place.node}
+        self.shares = {
+            port: share(kind, new[key], each.service.service.session_affinity == "ClientIP", each.is_gone)
+            for key, each in self._known.items()
+            for port, kind in each.ports
+        }
 
     def find_weights(self, service: str) -> Weights:
         """Return the nodes that get the connections of a Service, and their weights."""
         planned = self._known.get(service)
-        return next(iter(planned.shares.values())).weights if planned and planned.shares else ()
-
-    def find_nodes(self) -> set[str]:
-        """Return the nodes that have a share."""
-        return {node for weights in {share.weights for share in self.shares.values()} for node, _ in weights}
+        return self.shares[planned.ports[0][0]].weights if planned and planned.ports else Weights()
 
     def find_test_ports(
         self, versions: AbstractSet[bool], owners: Mapping[str, str | None]
@@ -112,57 +115,59 @@ class SharePlanner:
         A switch may let only the owner of a VIP send from it.  So a node is never tested with a VIP of its
         own, and if possible only with those of this node, whose connections it would get.
         """
-        groups: dict[tuple[frozenset[str], str | None], list[Port]] = {}
+        groups: dict[frozenset[str], dict[str | None, list[Port]]] = defaultdict(dict)
         for planned in self._known.values():
-            for port, nodes in planned.tests:
-                if (":" in port.address) in versions:
-                    groups.setdefault((nodes, owners.get(port.address)), []).append(port)
+            for port, kind in () if planned.service.service.has_source_ranges else planned.ports:
+                if port.protocol == "TCP" and (":" in port.address) in versions:
+                    groups[self._possible[kind]].setdefault(owners.get(port.address), []).append(port)
         ours: dict[str, list[Port]] = {}
         others: dict[str, list[Port]] = {}
-        for (nodes, owner), ports in groups.items():
-            found = ours if owner == self._node else others
-            for node in nodes:
-                if node != owner and len(known := found.setdefault(node, [])) < MAX_TEST_PORTS:
-                    known += ports[: MAX_TEST_PORTS - len(known)]
+        for nodes, by_owner in groups.items():
+            for owner in dict.fromkeys((self._node, *islice(by_owner, MAX_TEST_PORTS + 1))):
+                found, ports = ours if owner == self._node else others, by_owner.get(owner, ())
+                for node in nodes if ports else ():
+                    if node != owner and len(known := found.setdefault(node, [])) < MAX_TEST_PORTS:
+                        known += ports[: MAX_TEST_PORTS - len(known)]
         return others | ours
 
     def find_places(self) -> dict[Place, int]:
         """Return the places with endpoints whose kube-proxy can be asked, and the port for this question."""
         return {
-            Place(key, node): each.service.service.health_check_node_port
+            Place(key, node): port
             for key, each in self._known.items()
-            for node in each.local
-            if each.service.service.health_check_node_port
+            if each.service.service.is_local and (port := each.service.service.health_check_node_port)
+            for kind in {kind for _, kind in each.ports}
+            for node in self._possible[kind]
         }
 
-    def _divide(self, key: str, planned: PlannedService, candidates: tuple[frozenset[str], ...]) -> _Planned:
+    def _read(self, planned: PlannedService) -> _Planned:
         service = planned.service
+        if service.annotations.get(BALANCE_ANNOTATION, "").strip().lower() == "false":
+            return _Planned(planned)
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
-        weights = count_endpoints(endpoints) if service.is_local or service.prefers_same_node else {}
-        is_gone = service.is_local and not any(
-            each.node_name == self._node and each.serving for each in endpoints
+        counts = count_endpoints(endpoints) if service.is_local or service.prefers_same_node else {}
+        numbers = frozenset(counts.items())
+        ports = tuple(
+            (Port(vip.address, each.protocol, each.port), kind)
+            for vip in planned.vips
+            for kind in [_Kind(vip.group, vip.only_on, vip.not_on, numbers, service.is_local)]
+            for each in service.ports
+            if each.protocol in PROTOCOLS
         )
-        shares: dict[Port, Share] = {}
-        tests: list[tuple[Port, frozenset[str]]] = []
-        serving: frozenset[str] = frozenset()
-        for vip, nodes in zip(planned.vips, candidates, strict=True):
-            possible = nodes.intersection(weights) if service.is_local else nodes
-            serving |= possible
-            all_nodes = {node: weights.get(node, 0) for node in possible & self._able}
-            if not any(all_nodes.values()):
-                all_nodes = dict.fromkeys(all_nodes, 1)
-            ready = {
-                node: weight for node, weight in all_nodes.items() if Place(key, node) not in self._waiting
-            }
-            share = Share(weigh(ready) or weigh(all_nodes), service.session_affinity == "ClientIP", is_gone)
-            ports = [
-                Port(vip.address, each.protocol, each.port)
-                for each in service.ports
-                if each.protocol in PROTOCOLS
-            ]
-            shares |= dict.fromkeys(ports, share)
-            if not service.has_source_ranges:
-                tests += [(port, possible) for port in ports if port.protocol == "TCP"][:MAX_TEST_PORTS]
-        return _Planned(
-            planned, candidates, shares, serving if service.is_local else frozenset(), tuple(tests)
-        )
+        is_here = any(each.node_name == self._node and each.serving for each in endpoints)
+        return _Planned(planned, ports, service.is_local and not is_here)
+
+
+def _find_possible(kind: _Kind, cluster: GroupedVips) -> frozenset[str]:
+    tiers = Candidates(cluster.groups[kind.group].tiers, "", "", kind.only_on, kind.not_on).tiers
+    nodes = tiers[0] if len(tiers) == 1 else frozenset[str]().union(*tiers)
+    return nodes.intersection(dict(kind.endpoints)) if kind.is_local else nodes
+
+
+def _divide(
+    nodes: frozenset[str], able: AbstractSet[str], endpoints: Mapping[str, int], new: AbstractSet[str]
+) -> Weights:
+    """Return the weights of the nodes that are able.  `new` ones get none, unless there are no others."""
+    weights = {node: count for node, count in endpoints.items() if node in nodes and node in able}
+    weights = weights or dict.fromkeys(nodes.intersection(able), 1)
+    return weigh({node: weight for node, weight in weights.items() if node not in new} or weights)

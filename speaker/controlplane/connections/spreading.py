@@ -8,7 +8,6 @@ from typing import Final
 import trio
 
 from crier.ops.wakeup import Wakeup
-from speaker.connections.sets import node_id
 from speaker.connections.shares import Shares, Weights
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.new_places import NewPlaces
@@ -51,9 +50,8 @@ class Spreading:
             able = self._paths.find_serving() | me
             if self._planned == (plan, able, self._new.waiting):
                 return self._planner.shares
-            self._planned, before = (plan, able, self._new.waiting), self._planner.find_nodes()
+            self._planned = plan, able, self._new.waiting
             self._planner.plan(plan, able, self._new.waiting)
-            self._paths.prefer(map(node_id, before - self._planner.find_nodes()), trio.current_time())
             self._new.update(self._planner.find_places().keys(), trio.current_time())
             self._places_due.set()
 

@@ -47,13 +47,13 @@ class Node:
         self.station, self.name = station, station.name
         self.mac = bytes.fromhex(station.mac().replace(":", ""))
         self.link = LanLink(self.inside(lambda: socket.if_nametoindex("eth0")), "eth0", self.mac)
-        self.table, self.modulus = None, 0
+        self.table, self.sizes = None, ()
 
     def inside(self, function):
         return netns.inside(self.station.namespace, function)
 
     def write(self, contents, lease=0):
-        rules = Rules(((self.link.index, "eth0"),), 3600, self.modulus)
+        rules = Rules(((self.link.index, "eth0"),), 3600, self.sizes)
         self.table.write(rules, contents, lease)
 
     def know(self, others, silent=(), ready=NODES):
@@ -84,7 +84,8 @@ class Node:
             for protocol in ("TCP", "UDP", "SCTP")
             for port, each in ports.items()
         }
-        self.modulus, contents = shares.list_elements(wanted)
+        tables = shares.Tables()
+        contents, self.sizes = tables.list_elements(wanted), tables.sizes
         self.write(contents)
 
     def count(self, name):
@@ -145,7 +146,7 @@ class Cluster:
             vips["vips" + family.name][address] = b""
         for node in self.nodes.values():
             node.table.delete()
-            node.modulus = 0
+            node.sizes = ()
             node.write(vips, lease=3600)
             node.know(self.nodes.values())
         self.move("a")

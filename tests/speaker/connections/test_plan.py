@@ -62,6 +62,17 @@ def test_with_policy_cluster_all_candidates_serve_all_ports():
     assert shares(make_plan(endpoint("a"))) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
 
 
+def test_services_with_the_same_nodes_share_their_weights_also_with_the_next_plan():
+    found = [replace(service(f"s{n}", f"10.20.30.{n}"), ports=(ServicePort("TCP", 80),)) for n in (1, 2)]
+    slices = [slice_of("s1", endpoint("a")), slice_of("s2", endpoint("b"))]
+    planner, seen = SharePlanner("a"), []
+    for _ in range(2):
+        made = plan(view(found, slices, nodes(*ALL), configuration(ad_object())), "a", ServiceOptions())
+        planner.plan(made, ALL, frozenset())
+        seen += [share.weights for share in planner.shares.values()]
+    assert [each is seen[0] for each in seen] == 4 * [True]
+
+
 def test_with_policy_local_nodes_serve_in_proportion_to_their_ready_endpoints():
     endpoints = [endpoint("a"), endpoint("b"), endpoint("b"), endpoint("c", ready=False, serving=True)]
     assert shares(make_plan(*endpoints, local=True))[HTTP].weights == (("a", 1), ("b", 2))

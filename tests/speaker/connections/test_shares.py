@@ -7,10 +7,14 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
+from speaker.connections.sets import node_id
 from speaker.connections.shares import (
     MAX_ELEMENTS,
-    MODULI,
-    choose_modulus,
+    SIZES,
+    Port,
+    Share,
+    Tables,
+    choose_sizes,
     divide,
     find_portions,
     weigh,
@@ -19,7 +23,7 @@ from speaker.connections.shares import (
 nodes = st.dictionaries(st.from_regex(r"[a-z0-9.-]{1,20}", fullmatch=True), st.integers(1, 9), min_size=1)
 
 
-@given(nodes, st.data(), st.sampled_from(MODULI))
+@given(nodes, st.data(), st.sampled_from(SIZES))
 def test_only_the_share_of_a_node_moves_if_it_goes_or_returns(weights, data, modulus):
     table = divide(weigh(weights), modulus)
     gone = data.draw(st.sampled_from(sorted(weights)))
@@ -43,7 +47,23 @@ def test_a_node_without_an_endpoint_gets_nothing():
     assert divide(weigh({}), 16) == []
 
 
-def test_all_tables_together_fit_into_the_kernel():
-    for tables in (1, 256, 257, 5000, 16384):
-        assert choose_modulus(tables) * tables <= MAX_ELEMENTS
-    assert choose_modulus(1) == 1024
+def test_all_tables_fit_into_the_kernel_and_small_ones_do_not_shrink_a_large_one():
+    for count in (1, 255, 256, 5000, 16000):
+        sizes = choose_sizes({b"large": range(200)} | {b"%d" % number: range(3) for number in range(count)})
+        assert sum(sizes.values()) <= MAX_ELEMENTS
+        assert sizes[b"large"] == 1024
+        assert (sizes[b"0"] == 1024) is (count < 256)
+
+
+def test_a_new_node_among_hundreds_takes_hashes_from_so_few_that_a_search_asks_them_all():
+    def share(count):
+        return {Port("192.0.2.1", "TCP", 80): Share(weigh({f"n{number}": 1 for number in range(count)}))}
+
+    tables = Tables()
+    tables.list_elements(share(200))
+    assert tables.list_elements(share(201)) == Tables().list_elements(share(201))
+    before, after = (divide(*[each.weights for each in share(count).values()], 1024) for count in (200, 201))
+    assert tables.losers == {
+        node_id(old) for (old, _), (new, _) in zip(before, after, strict=True) if old != new
+    }
+    assert 0 < len(tables.losers) < 16

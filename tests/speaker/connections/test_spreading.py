@@ -11,7 +11,7 @@ import pytest
 from scapy.layers.inet import IP, UDP, fragment
 
 from lab import netns
-from speaker.connections import nftables, ruleset
+from speaker.connections import nftables, ruleset, shares
 from speaker.connections.ruleset import Signal
 from speaker.connections.shares import Port
 from speaker.controlplane.connections.paths import Probe
@@ -45,6 +45,22 @@ def test_new_connections_follow_the_shares_and_the_owner_remembers_none(cluster)
     assert all(packets >= 3 for packets in owner.table.read_packets("packets").values())
 
 
+def test_a_small_table_works_beside_a_large_one(cluster, monkeypatch):
+    monkeypatch.setattr(shares, "MAX_ELEMENTS", 1024 + 256)
+    many = shares.weigh({f"other-{number}": 1 for number in range(100)})
+    tables, owner = shares.Tables(), cluster["a"]
+    share(cluster, {"b": 1, "c": 1})
+    wanted = {Port(vip, "TCP", PORT): shares.Share(shares.weigh({"b": 1, "c": 1})) for vip in VIPS}
+    contents = tables.list_elements(wanted | {Port(VIPS[0], "TCP", 1): shares.Share(many)})
+    owner.sizes = tables.sizes
+    owner.write(contents)
+    assert tables.sizes == (1024, 256)
+    assert set(ask([each for port in range(2000, 2030) for each in cluster.connect(source=port)])) == {
+        "b",
+        "c",
+    }
+
+
 def test_connections_stay_while_shares_and_owner_change_and_nodes_disagree(cluster):
     rng, opened = random.Random(1), []
     for _ in range(12):
@@ -62,7 +78,7 @@ def test_connections_stay_when_spreading_is_turned_on_and_off(cluster):
     opened += cluster.connect(3)
     assert ask(opened) == nodes_of(opened)
     for node in cluster.nodes.values():
-        node.modulus = 0
+        node.sizes = ()
         node.write({})
     assert ask(opened) == nodes_of(opened)
     assert nodes_of(cluster.connect()) == ["a", "a"]

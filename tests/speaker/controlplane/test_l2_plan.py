@@ -345,4 +345,3 @@ def test_the_candidates_without_a_list_are_those_of_the_list(world: ClusterView)
     for candidates, vip in zip(found, made.vips, strict=True):
         assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
         assert {node for node in world.nodes if node in candidates} == {*vip.candidates}
-        assert all(isinstance(tier, frozenset) for tier in candidates.tiers), "they are keys of caches"
