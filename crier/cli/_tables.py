@@ -11,6 +11,7 @@ from crier.diagnosis.history import Move
 from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
+from crier.ops.text import some
 
 # colour only repeats the meaning of the word, because some readers cannot see it
 STYLES: Final = {"good": "green", "warn": "yellow", "bad": "bold red", "info": "cyan", "plain": "dim"}
@@ -66,7 +67,7 @@ def vips_table(vips: Iterable[VipLine]) -> Table:
     for vip in vips:
         notes = [vip.note] if vip.note else []
         if vip.bgp_nodes:
-            notes.append(f"BGP from {listed(vip.bgp_nodes)}")
+            notes.append(f"route sent by {some(vip.bgp_nodes)}; the router can refuse it")
         table.add_row(
             vip.address, listed(vip.services), vip.pool or "-", listed(vip.protocols), vip.owner or "-",
             mark(vip.health), "; ".join(notes),

@@ -61,7 +61,7 @@ class Way:
     def __init__(self, cluster: ClusterState, service: Service) -> None:
         survey, election, key = Survey(cluster), elect(cluster), service.key
         findings, itself = diagnose(survey), Subject("Service", key)
-        self._own = {each.check: each for each in findings if itself in each.subjects}
+        self._own = {each.check: each.narrow({itself}) for each in findings if itself in each.subjects}
         if "other-load-balancer" in self._own:  # its addresses say nothing about Crier's
             service = replace(service, ingress_ips=find_own_addresses(service, survey.index))
         self.cluster, self.service, self._election = cluster, service, election
@@ -79,7 +79,7 @@ class Way:
         near = {itself, *named("Address", *self.addresses), *named("Node", *self.serving)}
         wide = {*near, *named("Node", *self._decision.candidates, *self._peers)}
         self._found = [
-            each
+            each.narrow(wide).narrow(near)
             for each in findings
             if not each.is_effect and each.check not in TOLD and not wide.isdisjoint(each.subjects)
         ]
@@ -164,7 +164,7 @@ class Way:
                 yield step("layer 2", "ok", f"{first} returned after a failure; VIPs do not move back")
         elif not self._peers and not self._can_have_another_version():
             # the speakers know more, if they answer
-            cause = next((verdict.cause for _, verdict in self.verdicts if verdict.is_obstacle), None)
+            cause = next((each.cause for _, each in self.verdicts if each.is_obstacle), None)
             if cause is None and (obstacle := find_obstacle(decision, has_bgp=bool(cluster.peers))):
                 pool = next((vip.pool for vip in self.vips if vip.pool), "")
                 cause = explain_obstacle(cluster, obstacle, self.service.key, pool, slices)
@@ -267,7 +267,7 @@ class Way:
             yield step(
                 "election",
                 "warning",
-                f"other candidates on {others}: the speaker there is behind the API server",
+                f"{others}: the speaker is behind the API server",
             )
         if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
             yield step("balancing", "ok", f"connections go to {shares}")

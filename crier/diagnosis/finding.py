@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import KW_ONLY, dataclass, replace
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import Flag, auto
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -72,6 +72,8 @@ class Finding:
     """The symptoms that this fault causes at its subjects."""
     is_effect: bool = False
     """True if another finding has the cause."""
+    remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
+    """The remedy for each subject, if `remedy` is only that for the first one."""
 
     def __str__(self) -> str:
         return f"{self.about}: {self.details}" if self.about else self.details
@@ -94,6 +96,11 @@ class Finding:
         }
         return states.get(self.severity, "ok")
 
+    def narrow(self, subjects: Container[Subject]) -> Finding:
+        """Return the finding with the remedy for one of these subjects."""
+        own = (remedy for subject, remedy in self.remedies.items() if subject in subjects)
+        return replace(self, remedy=next(own, self.remedy))
+
     def names(self, kind: Kind) -> tuple[str, ...]:
         return tuple(subject.name for subject in self.subjects if subject.kind == kind)
 
@@ -104,12 +111,9 @@ def step(check: str, severity: Severity, text: str, remedy: Remedy = Remedy()) -
 
 
 def join(kind: Kind, findings: Iterable[tuple[str, Finding]]) -> Iterator[Finding]:
-    """Make one finding of those with the same text, each of which comes with the name of its subject.
-
-    The remedy is that for the first subject.
-    """
-    groups: dict[str, tuple[Finding, list[str]]] = {}
+    """Make one finding of those with the same text, each of which comes with the name of its subject."""
+    groups: dict[str, tuple[Finding, dict[Subject, Remedy]]] = {}
     for name, finding in findings:
-        groups.setdefault(finding.text, (finding, []))[1].append(name)
-    for finding, names in groups.values():
-        yield replace(finding, about=some(names), subjects=(*named(kind, *names), *finding.subjects))
+        groups.setdefault(finding.text, (finding, {}))[1][Subject(kind, name)] = finding.remedy
+    for first, each in groups.values():
+        yield replace(first, about=some(name for _, name in each), subjects=tuple(each), remedies=each)

@@ -84,7 +84,7 @@ class Observations:
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by hardware address."""
     announced_by: Sequence[str] = ()
-    """Nodes whose route to the address a BGP peer has received."""
+    """Nodes that have sent a route to the address to a BGP peer."""
     unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
     """Nodes whose route to the address has reached no BGP peer although it should, each with the reason."""
     obstacle: Finding | None = None
@@ -113,13 +113,8 @@ class Observations:
     @property
     def answering(self) -> tuple[str, ...]:
         """The nodes whose speakers answer for the address on at least one interface."""
-        return tuple(
-            sorted(
-                node
-                for node, report in self.reports.items()
-                if report.answering and not report.missing_interfaces
-            )
-        )
+        found = (node for node, r in self.reports.items() if r.answering and not r.missing_interfaces)
+        return tuple(sorted(found))
 
     def age(self, report: SpeakerVip) -> float | None:
         """Return the seconds since a speaker's last query; None if there was none, or if it is too old.
@@ -135,9 +130,7 @@ class Observations:
 def judge(seen: Observations) -> Verdict:
     """Return the health of an address."""
     verdict = _judge_path(seen)
-    if verdict.health != "ok":
-        return verdict
-    return _judge_node(seen, verdict)
+    return _judge_node(seen, verdict) if verdict.health == "ok" else verdict
 
 
 def _wrong(
@@ -151,9 +144,8 @@ def _wrong(
 ) -> Verdict:
     """Return a verdict with its cause.  `nodes`: the suspects.  `text`: the note for many addresses."""
     severity: Severity = "skipped" if health == "unknown" else "warning" if health == "moving" else "error"
-    cause = Finding(
-        severity, text or note, remedy, about=about, symptom=symptom, suspects=named("Node", *nodes)
-    )
+    suspects = named("Node", *nodes)
+    cause = Finding(severity, text or note, remedy, about=about, symptom=symptom, suspects=suspects)
     return Verdict(health, note, cause)
 
 
@@ -202,7 +194,7 @@ def _judge_path(seen: Observations) -> Verdict:
         return conflict
     answering = seen.answering
     if len(answering) > 1:
-        text, remedy = f"{', '.join(answering)} answer", Remedy("test the gossip between them", DOCTOR)
+        text, remedy = f"{some(answering)} answer", Remedy("test the gossip between them", DOCTOR)
         return _wrong("several", text, remedy, Symptom.SPLIT, *answering)
     has_candidates = any(report.candidates for report in seen.reports.values())
     if not answering and not has_candidates and (seen.announced_by or seen.unreceived):
@@ -265,20 +257,20 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     `owner`: the node that gets the packets.  It is not `answering` while its own speaker does not run.
     """
     note = f"it stays on {owner}, whose speaker is away; {answering} answers for it"
-    note = note if owner != answering else ""
+    if owner == answering:
+        note = "" if owner in seen.responding else f"{owner} answers, although its speaker did not respond"
     expected = {answering, owner}
-    faults = {node: report.anomaly for node, report in seen.reports.items() if report.anomaly}
     ages = {
         node: age
         for node, report in seen.reports.items()
-        if node not in expected and node not in faults and (age := seen.age(report)) is not None
+        if node not in expected and _is_from(expected, report) and (age := seen.age(report)) is not None
     }
-    confirming = {node: age for node, age in ages.items() if _is_from(expected, seen.reports[node])}
-    if faults:
-        return _explain_faults(seen, owner, expected, faults, sorted(confirming))
-    if confirming:
-        names = ", ".join(sorted(confirming))
-        return Verdict("ok", note, seen=f"{names} got its answer {since(min(confirming.values()))}")
+    if any(report.anomaly for report in seen.reports.values()):
+        return _explain_faults(seen, owner, expected, sorted(ages))
+    if ages:
+        return Verdict("ok", note, seen=f"{some(sorted(ages))} got its answer {since(min(ages.values()))}")
+    if answering not in seen.responding:
+        return _wrong("unknown", f"its owner is {owner}, whose speaker did not respond", seen.ask_lan)
     others = (node for node in seen.responding if node not in expected)
     if not any(node in seen.reports[answering].candidates for node in others):
         return Verdict("ok", note, seen=f"{answering} answers; no other node can ask the LAN for it")
@@ -289,29 +281,22 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
 def _is_from(expected: AbstractSet[str], report: SpeakerVip) -> bool:
     """Return whether the expected node alone answered a query.  Speakers without gossip know no names."""
     hosts = report.answered_by
-    return len(hosts) == 1 and (hosts[0] in expected or ":" in hosts[0])
+    return not report.anomaly and len(hosts) == 1 and (hosts[0] in expected or ":" in hosts[0])
 
 
-def _explain_faults(
-    seen: Observations,
-    owner: str,
-    expected: AbstractSet[str],
-    faults: Mapping[str, str],
-    confirming: Sequence[str],
-) -> Verdict:
+def _explain_faults(seen: Observations, owner: str, expected: set[str], confirming: Sequence[str]) -> Verdict:
     """Return the verdict if the right speaker answers, but other nodes get something else from the LAN.
 
     `confirming`: the nodes that get the right answer.
     """
-    askers = some(sorted(faults))
+    faults = sorted(node for node, report in seen.reports.items() if report.anomaly)
+    askers = some(faults)
     if hosts := sorted({host for node in faults for host in seen.reports[node].answered_by} - expected):
         host, too = hosts[0], f"answers, too, as {askers} reports"
         if ":" in host:
             cause = other_host(host, seen.routers)
             return Verdict("anomaly", f"{cause.about} {too}", cause)
-        words = (
-            f"find the interface that has it; if this is kube-ipvs0, set strictARP of kube-proxy; on {host}"
-        )
+        words = f"find the interface that has it; for kube-ipvs0, set strictARP of kube-proxy; on {host}"
         remedy = Remedy(words, shell("ip", "address", "show", "to", seen.address))
         text, symptom = f"it also answers for addresses of {owner}", Symptom.SECOND_NODE | Symptom.SPLIT
         return _wrong("anomaly", f"{host} {too}", remedy, symptom, host, about=host, text=text)
@@ -341,41 +326,21 @@ def _judge_silence(seen: Observations) -> Verdict:
         if report.missing_interfaces:
             names = ", ".join(report.wanted_interfaces) or "that the L2Advertisement names"
             remedy = Remedy("correct or remove its spec.interfaces", edit("l2advertisements", seen.namespace))
-            note, text = (
-                f"{node} has no interface {names}; no host answers",
-                f"the nodes have no interface {names}",
-            )
+            note = f"{node} has no interface {names}; no host answers"
+            text = f"the nodes have no interface {names}"
             return _wrong("unanswered", note, remedy, about="L2Advertisement", text=text)
     owner = min((report.owner for report in seen.reports.values() if report.owner), default="")
-    faults = {node: report.anomaly for node, report in seen.reports.items() if report.anomaly}
-    if owner and faults:
-        return _explain_faults(seen, owner, {owner}, faults, ())
+    if owner and any(report.anomaly for report in seen.reports.values()):
+        return _explain_faults(seen, owner, {owner}, ())
     if owner and owner not in seen.responding:
-        return _judge_unseen_owner(seen, owner)
+        return _judge_answers(seen, owner, owner)
     if owner:
-        return _wrong(
-            "unanswered", f"{owner} should answer and does not", seen.read_events, Symptom.SPLIT, owner
-        )
+        note = f"{owner} should answer and does not"
+        return _wrong("unanswered", note, seen.read_events, Symptom.SPLIT, owner)
     remedy = Remedy("read the reason for each node", shell("crier", "why", seen.service))
     if any(report.candidates for report in seen.reports.values()):
         return _wrong("unanswered", "no candidate for it works", remedy, Symptom.NO_ANSWER, *seen.reports)
     return _wrong("unanswered", "no node may announce it", remedy)
-
-
-def _judge_unseen_owner(seen: Observations, owner: str) -> Verdict:
-    """Judge an address whose owner's speaker did not respond, by the answers that other nodes got."""
-    ages = {
-        node: age
-        for node, report in seen.reports.items()
-        if not report.anomaly and _is_from({owner}, report) and (age := seen.age(report)) is not None
-    }
-    if ages:
-        note = f"{owner} answers, although its speaker did not respond"
-        return Verdict(
-            "ok", note, seen=f"{', '.join(sorted(ages))} got its answer {since(min(ages.values()))}"
-        )
-    text = f"its owner is {owner}, whose speaker did not respond"
-    return _wrong("unknown", text, seen.ask_lan)
 
 
 # --------------------------------------------------------------------------------------- behind the node

@@ -19,6 +19,8 @@ class Survey:
         self.namespace = cluster.namespace
         self.documents = cluster.documents
         self.hosts = cluster.hosts
+        self.ports = {(node, port.name): port for node, host in self.hosts.items() for port in host.gossip}
+        """The tests of gossip ports, by the node that asked and the one that should answer."""
         self.index = pool_index(cluster)
         self.verdicts = tuple(judge_vips(cluster))
         """The line of each address and the verdict about it."""

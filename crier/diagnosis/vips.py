@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -69,7 +69,7 @@ class VipLine:
     candidates: Sequence[str]
     """Names of the nodes that may answer for the VIP, best first."""
     bgp_nodes: tuple[str, ...]
-    """Nodes whose route to the VIP a BGP peer has received."""
+    """Nodes that have sent its route to a BGP peer.  BGP does not say whether the peer accepts it."""
     health: Health
     note: str
     shares: Mapping[str, float] = field(default_factory=dict)
@@ -158,11 +158,10 @@ def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
         for group in document.unrouted or ():
             for key in group.services:
                 reports.setdefault(key, {})[node] = group
+    is_unread = "bgpadvertisements" in cluster.unread
     for key, obstacle in obstacles.items():
         fix, nodes = read_fix(obstacle), reports.get(key, {})
-        may_be_routed = cluster.bgp_advertisements or (
-            fix is Fix.ROUTE and "bgpadvertisements" in cluster.unread
-        )
+        may_be_routed = cluster.bgp_advertisements or (fix is Fix.ROUTE and is_unread)
         if fix not in (Fix.ADVERTISE, Fix.ROUTE) or not may_be_routed:
             continue
         why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
@@ -176,24 +175,16 @@ def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
 
 
 def explain_obstacle(
-    cluster: ClusterState,
-    obstacle: HinderedServices,
-    key: str,
-    pool: str,
-    slices: Iterable[EndpointSlice] | None,
+    cluster: ClusterState, group: HinderedServices, key: str, pool: str, ends: Iterable[EndpointSlice] | None
 ) -> Finding:
-    """Add to a speaker's reason what it does not know.  `slices`: those of the Service, if they were read."""
-    fix, service = read_fix(obstacle), cluster.services[key]
-    if fix is Fix.START_PODS and slices is not None and service.selector:
-        return replace(explain_endpoints(service, slices, cluster.nodes), subjects=())
-    remedy = (
-        complete(fix, key, pool, cluster.namespace) if fix else read_remedy(obstacle.remedy, obstacle.command)
-    )
+    """Add to a speaker's reason what it does not know.  `ends`: the Service's slices, if they were read."""
+    fix, service = read_fix(group), cluster.services[key]
+    if fix is Fix.START_PODS and ends is not None and service.selector:
+        return explain_endpoints(service, ends, cluster.nodes)
+    remedy = complete(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
     wanted = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}.get(fix) if fix else None
     ignored = some(str(each) for each in cluster.surroundings.misplaced if each.kind == wanted)
-    return Finding(
-        "error", obstacle.why, remedy, evidence=ignored and f"Crier ignores {ignored} in another namespace"
-    )
+    return Finding("error", group.why, remedy, evidence=ignored and f"Crier ignores {ignored}")
 
 
 def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:

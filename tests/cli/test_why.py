@@ -25,7 +25,7 @@ from crier.inspect.surroundings import Surroundings
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
-from tests.cli.builders import AT, cluster, pod, taken
+from tests.cli.builders import AT, change_documents, cluster, pod, taken
 from tests.diagnosis.test_checks import TWO_NETWORKS, policy, with_host
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
 
@@ -312,3 +312,15 @@ def test_source_ranges_have_a_step() -> None:
     )
     texts = {step.step: step.text for step in explain(cluster(), web).steps}
     assert texts["source-ranges"].startswith("only clients in 192.0.2.0/24, 2001:db8::/32 may connect")
+
+
+def test_the_remedy_of_a_shared_fault_is_for_this_service_and_its_node() -> None:
+    state = cluster({"a": ("10.20.30.1",), "b": ("10.20.30.2",)}, placed={"a": "iris1", "b": "iris3"})
+    wrong = {"metallb.io/typo": "x"}
+    services = {
+        key: replace(each, annotations={**each.annotations, **wrong}) for key, each in state.services.items()
+    }
+    state = change_documents(replace(state, services=services), kube_proxy=KubeProxyStatus("silent", AT))
+    remedies = {step.step: step.remedy for step in explain(state, services["default/b"]).steps}
+    assert remedies["annotations"].endswith("edit service b")
+    assert remedies["kube-proxy"].endswith("spec.nodeName=iris3")

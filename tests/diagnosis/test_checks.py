@@ -234,6 +234,15 @@ def test_silence_on_the_gossip_port_is_not_always_a_firewall() -> None:
         assert "open" not in problem.remedy
 
 
+def test_a_node_that_got_another_address_is_not_down() -> None:
+    silent = {(asker, "iris3"): SILENT | {"node_answers": False} for asker in ("iris1", "iris2")}
+    state = with_ports(cluster(dead=["iris3"]), silent)
+    *others, last = state.speakers
+    moved = replace(last, pod=replace(last.pod, ip="192.0.2.42", ready=True))
+    (problem,) = overview(replace(state, speakers=(*others, moved))).problems
+    assert problem.text.startswith("its address has changed from 192.0.2.1 to 192.0.2.42")
+
+
 def test_there_is_no_advice_about_a_deleted_node() -> None:
     gone = PortCheck("gone", "192.0.2.9", 7946, node_answers=True, **SILENT)
     state = with_host(cluster(), "iris1", gossip=(gone,))

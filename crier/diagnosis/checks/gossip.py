@@ -1,7 +1,7 @@
 """Checks that all speakers reach each other, and finds the cause if they do not.
 
 Each speaker reports what arrives from each other one.  Only both reports together show whether a port is
-closed, whether a node is down, or in which direction packets get lost.
+closed, or in which direction packets get lost.
 """
 
 from __future__ import annotations
@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
+from itertools import chain
 from typing import Final, TypeAlias
 
-from crier.diagnosis.finding import Finding, Symptom, join, named
+from crier.diagnosis.finding import Finding, Symptom, join, named, step
+from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import PortCheck
 from crier.ops.remedies import Remedy, kubectl, shell
@@ -19,45 +21,40 @@ from crier.ops.text import some
 
 Pair: TypeAlias = tuple[str, str]
 """The node that asks and the node that should answer."""
+Reports: TypeAlias = Mapping[Pair, PortCheck]
 PROTOCOLS: Final = ("tcp", "udp")
+OPEN_TIME: Final = 3.0
 JOIN_TIME: Final = 30.0
-"""Seconds after its start until a speaker must reach the others."""
+"""Seconds after its start until a speaker must have opened its port, and must reach the others."""
 
 
-@check("gossip", "all speakers reach each other", "speakers")
+@check("gossip", "the speakers that answer reach each other", "speakers")
 def members(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers say themselves: why gossip does not run, and whom they do not reach."""
     remedy = Remedy("remove this reason, or choose another address or port (--ml-bindaddr, --ml-bindport)")
-    settled = {
-        node: each for node, each in survey.documents.items() if not 0 < each.dataplane.uptime < JOIN_TIME
-    }
-    closed = {
-        node: each.dataplane.gossip_problem for node, each in settled.items() if each.dataplane.gossip_problem
-    }
-    explains = Symptom.SPLIT | Symptom.NO_ANSWER
-    found = (
-        (node, Finding("error", f"its gossip does not run: {why}", remedy, explains=explains))
-        for node, why in closed.items()
-    )
-    yield from join("Node", found)
-    running = settled.keys() - closed.keys()
-    missing = {(node, other) for node in running for other in settled[node].find_unreached(running)}
+    closed, running = [], set()
+    for node, document in survey.documents.items():
+        why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
+        if why and not 0 < uptime < OPEN_TIME:
+            text, explains = f"its gossip does not run: {why}", Symptom.SPLIT | Symptom.NO_ANSWER
+            closed.append((node, Finding("error", text, remedy, explains=explains)))
+        elif not 0 < uptime < JOIN_TIME:
+            running.add(node)
+    yield from join("Node", closed)
+    missing = {(node, other) for node in running for other in survey.documents[node].find_unreached(running)}
     counts = Counter(node for pair in missing for node in pair)
     apart: dict[str, set[str]] = {}
     for pair in missing:  # a node that reaches no other one is one fault, although all others miss it, too
         first, second = sorted(pair, key=lambda node: (-counts[node], node))
         apart.setdefault(first, set()).add(second)
-    tested = {(node, port.name): port for node, host in survey.hosts.items() for port in host.gossip}
     for node, others in sorted(apart.items()):
         ports = [
-            tested[pair] for other in others for pair in ((node, other), (other, node)) if pair in tested
+            *filter(None, (survey.ports.get(p) for each in others for p in ((node, each), (each, node))))
         ]
-        evidence, remedy = "the ports were not tested", Remedy("test them", shell("crier", "doctor"))
+        evidence, remedy = "the ports were not tested", Remedy("test them", DOCTOR)
         if ports and not any(port.is_faulty for port in ports):
             evidence = "the cause is unknown; ruled out: closed ports, other keys, a smaller MTU"
-            remedy = Remedy(
-                "if it lasts, read its log", kubectl(survey.namespace, "logs", survey.pod_of(node))
-            )
+            remedy = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(node)))
         text = f"its speaker and that of {some(sorted(others))} do not reach each other"
         yield Finding(
             "warning" if ports else "error", text,
@@ -70,16 +67,9 @@ def members(survey: Survey) -> Iterator[Finding]:
 def ports(survey: Survey) -> Iterator[Finding]:
     """Judge the tests between speakers that say that their gossip runs.  Other checks explain the rest."""
     running = {node for node, each in survey.documents.items() if not each.dataplane.gossip_problem}
-    reports = {
-        (node, port.name): port
-        for node, host in survey.hosts.items()
-        for port in host.gossip
-        if {node, port.name} <= running
-    }
+    reports = {pair: port for pair, port in survey.ports.items() if {*pair} <= running}
     if not reports:
-        yield from (
-            Finding("skipped", "there are no two live speakers", check=f"gossip-{each}") for each in PROTOCOLS
-        )
+        yield from (step(f"gossip-{each}", "skipped", "there are no two live speakers") for each in PROTOCOLS)
         return
     foreign = {pair for pair, port in reports.items() if port.other_key}
     yield from _check_keys(survey, reports, foreign)
@@ -101,21 +91,15 @@ def ports(survey: Survey) -> Iterator[Finding]:
             finding = _explain_port(survey, which, askers, targets, failed[askers[0], targets[0]])
             yield replace(finding, check=f"gossip-{protocol}", is_effect=is_same and protocol == "udp")
         if not failed and not foreign and not cut:
-            yield Finding(
-                "ok", f"{len(reports)} connections between speakers work", check=f"gossip-{protocol}"
-            )
+            yield step(f"gossip-{protocol}", "ok", f"{len(reports)} connections between speakers work")
     yield from _check_sizes(survey, reports)
 
 
-def _fault(
-    name: str, text: str, remedy: Remedy, nodes: Iterable[str], more: Symptom = Symptom.NONE
-) -> Finding:
-    return Finding("error", text, remedy, named("Node", *nodes), check=name, explains=Symptom.SPLIT | more)
+def _fault(name: str, text: str, fix: Remedy, nodes: list[str], more: Symptom = Symptom.NONE) -> Finding:
+    return Finding("error", text, fix, named("Node", *nodes), check=name, explains=Symptom.SPLIT | more)
 
 
-def _check_keys(
-    survey: Survey, reports: Mapping[Pair, PortCheck], foreign: Collection[Pair]
-) -> Iterator[Finding]:
+def _check_keys(survey: Survey, reports: Reports, foreign: Collection[Pair]) -> Iterator[Finding]:
     """Find the speakers whose gossip key differs from that of most others."""
     if not foreign:
         return
@@ -124,26 +108,21 @@ def _check_keys(
         if not port.tcp and not port.other_key and groups[one] is not groups[other]:
             groups[one] |= groups[other]
             groups |= dict.fromkeys(groups[other], groups[one])
-    most, *others = sorted(
-        sorted({(*sorted(groups[node]),) for pair in foreign for node in pair}), key=len, reverse=True
-    )
-    words = (
-        "let a new pod read the Secret memberlist (if you have just changed it, wait for two minutes instead)"
-    )
+    apart = sorted({(*sorted(groups[node]),) for node in {*chain(*foreign)}})
+    most, *others = sorted(apart, key=len, reverse=True)
+    words = "let a new pod read the Secret memberlist (if you have just changed it, wait two minutes instead)"
     for nodes in others:
         text = f"the gossip key of {some(nodes)} is not that of {some(most)}, so they ignore each other"
         command = kubectl(survey.namespace, "delete", "pod", *map(survey.pod_of, nodes))
-        yield _fault("gossip-key", text, Remedy(words, command), nodes)
+        yield _fault("gossip-key", text, Remedy(words, command), [*nodes])
 
 
-def _check_paths(reports: Mapping[Pair, PortCheck], cut: Collection[Pair]) -> Iterator[Finding]:
+def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
     """Find the direction in which packets get lost.  `cut`: pairs without an answer on any port."""
     senders = {pair: _find_unheard(*pair, reports) for pair in cut}
     for first, second in _group(pair for pair, sender in senders.items() if sender == pair[0]):
         text = f"packets from {some(first)} do not reach {some(second)}, but those back arrive"
-        remedy = Remedy(
-            f"check the switch ports and firewalls on the way from {some(first)} to {some(second)}"
-        )
+        remedy = Remedy(f"check the switch ports and firewalls from {some(first)} to {some(second)}")
         yield _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
     for first, second in _group(pair for pair, sender in senders.items() if not sender and pair[0] < pair[1]):
         text = f"no packet arrives between {some(first)} and {some(second)}"
@@ -151,7 +130,7 @@ def _check_paths(reports: Mapping[Pair, PortCheck], cut: Collection[Pair]) -> It
         yield _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
 
 
-def _find_unheard(here: str, there: str, reports: Mapping[Pair, PortCheck]) -> str:
+def _find_unheard(here: str, there: str, reports: Reports) -> str:
     """Return the node whose packets get lost; "" if it is unknown, or if those of both do."""
     for sign in ("is_heard", "is_neighbour"):
         hears_there, hears_here = (getattr(reports[pair], sign) for pair in ((here, there), (there, here)))
@@ -185,7 +164,7 @@ def _explain_port(
     return replace(_fault("", text, Remedy(words), nodes), evidence=evidence, symptom=Symptom.SILENT_PORT)
 
 
-def _check_sizes(survey: Survey, reports: Mapping[Pair, PortCheck]) -> Iterator[Finding]:
+def _check_sizes(survey: Survey, reports: Reports) -> Iterator[Finding]:
     """Find nodes that large packets do not reach."""
     lost = {pair: port.lost_size for pair, port in reports.items() if port.lost_size}
     for senders, receivers in _group(lost):

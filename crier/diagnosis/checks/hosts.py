@@ -9,7 +9,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Symptom, join, named
+from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
 from crier.diagnosis.obstacles import OWN_SUBNET
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine, try_parse
@@ -62,9 +62,7 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
         yield Finding("ok", f"mode {some(sorted(modes.values()))}")
     else:
         text = f"mode ipvs without strictARP: each of these nodes answers for every VIP: {some(loose)}"
-        remedy = Remedy(
-            "set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart kube-proxy", SET_STRICT_ARP
-        )
+        remedy = Remedy("set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart it", SET_STRICT_ARP)
         fault = Finding("error", text, remedy, named("Node", *loose), explains=Symptom.SECOND_NODE)
         if settings.strict_arp:
             text = f"strictARP is configured but has no effect yet on {some(loose)}"
@@ -92,13 +90,8 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
         text = "the kernel drops packets that arrive on one interface and are answered on another"
         words = f"let it check addresses, but not interfaces; on {some(strict)}"
         remedy = Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2"))
-        yield Finding(
-            "warning",
-            f"{text}: {some(strict.values())}",
-            remedy,
-            named("Node", *strict),
-            explains=Symptom.CLIENTS,
-        )
+        text += f": {some(strict.values())}"
+        yield Finding("warning", text, remedy, named("Node", *strict), explains=Symptom.CLIENTS)
 
 
 @check("clock", f"all clocks agree within {CLOCK_WARNING:g} s", "hosts")
@@ -106,28 +99,20 @@ def clocks(survey: Survey) -> Iterator[Finding]:
     for speaker in survey.cluster.speakers:
         node, skew = speaker.node, speaker.skew or 0.0
         if abs(skew) > CLOCK_WARNING:
-            yield Finding(
-                "error" if abs(skew) > CLOCK_FAILURE else "warning",
-                f"the clock of {node} differs from this machine's by {skew:+.1f} s",
-                Remedy(
-                    f"install chrony or systemd-timesyncd on both; on {node}",
-                    shell("timedatectl", "set-ntp", "true"),
-                ),
-                named("Node", node),
-            )
+            text = f"the clock of {node} differs from this machine's by {skew:+.1f} s"
+            words = f"install chrony or systemd-timesyncd on both; on {node}"
+            remedy = Remedy(words, shell("timedatectl", "set-ntp", "true"))
+            severity: Severity = "error" if abs(skew) > CLOCK_FAILURE else "warning"
+            yield Finding(severity, text, remedy, named("Node", node))
 
 
 @check("interfaces", "each node announces only on its own networks", "hosts")
 def interfaces(survey: Survey) -> Iterator[Finding]:
-    remedy = Remedy(
-        "correct the list of excluded interfaces", edit("configmap", survey.namespace, "metallb-excludel2")
-    )
+    remedy = Remedy("correct its ConfigMap", edit("configmap", survey.namespace, "metallb-excludel2"))
     found = []
     for node, host in survey.hosts.items():
-        if host.exclude_l2_problem:
-            found.append(
-                (node, Finding("error", f"the speaker cannot start again: {host.exclude_l2_problem}", remedy))
-            )
+        if why := host.exclude_l2_problem:
+            found.append((node, Finding("error", f"the speaker cannot start again: {why}", remedy)))
         names = [interface.name for interface in host.interfaces if interface.name != "lo"]
         excluded = list(_compile(host.exclude_l2))
         used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
@@ -135,12 +120,8 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
             text = f"announces on no interface, because all are excluded ({some(names)})"
             found.append((node, Finding("error", text, remedy, explains=Symptom.NO_ANSWER)))
         elif container := list(filter(_CONTAINER_INTERFACE.match, used)):
-            found.append(
-                (
-                    node,
-                    Finding("hint", f"also announces to its container network ({some(container)})", remedy),
-                )
-            )
+            text = f"also announces to its container network ({some(container)}), which is not excluded"
+            found.append((node, Finding("hint", text, remedy)))
     return join("Node", found)
 
 
@@ -180,16 +161,16 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
         best = {node: route for network in networks for node, route in routes[network].items()}
         lacking = [node for node, host in survey.hosts.items() if host.routes and node not in best]
         for nodes in (lacking, [node for node, route in best.items() if route.gateway]):
-            # if a node is in the subnet of a VIP, only such nodes are candidates; so few are tried
-            found = {
-                vip.address: node
-                for vip in vips
-                if (node := next((n for n in nodes if n in vip.candidates), ""))
-            }
-            first = next((vip for vip in vips if vip.address in found), None)
-            if first is None:
+            # all nodes for one VIP, and one node for each VIP: all for each would take too long
+            where = sorted(filter(vips[0].candidates.__contains__, nodes))
+            affected = {*nodes}
+            found = [
+                vip.address for vip in vips if vip.owner in affected or (where and where[0] in vip.candidates)
+            ]
+            if not found:
                 continue
-            where, subjects = [node for node in nodes if node in first.candidates], named("Address", *found)
+            where = where or sorted(affected & {vip.owner for vip in vips})
+            subjects = named("Address", *found)
             if nodes is lacking:
                 have = "have" if where[1:] else "has"
                 text = f"{some(where)} {have} no route back to clients in the subnet of {some(found)}"

@@ -9,7 +9,7 @@ from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
 from crier.diagnosis.health import kube_proxy_fault, kube_proxy_problem
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
-from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus
+from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus, PortCheck
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, kubectl
 
@@ -40,11 +40,8 @@ def controller(survey: Survey) -> Iterator[Finding]:
         kubectl(survey.namespace, "describe", "deployments,replicasets"),
     )
     if controllers:
-        text = (
-            "no controller is the leader"
-            if documents
-            else f"the controller did not answer: {controllers[0].error}"
-        )
+        silent = f"the controller did not answer: {controllers[0].error}"
+        text = "no controller is the leader" if documents else silent
         names = (each.pod.name for each in controllers)  # with Helm, the Deployment has another name
         remedy = Remedy("restart it", kubectl(survey.namespace, "delete", "pod", *names))
     # if no pod answers, the way to the pods is probably closed
@@ -65,32 +62,36 @@ def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
     """Yield the nodes whose speakers do not work, each with the one reason."""
     pods = {speaker.pod.name: speaker.pod for speaker in survey.cluster.speakers}
     lately = format_time(survey.cluster.at - START_TIME)
-    answers: dict[str, set[bool | None]] = {}
-    for host in survey.hosts.values():
-        for port in host.gossip:
-            answers.setdefault(port.name, set()).add(port.node_answers)
+    tests: dict[str, list[PortCheck]] = {}
+    for port in survey.ports.values():
+        tests.setdefault(port.name, []).append(port)
+    # otherwise gossip has a network of its own
+    uses_pod_ips = any(port.address == pod.ip for pod in pods.values() for port in tests.get(pod.node, ()))
     for node in survey.nodes:
         name, pod = node.name, pods.get(node.speaker)
         if pod is None:
             if node.state != "alive" and name in survey.cluster.nodes:
                 yield name, Finding("note", "has no speaker pod")
             continue
-        describe, logs = (
-            kubectl(survey.namespace, *verb, pod.name) for verb in (("describe", "pod"), ("logs",))
-        )
+        describe = kubectl(survey.namespace, "describe", "pod", pod.name)
+        logs = kubectl(survey.namespace, "logs", pod.name)
         is_lost = bool(node.asked) and not (node.responding or node.reachable_for or node.away)
-        is_starting = pod.terminating or (
-            not pod.ready and pod.changed >= lately and pod.restarts <= MAX_RESTARTS
-        )
-        tested = answers.get(name, set()) - {None}
-        if is_lost and tested == {False}:
+        is_young = not pod.ready and pod.changed >= lately and pod.restarts <= MAX_RESTARTS
+        is_starting = pod.terminating or is_young
+        tested = {port.node_answers for port in tests.get(name, ())} - {None}
+        old = next((port.address for port in tests.get(name, ()) if port.address != pod.ip), "")
+        if not node.responding and not is_starting and uses_pod_ips and old and pod.ip:
+            text = f"its address has changed from {old} to {pod.ip}, and its speaker does not run"
+            remedy = Remedy(
+                "start it with the new address", kubectl(survey.namespace, "delete", "pod", pod.name)
+            )
+            yield name, Finding("error", text, remedy, explains=Symptom.SPLIT)
+        elif is_lost and tested == {False}:
             text = "answers on no port: it is down, or cut off from the network"
             remedy = Remedy("check its power, network cable and switch port")
             yield name, Finding("error", text, remedy, explains=Symptom.SPLIT)
         elif is_lost and not tested and not (pod.terminating or pod.phase == "Pending"):
-            text = (
-                "is down, or its speaker does not run: no other speaker reaches it, and its addresses moved"
-            )
+            text = "is down, or its speaker does not run: no other speaker reaches it"
             words = "check its power and network; if it runs, find out why its speaker does not"
             yield name, Finding("error", text, Remedy(words, describe), explains=Symptom.SPLIT)
         elif not pod.ready and not is_starting:
@@ -111,9 +112,7 @@ def versions(survey: Survey) -> Iterator[Finding]:
     documents = survey.documents.values()
     found = sorted({document.version for document in documents})
     if len(found) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_TIME:
-        remedy = Remedy(
-            "find the pods that were not replaced", kubectl(survey.namespace, "get", "pods", "-o", "wide")
-        )
+        remedy = Remedy("find the old pods", kubectl(survey.namespace, "get", "pods", "-o", "wide"))
         yield Finding("hint", f"speakers have different versions: {', '.join(found)}", remedy)
 
 
@@ -121,9 +120,7 @@ def versions(survey: Survey) -> Iterator[Finding]:
 def lateness(survey: Survey) -> Iterator[Finding]:
     late = {node: each.dataplane.loop_late_max for node, each in survey.documents.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
-    hint = Finding(
-        "hint", text, Remedy("if the node is overloaded, give the speaker a CPU request and CAP_SYS_NICE")
-    )
+    hint = Finding("hint", text, Remedy("on a busy node, give it a CPU request and CAP_SYS_NICE"))
     return join("Node", ((node, hint) for node, seconds in late.items() if seconds > LATE))
 
 
@@ -169,6 +166,6 @@ def _check_feature(
             for node, state in states.items()
             if (why := state.problem if state.enabled else texts["off"])
         ]
-        yield from (
-            join("Node", found) if found else [Finding("ok", f"all {len(states)} nodes {texts['well']}")]
-        )
+        yield from join("Node", found)
+        if not found:
+            yield Finding("ok", f"all {len(states)} nodes {texts['well']}")
