@@ -98,6 +98,9 @@ def _rest(overview: Overview, colours: Mapping[str, int], connections: Mapping[s
     yield section("Pools", f"{len(overview.pools)}", _pools(overview.pools))
     yield "</div>"
     yield section("Controllers", "", _controllers(overview.controllers))
+    if overview.unchecked:
+        names = escape(", ".join(overview.unchecked))
+        yield section("Not checked here", "crier doctor runs more checks", f'<p class="none">{names}</p>')
 
 
 def _head(overview: Overview) -> str:

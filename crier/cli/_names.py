@@ -12,7 +12,7 @@ from crier.kube.client import Api
 from crier.kube.errors import Forbidden
 from crier.kube.resources import PODS, Resource
 
-SPEAKER_SELECTORS: Final = ("app=metallb", "app.kubernetes.io/component=speaker")
+SPEAKER_SELECTORS: Final = ("app=metallb,component=speaker", "app.kubernetes.io/component=speaker")
 """Unlike the component "controller", which many programs have, these labels show where Crier runs."""
 
 

@@ -10,17 +10,25 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from crier.cli._client_way import HERE, Tests, find_serving
 from crier.cli._cluster import ask_all
 from crier.cli._command import Command
 from crier.diagnosis.vips import VipLine, vip_lines
 from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.lan_document import MAX_TARGETS, LanConnection, LanDocument
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
+from speaker.controlplane.lan_check import connect
+from speaker.controlplane.service_check import MAX_PORTS
 
 MAX_ASKED: Final = 12
 """Largest number of speakers that test the Service.  Those that get its packets come first."""
 ATTEMPTS: Final = 3
 """Number of tests until a fault counts as certain.  One ARP or ND query can get lost."""
+SENDERS: Final = 3
+"""Number of speakers that connect to other nodes.  With two for each node, a fault of the sender shows."""
+OWN_SYNS: Final = 12
+"""Number of SYNs from this machine to each port.  With balancing, they go to nodes by chance."""
 
 
 async def check_service(command: Command, cluster: ClusterState, service: Service) -> ClusterState:
@@ -37,6 +45,27 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
         if all(vip.health != "unknown" or vip.owner not in results for vip in _find_vips(cluster, service)):
             break
     return cluster
+
+
+async def connect_as_client(command: Command, cluster: ClusterState, service: Service) -> Tests:
+    """Let some speakers connect to the other nodes that serve a Service, and with --lan this machine, too."""
+    vips = _find_vips(cluster, service)
+    owners = {vip.owner for vip in vips}
+    serving = sorted(set[str]().union(*map(find_serving, vips)), key=lambda node: (node not in owners, node))
+    # those that serve come first, because they are on the same LAN
+    senders = {
+        each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
+    }
+    path = f"/why?{urlencode({'service': service.key, 'to': ','.join(serving[:MAX_TARGETS])})}"
+    found, _ = await ask_all(command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument)
+    tests = {node: list(document.over_lan) for node, document in found.items()}
+    ports = [port.port for port in service.ports if port.protocol == "TCP"][:MAX_PORTS]
+    for vip in vips if command.options.lan and ports else ():
+        hops = {LanConnection("", vip.address, port): vip.address for port in ports}
+        tests.setdefault(HERE, []).extend(
+            await connect(command.options.lan, vip.address, hops, syns=OWN_SYNS)
+        )
+    return tests
 
 
 def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:

@@ -21,7 +21,7 @@ MAX_MOVES: Final = 3
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("status", SUMMARY)
+    flags = verb_parser("status", SUMMARY, watch=True)
     flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
     return run_verb(flags.parse_args(argv), flags.prog, show)
 

@@ -8,11 +8,12 @@ from typing import Final
 
 from crier.cli import _tables as tables
 from crier.cli._address_query import Answer, query_all
+from crier.cli._client_way import HERE, Tests, judge_tests
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._conclusion import conclude
 from crier.cli._output import Styled, Table
-from crier.cli._service_check import check_service
+from crier.cli._service_check import check_service, connect_as_client
 from crier.cli._way import NodeRole, Way
 from crier.diagnosis.finding import Finding, State, Symptom, step
 from crier.diagnosis.vips import VipLine
@@ -69,7 +70,7 @@ def main(argv: list[str]) -> int:
     flags.add_argument("service", metavar="[NAMESPACE/]SERVICE")
     flags.add_argument(
         "--lan", metavar="INTERFACE",
-        help="also ask the LAN for the address, by ARP or ND from this interface; needs root",
+        help="also test as a client, from this interface on the LAN of the address; needs root",
     )  # fmt: skip
     return run_verb(flags.parse_args(argv), flags.prog, show)
 
@@ -83,7 +84,7 @@ async def show(command: Command) -> Exit:
     answers: tuple[Answer, ...] = ()
     if command.options.lan:
         answers = await query_all(command.options.lan, [ip for ip in service.ingress_ips if ip])
-    explanation = explain(cluster, service, answers)
+    explanation = explain(cluster, service, answers, await connect_as_client(command, cluster, service))
     command.report("Why", explanation, render)
     if not explanation.healthy:
         return Exit.WRONG
@@ -104,11 +105,17 @@ def find_service(cluster: ClusterState, name: str) -> Service:
     )
 
 
-def explain(cluster: ClusterState, service: Service, answers: tuple[Answer, ...] = ()) -> Explanation:
-    """Explain the state of a Service, from the data in `cluster` and `answers`.  Does no I/O."""
+def explain(
+    cluster: ClusterState, service: Service, answers: tuple[Answer, ...] = (), tests: Tests | None = None
+) -> Explanation:
+    """Explain the state of a Service, from the data in `cluster`, `answers` and `tests`.  Does no I/O."""
     way = Way(cluster, service)
     steps = [*way.steps(), *_explain_lan(answers)]
-    conclusion, remedy = conclude(way, steps)
+    if tests is not None:
+        steps += judge_tests(service, way.vips, tests)
+    conclusion, remedy = conclude(
+        way, steps, from_here=any(each.accepted for each in (tests or {}).get(HERE, ()))
+    )
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,

@@ -6,14 +6,24 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, get_args
 
-from crier.diagnosis.checks import addresses, bgp, configuration, gossip, hosts, nodes, programs
+from crier.diagnosis.checks import (
+    addresses,
+    bgp,
+    configuration,
+    gossip,
+    hosts,
+    kernel,
+    links,
+    nodes,
+    programs,
+)
 from crier.diagnosis.finding import Finding, Severity, Subject
 from crier.diagnosis.survey import Rule, Survey
 from crier.inspect.cluster import ClusterState
 
 RULES: Final = tuple(
     rule
-    for module in (addresses, bgp, configuration, programs, gossip, nodes, hosts)
+    for module in (addresses, bgp, configuration, programs, links, gossip, nodes, hosts, kernel)
     for rule in vars(module).values()
     if isinstance(rule, Rule)
 )

@@ -348,6 +348,8 @@ class PortCheck(msgspec.Struct, frozen=True):
     pings: int = 0
     """Number of pings over UDP that measured the loss; 0 if the speaker is older."""
     lost_pings: int = 0
+    mac: str = ""
+    """The MAC address that this node's kernel has for `address`; "" behind a router."""
 
     @property
     def is_faulty(self) -> bool:

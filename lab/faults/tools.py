@@ -17,7 +17,7 @@ from crier.cli.main import main
 from lab.faults.fault import Fault
 
 PATIENCE: Final = 60.0
-WORKS: Final = ("It works.", "It works up to", "It works as far")
+WORKS: Final = ("It works from", "It works up to", "It works as far")
 """The beginnings of the conclusions of `why` that report no problem."""
 GOOD: Final = frozenset({"ok", "skipped", "info"})
 """States of a step or check, and severities of a problem, that are no problem."""

@@ -90,6 +90,9 @@ async def document(
             nursery.start_soon(read_kube_proxy_mode)
             for member in _others(settings, members, speakers or {}):
                 nursery.start_soon(check, member)
+    macs = path_check.neighbours()
+    for entry in found["gossip"]:
+        entry["mac"] = macs.get(entry["address"], "")
     found["gossip"].sort(key=itemgetter("name"))
     found["time"] = unix_time()  # last: `crier` compares it with its own clock when the answer arrives
     return found

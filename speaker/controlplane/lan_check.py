@@ -87,14 +87,14 @@ async def check_nodes(
 
 
 async def connect(
-    interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL
+    interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL, syns: int = SYNS
 ) -> list[LanConnection]:
     """Test targets with one address, each at the host that answers for its hop.  Return the results."""
     with suppress(OSError), closing(SynSender(interface, ip_address(address))) as sender:
         macs = await _find_macs(interface, set(hops.values()))
-        sent = [target for target, hop in hops.items() if hop in macs] * SYNS
-        syns = [(macs[hops[target]], target.port) for target in sent]
-        replies = await sender.send(syns, hardware_address(interface), SYN_TIMEOUT, ttl)
+        sent = [target for target, hop in hops.items() if hop in macs] * syns
+        places = [(macs[hops[target]], target.port) for target in sent]
+        replies = await sender.send(places, hardware_address(interface), SYN_TIMEOUT, ttl)
         outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
         return [
             msgspec.structs.replace(

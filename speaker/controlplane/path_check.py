@@ -39,7 +39,7 @@ _GETNEIGH, _NEWNEIGH = 30, 28
 _NEIGHBOUR: Final = struct.Struct("=BxxxiHBB")  # family, interface, state, flags, type
 _KNOWN: Final = 0x02 | 0x04 | 0x08 | 0x10 | 0x80
 """States of a neighbour with a hardware address: all but INCOMPLETE, FAILED and NOARP."""
-_NDA_DST: Final = 1
+_NDA_DST, _NDA_LLADDR = 1, 2
 _PROC_NET: Final = Path("/proc/self/net")
 
 
@@ -108,9 +108,9 @@ def _decode(text: str) -> str:
     return str(mapped or address)
 
 
-def neighbours() -> frozenset[str]:
-    """Return the addresses on this node's networks whose hardware address the kernel knows."""
-    found: set[str] = set()
+def neighbours() -> dict[str, str]:
+    """Return the MAC addresses that the kernel knows of hosts on this node's networks, by IP address."""
+    found: dict[str, str] = {}
     with (
         suppress(OSError, BadNetlink, struct.error, ValueError),
         socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock,
@@ -118,7 +118,7 @@ def neighbours() -> frozenset[str]:
         for message in dump(sock, _GETNEIGH, _NEIGHBOUR.pack(socket.AF_UNSPEC, 0, 0, 0, 0)):
             if message.kind == _NEWNEIGH:
                 state = _NEIGHBOUR.unpack_from(message.body)[2]
-                address = dict(attributes(message.body, _NEIGHBOUR.size)).get(_NDA_DST)
-                if state & _KNOWN and address:
-                    found.add(str(ip_address(address)))
-    return frozenset(found)
+                parts = dict(attributes(message.body, _NEIGHBOUR.size))
+                if state & _KNOWN and _NDA_DST in parts:
+                    found[str(ip_address(parts[_NDA_DST]))] = parts.get(_NDA_LLADDR, b"").hex(":")
+    return found

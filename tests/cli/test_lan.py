@@ -100,6 +100,8 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")
     answered = await run(*inside, "why", "web", "--json", "--lan", "eth0", KUBECONFIG=kubeconfig)
     (answer,) = json.loads(answered.stdout)["answers"]
+    assert json.loads(answered.stdout)["conclusion"] == "It works from this machine."
+    assert why["conclusion"].startswith("It works from other nodes")
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     checks = (await crier(lab, "doctor", status=None))["checks"]
     assert [check for check in checks if check["state"] == "fail"] == []

@@ -42,7 +42,7 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
     assert [node.answers for node in explanation.nodes] == [True, False, False]
     assert explanation.owner == explanation.nodes[0].node
     assert explanation.healthy
-    assert explanation.conclusion == "It works up to its node; its ports were not tested."
+    assert explanation.conclusion.startswith("It works up to its node. Not tested: a client's way")
     assert "crier why default/web --lan" in explanation.remedy
 
 
@@ -188,7 +188,7 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
         )
 
     well = tried("", "works")
-    assert well.conclusion == "It works."
+    assert well.conclusion.startswith("It works as far as the nodes see. Not tested: a client's way")
     assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy

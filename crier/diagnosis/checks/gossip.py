@@ -127,7 +127,8 @@ def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
     for first, second in _group(pair for pair, sender in senders.items() if not sender and pair[0] < pair[1]):
         text = f"no packet arrives between {some(first)} and {some(second)}"
         remedy = Remedy("check the VLAN, the switch ports and the firewalls between them")
-        yield _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
+        fault = _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
+        yield replace(fault, symptom=Symptom.SILENT_PORT)
 
 
 def _find_unheard(here: str, there: str, reports: Reports) -> str:

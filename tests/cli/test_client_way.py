@@ -1,0 +1,81 @@
+"""Tests that the conclusion of `crier why` says what was tested, and from where."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from crier.cli._client_way import HERE, judge_tests
+from crier.cli.why import Explanation, explain
+from crier.diagnosis.vips import vip_lines
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection
+from tests.cli.builders import cluster
+from tests.diagnosis.test_checks import TWO_NETWORKS, with_host
+from tests.diagnosis.test_links import losing
+
+VIP = "10.20.30.1"
+STATE = cluster(placed={"web": "iris1"})
+NO_FORWARDING = {"all": {"forwarding": 0}}
+
+
+def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) -> Explanation:
+    """Explain `web`, after iris1 has accepted so many of the 3 SYNs of iris2, and of iris3."""
+    tests = {f"iris{n}": [LanConnection("iris1", VIP, 80, 3, count)] for n, count in enumerate(accepted, 2)}
+    if here is not None:
+        tests[HERE] = [LanConnection("", VIP, 80, 12, here)]
+    return explain(state, state.services["default/web"], (), tests)
+
+
+def test_it_works_names_the_limit_of_the_test() -> None:
+    found = why(3, 3)
+    assert found.conclusion == (
+        "It works from other nodes, over the LAN. Not tested: a firewall that admits only the cluster."
+    )
+    assert found.command == "crier why default/web --lan eth0"
+    assert found.steps[-1].text.endswith(
+        "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
+    )
+    assert why(3, 3, here=12).conclusion == "It works from this machine."
+    assert why(0, 3).conclusion == found.conclusion, "the fault is that of the sender"
+
+
+def test_each_node_that_serves_must_be_tested() -> None:
+    (vip,) = vip_lines(STATE)
+    vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3), LanConnection("far", VIP, 80)]}
+    well, open_ = judge_tests(STATE.services["default/web"], [vip], tests)
+    assert (well.state, open_.state) == ("ok", "skipped")
+    assert "no connection went to far, iris2 " in open_.text
+
+
+def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
+    strict = with_host(STATE, "iris1", interfaces=TWO_NETWORKS, sysctls={"all": {"rp_filter": 1}})
+    for state in (STATE, strict, losing(STATE, "iris1"), with_host(STATE, "iris2", sysctls=NO_FORWARDING)):
+        found = why(0, 0, state=state)
+        assert found.conclusion.startswith(f"It does not work: {VIP} port 80: iris1 answers no connections")
+        assert found.remedy.startswith("the cause is unknown")
+        assert not found.healthy
+
+
+def test_a_known_cause_is_named() -> None:
+    found = why(0, 0, state=with_host(STATE, "iris1", sysctls=NO_FORWARDING))
+    assert found.command == "sysctl net.ipv4.ip_forward=1"
+    assert why(2, 1).conclusion.startswith(f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6")
+    assert why(2, 1, state=losing(STATE, "iris1")).conclusion.startswith("It works only in part: 20% of")
+
+
+def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
+    found = why(3, 3, here=0)
+    assert found.conclusion.startswith(
+        f"It does not work: {VIP} port 80: it answers no connections from this"
+    )
+    assert "other nodes get answers" in found.conclusion
+
+
+def test_source_ranges_may_keep_the_nodes_out() -> None:
+    web = replace(STATE.services["default/web"], source_ranges=("10.0.0.0/8",), has_source_ranges=True)
+    for accepted in (0, 3):
+        found = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
+        assert found.healthy
+        assert "loadBalancerSourceRanges" in found.conclusion
+        assert found.conclusion.startswith("It works from other nodes") == bool(accepted)

@@ -1,0 +1,110 @@
+"""Tests the checks of the nodes' links and kernels."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.speaker_documents import KernelRoute, PortCheck, SpeakerInterface
+from tests.cli.builders import NODES, cluster, pod
+from tests.diagnosis.test_checks import with_host
+
+MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"
+
+
+def problems(state: ClusterState, check: str = "") -> list[Finding]:
+    return [f for f in diagnose(state) if f.is_problem and not f.is_effect and check in ("", f.check)]
+
+
+def losing(state: ClusterState, *nodes: str, lost: int = 4) -> ClusterState:
+    """Let the pairs that include all these nodes lose so many of 20 pings."""
+    for node in NODES:
+        ports = tuple(
+            PortCheck(other, "192.0.2.1", 7946, pings=20, lost_pings=lost * ({*nodes} <= {node, other}))
+            for other in NODES
+            if other != node
+        )
+        state = with_host(state, node, gossip=ports)
+    return state
+
+
+def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
+    for nodes, between, subjects in (
+        (("iris2",), "iris2 and the other nodes", ("iris2",)),
+        (("iris1", "iris3"), "iris1 and iris3", ("iris1", "iris3")),
+        ((), "the nodes iris1, iris2, iris3", NODES),
+    ):
+        (found,) = problems(losing(cluster(), *nodes))
+        assert (found.text, found.names("Node")) == (
+            f"20% of the packets between {between} get lost",
+            subjects,
+        )
+
+
+def test_a_single_lost_packet_is_no_problem() -> None:
+    port = PortCheck("iris2", "192.0.2.1", 7946, pings=20, lost_pings=1)
+    assert not problems(with_host(cluster(), "iris1", gossip=(port,)))
+
+
+def clones(interface: str, **fault: Any) -> ClusterState:
+    """Give iris2 and iris3 one MAC address on an interface.  `fault`: that of their gossip ports."""
+    state = cluster()
+    for node, other in (("iris2", "iris3"), ("iris3", "iris2")):
+        state = with_host(
+            state, node, interfaces=(SpeakerInterface(interface, True, MAC),),
+            routes=(KernelRoute("192.0.2.0/24", "eth0"), KernelRoute("10.20.0.0/16", "eth0")),
+            gossip=(PortCheck(other, "192.0.2.1", 7946, **fault),),
+        )  # fmt: skip
+    return state
+
+
+def test_clones_are_named_instead_of_a_closed_port() -> None:
+    for fault in (
+        {"tcp": "no answer"},
+        {"tcp": "no answer", "node_answers": False},
+        {"pings": 9, "lost_pings": 5},
+    ):
+        (found,) = problems(clones("eth0", **fault))
+        assert found.text.startswith(f"iris2, iris3 have the same MAC address, {MAC}")
+    assert not problems(clones("idrac"))
+
+
+def test_a_neighbour_names_clones_that_do_not_answer() -> None:
+    ports = tuple(PortCheck(node, "192.0.2.1", 7946, mac=MAC) for node in ("iris2", "iris3"))
+    (found,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
+    assert found.names("Node") == ("iris2", "iris3")
+    proxied = with_host(
+        cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", True, OTHER),)
+    )
+    assert not problems(with_host(proxied, "iris1", gossip=ports), "mac-addresses")
+
+
+def test_forwarding_counts_for_the_families_in_use() -> None:
+    ipv6 = {"kernel": {"net.ipv6.conf.all.forwarding": 0}}
+    assert not problems(with_host(cluster(), "iris2", **ipv6))
+    (found,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
+    assert found.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
+    (found,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
+    assert (found.about, found.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
+    sysctls = {"all": {"forwarding": 0}, "eth0": {"forwarding": 1}}
+    routes = (KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1"),)
+    assert not problems(with_host(cluster(), "iris2", sysctls=sysctls, routes=routes), "forwarding")
+
+
+def test_large_clusters_need_larger_limits_and_the_remedy_is_enough() -> None:
+    def find(nodes: int, kernel: dict[str, int]) -> list[Finding]:
+        state = with_host(cluster(), "iris1", kernel=kernel)
+        more = (Speaker(pod(f"n{number}"), error="no answer") for number in range(nodes - len(NODES)))
+        return problems(replace(state, speakers=(*state.speakers, *more)), "kernel-limits")
+
+    usual = {"net.core.rmem_max": 212992}
+    for family in ("ipv4", "ipv6"):
+        usual |= {f"net.{family}.neigh.default.gc_thresh{n}": v for n, v in enumerate((128, 512, 1024), 1)}
+    assert not find(256, usual)
+    words = [word for each in find(1000, usual) for word in each.remedy.command.split()[1:]]
+    wanted = {name: int(value) for name, value in (word.split("=") for word in words)}
+    assert sorted(wanted.values()) == [2048, 4096, 8192, 2097152]
+    assert not find(1000, usual | wanted)
