@@ -95,6 +95,10 @@ class BlockingMember:
         """See `Member.nodes`."""
         return self._call(self._member.nodes)
 
+    def node(self, name: str) -> Node | None:
+        """See `Member.node`."""
+        return self._call(lambda: self._member.node(name))
+
     def statistics(self) -> Statistics:
         """See `Member.statistics`."""
         return self._call(self._member.statistics)
@@ -122,6 +126,10 @@ class BlockingMember:
     def send(self, name: str, payload: bytes) -> None:
         """See `Member.send`."""
         self._call(lambda: self._member.send(name, payload))
+
+    def send_many(self, names: Iterable[str], payload: bytes) -> None:
+        """See `Member.send_many`."""
+        self._call(lambda: self._member.send_many(names, payload))
 
     def send_reliable(self, name: str, payload: bytes) -> None:
         """See `Member.send_reliable`."""

@@ -169,6 +169,11 @@ class Core:
         """Send a user message in one datagram, which may get lost."""
         return [SendPacket(to.to, (User(payload),), to.speaks(5))]
 
+    def send_user_to(self, names: Iterable[str], payload: bytes) -> list[Effect]:
+        """Do the same for all of these members that are in the table."""
+        parts, members = (codec.encode(User(payload)),), filter(None, map(self.table.members.get, names))
+        return [SendPacket(member.to, parts, member.speaks(5)) for member in members]
+
     def ping(self, to: MemberRecord, now: float) -> tuple[int, list[Effect]]:
         """Send one ping for the application.  Return its sequence number and the effects.
 
@@ -189,6 +194,11 @@ class Core:
     def nodes(self) -> tuple[Node, ...]:
         """Return all members in the table, also those that are dead or have left, sorted by name."""
         return tuple(self.table.members[name].node() for name in sorted(self.table.members))
+
+    def node(self, name: str) -> Node | None:
+        """Return the member with this name, or None if it is not in the table."""
+        member = self.table.members.get(name)
+        return member.node() if member is not None else None
 
     def addresses(self) -> set[Address]:
         """Return the addresses of all members that are alive or suspect, this one included."""

@@ -12,7 +12,7 @@ import ipaddress
 import logging
 import random
 import socket
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -55,6 +55,10 @@ log = logging.getLogger(__name__)
 
 MAX_DRAIN: Final = 512
 """Limit for the packets that are read before timers are handled again."""
+MAX_BURST: Final = 64
+"""Limit for the packets that are sent at once, in about 2 ms.  A message to 1,000 members would take 30."""
+MAX_BACKLOG: Final = 65536
+"""Limit for the packets that wait to be sent.  Older ones are dropped."""
 WORTH_COMPRESSING: Final = 200
 """Size in octets from which packets are compressed.  Smaller ones, such as pings, would not get shorter."""
 MAX_JOINS: Final = 32
@@ -89,6 +93,7 @@ class Member:
         self._pinged: dict[int, tuple[anyio.Event, list[float]]] = {}
         self._received = self._dropped = self._sent = self._unsent = 0
         self._messages: Counter[type] = Counter()
+        self._backlog: deque[SendPacket] = deque(maxlen=MAX_BACKLOG)
         self._late_max = 0.0
         self.ended = False
         """True after the `async with` block of `open_member`."""
@@ -127,6 +132,10 @@ class Member:
     def nodes(self) -> tuple[Node, ...]:
         """Return all members in the table, also those that are dead or have left, sorted by name."""
         return self._core.nodes()
+
+    def node(self, name: str) -> Node | None:
+        """Return the member with this name, also if it is dead or has left.  None if there is none."""
+        return self._core.node(name)
 
     async def join(self, addresses: Iterable[Seed]) -> int:
         """Join the cluster of the members at these addresses.  Return how many of them answered.
@@ -257,10 +266,18 @@ class Member:
 
         Raises MemberlistError for an unknown name, and for more than about 65,000 octets.
         """
+        self.send_many([self._entry(name).name], payload)
+
+    def send_many(self, names: Iterable[str], payload: bytes) -> None:
+        """Do the same as `send` for several members, and leave out unknown names.
+
+        If there are many, most datagrams are sent after this call, so that other tasks run meanwhile.
+        """
+        self._check_open()
         check_octets("payload", payload)
         if len(payload) > MAX_PAYLOAD:
             raise CannotSendError(f"{len(payload)} octets; at most {MAX_PAYLOAD} fit one datagram")
-        self._perform(self._core.send_user(self._entry(name), payload))
+        self._perform(self._core.send_user_to(names, payload))
 
     async def send_reliable(self, name: str, payload: bytes) -> None:
         """Send a user message over TCP.
@@ -333,11 +350,12 @@ class Member:
             self._late_max = late
         # Read all packets first, so that no member is suspected while its answer waits in the socket.
         drained = self._drain(now)
-        due_at = core.next_deadline()
-        if due_at <= now:
-            self._carry_out(core.tick(now, drained=drained))
-            due_at = core.next_deadline()
-        self._poller.set(due_at)
+        self._send_backlog(MAX_BURST)
+        self._perform(core.tick(now, drained=drained) if core.next_deadline() <= now else ())
+
+    def _send_backlog(self, limit: int = MAX_BACKLOG) -> None:
+        for _ in range(min(limit, len(self._backlog))):
+            self._send(self._backlog.popleft())
 
     def _drain(self, now: float) -> bool:
         """Handle the received packets.  Return False if more than `MAX_DRAIN` were waiting."""
@@ -375,11 +393,16 @@ class Member:
 
     def _perform(self, effects: Sequence[Effect]) -> None:
         self._carry_out(effects)
-        self._poller.set(self._core.next_deadline())
+        self._poller.set(self._now() if self._backlog else self._core.next_deadline())
 
     def _carry_out(self, effects: Sequence[Effect]) -> None:
+        # Pings and their answers never wait.  Only messages to many members are encoded in advance.
+        room = 0 if self._backlog else MAX_BURST
         for effect in effects:
             match effect:
+                case SendPacket() if len(effects) > MAX_BURST and isinstance(effect.parts[0], bytes):
+                    room -= 1
+                    (self._send if room >= 0 else self._backlog.append)(effect)
                 case SendPacket():
                     self._send(effect)
                 case Notify():

@@ -24,6 +24,8 @@ A refutation needs a higher incarnation, so a member could never refute a messag
 MAX_STEP: Final = 2**10
 """Beyond `MAX_ACCUSED_INCARNATION`, an alive message may raise a member's incarnation only by this much, so
 that the member can refute it.  No member gets there unless others forge messages."""
+SAMPLE_TRIES: Final = 8
+"""Number of members that are drawn for each one that a sample needs."""
 CONFLICT_INTERVAL: Final = 1.0
 """Shortest time between two reports of the same name conflict, in seconds."""
 
@@ -345,6 +347,11 @@ class MemberTable:
 
     def sample(self, count: int, eligible: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
         """Return up to `count` different other members, chosen at random."""
+        if len(self.members) > (tries := SAMPLE_TRIES * count):  # do not look at all of a large cluster
+            drawn = (self.members[name] for name in self._rng.sample(self._probe_order, tries))
+            members = [member for member in drawn if member is not self.me and eligible(member)]
+            if len(members) >= count:
+                return members[:count]
         members = [member for member in self.others() if eligible(member)]
         return members if len(members) <= count else self._rng.sample(members, count)
 

@@ -86,6 +86,7 @@ async def _run_member(config: Config, delegate: Delegate | None, rng: random.Ran
             except BaseException as problem:  # noqa: BLE001 - raised below, so that no ExceptionGroup wraps it
                 failure = problem
             finally:
+                member._send_backlog()
                 member.ended = True
                 for events in tuple(member._streams):
                     events.close()

@@ -12,13 +12,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from speaker.dataplane.effects import Announce, Effect, TellRecord
 from speaker.dataplane.handover import JOIN_TIMEOUT
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.member_metadata import ABILITIES, Ability
+from speaker.dataplane.member_metadata import Ability
+from speaker.dataplane.peers import PeerView
 from speaker.dataplane.spare_records import SpareRecords
 from speaker.dataplane.timers import TimerQueue, WorkQueue
 from speaker.dataplane.vip import NEVER, Sender, VipState
@@ -39,7 +41,7 @@ LEARN_TIME: Final = 0.2
 """Seconds after the first contact with another member in which a speaker waits for records.  If two speakers
 start at the same time, they may know only each other, and not yet the node that has a VIP."""
 RETURN_DELAY: Final = 0.2
-"""Seconds from the return of a member until an owner announces its VIPs again, for the hosts near it."""
+"""Seconds until an owner announces a VIP again that had a second owner, for the hosts near that one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +72,7 @@ class Announcer:
         self._vips: dict[str, VipState] = {}
         self._decisions = VipDecisions(me, membership=membership, policy=policy, probe_time=probe_time)
         self._announce_again = TimerQueue()
-        """For each VIP that a returned member may have answered for, the time of the next announcement."""
+        """For each VIP that had a second owner, the time of the next announcement."""
         self._may_answer_at = float("inf") if membership else NEVER
         self._waits = False
         """True after a call of `wait`."""
@@ -116,22 +118,9 @@ class Announcer:
         self._complete = self._complete or not more
         return self._work(now)
 
-    def update_members(
-        self,
-        reachable: AbstractSet[str],
-        now: float,
-        unable: Mapping[str, AbstractSet[int]] | None = None,
-        away: Mapping[str, AbstractSet[str]] | None = None,
-        speakers: Mapping[str, Ability] | None = None,
-        unheard: AbstractSet[tuple[str, int]] = frozenset(),
-    ) -> list[Effect]:
-        """Apply the newest state of the gossip members.  See `OwnerElection.update`.
-
-        `speakers` None: all members are speakers of this version.
-        """
-        if speakers is None:
-            speakers = dict.fromkeys(reachable, ABILITIES)
-        change = self._decisions.election.update(reachable, unable or {}, away or {}, speakers, now, unheard)
+    def update_members(self, peers: PeerView, now: float) -> list[Effect]:
+        """Apply the newest state of the other speakers and their nodes."""
+        change = self._decisions.election.update(peers, now)
         if not change:
             return []
         if self._waits and change.lost:
@@ -144,11 +133,12 @@ class Announcer:
 
     def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:
         """Handle records of other speakers.  `speaker`: the one that has sent them, if it needs a reply."""
+        election = self._decisions.election
         changed: list[str] = []
         effects: list[Effect] = []
         for address, record in records:
             vip = self._vips.get(address)
-            is_late = speaker == record.speaker != "" and not self._decisions.election.is_reachable(speaker)
+            is_late = speaker == record.speaker != "" and not election.peers.is_reachable(speaker)
             if vip is None and record.speaker == self.me and speaker:
                 self._spare.put(address, record.release(), now)  # the sender waits for this speaker
                 effects.append(TellRecord(address, speaker))
@@ -158,8 +148,12 @@ class Announcer:
                 vip.replace(record)  # it may have come from a third speaker first, which shows no return
                 vip.told_at = now if is_late else NEVER
                 changed.append(address)
-            elif speaker and record < (vip.record or NOBODY):
-                effects.append(TellRecord(address, speaker))
+            elif speaker:
+                if record < (vip.record or NOBODY):
+                    effects.append(TellRecord(address, speaker))
+                # A second owner sends its own record when it returns, and that of the first when it stops.
+                if record.speaker in (speaker, self.me) and election.has_returned(speaker, now):
+                    self._announce_later(vip, now)
         self._decide_later(changed, Cause("there is a new record"))
         return effects + self._work(now)
 
@@ -231,7 +225,7 @@ class Announcer:
 
         `staying`: True if this node keeps its VIPs, and other speakers only answer for them.
         """
-        self._decisions.election.leaving, self._decisions.election.staying = True, staying
+        self._decisions.election.leave(staying=staying)
         return self._decide_all(now, "leaving")
 
     def tick(self, now: float) -> list[Effect]:
@@ -263,6 +257,11 @@ class Announcer:
     def count_at(self) -> float:
         """The time at which to call `count_frames`: infinity unless this node has just taken a VIP over."""
         return self._decisions.election.provisional.due_at
+
+    @property
+    def peers(self) -> PeerView:
+        """The state of the other speakers with which the last decisions were made."""
+        return self._decisions.election.peers
 
     @property
     def may_answer(self) -> bool:
@@ -331,6 +330,11 @@ class Announcer:
         find = self._decisions.election.find_speaker
         return {find(vip.entry, without=node) for vip in vips[:: 1 + len(vips) // SAMPLE]} - {""}
 
+    def is_witness(self, address: str) -> bool:
+        """Return whether this speaker is one of the few that check a VIP after an event."""
+        vip = self._vips.get(address)
+        return vip is None or self._decisions.election.is_witness(vip.entry)
+
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
         """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""
         return self._decisions.select_interfaces(entries)
@@ -382,9 +386,15 @@ class Announcer:
         self._decisions.decide(vip, cause.why, now, effects)
         if cause.returned and vip.phase.answering:
             effects += [TellRecord(vip.address, name) for name in sorted(cause.returned)]
-            # A candidate may have answered during a partition, so the hosts near it must learn the owner.
-            if was_owned and vip.phase is Phase.OWNED and not cause.returned.isdisjoint(vip.entry.candidates):
-                self._announce_again.set(vip.address, now + RETURN_DELAY)
+            # The former owner may have answered during a partition.  Speakers without records never say so.
+            can = self._decisions.election.can
+            mute = {name for name in cause.returned if not can(name, Ability.KEEPS_RECORDS)}
+            if was_owned and (vip.taken_from in cause.returned or not mute.isdisjoint(vip.entry.candidates)):
+                self._announce_later(vip, now)
+
+    def _announce_later(self, vip: VipState, now: float) -> None:
+        if vip.phase is Phase.OWNED and vip.address not in self._announce_again:
+            self._announce_again.set(vip.address, now + RETURN_DELAY)
 
     def _apply_entries(
         self, address: str, entries: tuple[Vip, ...], now: float, effects: list[Effect]

@@ -5,8 +5,8 @@ node may still forward packets.  Then the node keeps its VIPs, and no connection
 node sends ARP or NDP queries for one of the other node's own addresses.  The queries are unicast, and none
 are sent while all speakers run.
 
-A speaker that starts does not know such nodes.  It learns them from the metadata of the others, and then
-sends queries itself.
+A speaker that starts does not know such nodes.  It learns them together with the records of the others, and
+then sends queries itself.
 
 If the kernel stops answering, the node loses its VIPs until its speaker runs again.  It is not enough that
 the kernel answers again, because a machine that boots answers ARP long before it forwards packets.  A host
@@ -38,6 +38,11 @@ SHORT_INTERVAL: Final = 0.01
 """Seconds between two queries after one without an answer."""
 INTERVAL: Final = 0.03
 """Seconds between two queries to a kernel that answers."""
+MAX_ASKERS: Final = 32
+"""With more speakers, only the stand-ins keep `INTERVAL`.  The others share 1,000 queries a second."""
+CLAIM_TIME: Final = 1.0
+"""Seconds for which another speaker's word counts that a node is away."""
+MAX_CLAIMS: Final = 1024
 LATE: Final = 0.02
 """If this process is late by more seconds than this, it reads the waiting frames before it decides."""
 READ_TIME: Final = 0.002
@@ -66,7 +71,7 @@ class Peer:
     """True if the speaker knows that a node can keep its VIPs.  MetalLB's speakers and the oldest ones of
     Crier always take over the VIPs of a speaker that does not run."""
     away_nodes: tuple[tuple[str, Target], ...] = ()
-    """Nodes that still work, according to this speaker, although their own speakers do not run."""
+    """Nodes that still work without their speakers, according to the metadata of an older speaker."""
     stopping: bool = False
     """True if the speaker is reachable by gossip, but about to stop.  Its node keeps its VIPs."""
 
@@ -101,6 +106,8 @@ class _Node:
     query that each answered."""
     postponed: bool = False
     """True if the last decision was postponed, because this process was late."""
+    has_stand_in: bool = False
+    """True if this speaker answers for VIPs of the node."""
 
     @property
     def judged(self) -> bool:
@@ -138,7 +145,12 @@ class AwayNodes:
     def __init__(self, me: str, stand_in_time: float) -> None:
         """`stand_in_time`: longest time in seconds that a node keeps its VIPs without its speaker."""
         self._me, self._stand_in_time = me, stand_in_time
-        self._speakers: AbstractSet[str] = frozenset({me})
+        self._peers: dict[str, Peer] = {}
+        self._unusual: dict[str, Peer] = {}
+        """The peers that run, but are suspected, stop, cannot stand in, or name away nodes."""
+        self._claims: dict[str, tuple[Target, float]] = {}
+        """The nodes that other speakers have called away, and until when that counts."""
+        self._speakers = frozenset({me})
         self._keeping: set[str] = set()
         """Nodes whose kernels have always answered since their speaker was last reachable."""
         self._known: set[str] = {me}
@@ -151,7 +163,7 @@ class AwayNodes:
         move as soon as a speaker is unreachable."""
 
     @property
-    def present(self) -> AbstractSet[str]:
+    def present(self) -> frozenset[str]:
         """The speakers that are reachable, and those whose loss has no effect yet.
 
         If gossip loses a speaker, its node first has time to answer some queries.
@@ -179,26 +191,38 @@ class AwayNodes:
         """
         return frozenset(target.address for node in self._nodes.values() for target in node.targets)
 
-    def update(self, peers: Iterable[Peer], leaving: AbstractSet[str], now: float) -> None:
-        """Apply the newest gossip members.  `leaving`: nodes that keep no VIP without their speaker."""
-        known = {peer.name: peer for peer in peers if peer.name != self._me}
-        speakers = {peer.name for peer in known.values() if peer.reachable}
-        if not speakers <= self._speakers:  # after a partition, a speaker that returns may know more
-            self._known &= speakers | self._nodes.keys() | {self._me}
-        self._speakers = frozenset(speakers | {self._me})
+    def update(self, changed: Iterable[Peer], leaving: AbstractSet[str], now: float) -> None:
+        """Apply the changed gossip members.  `leaving`: nodes that keep no VIP without their speaker."""
+        peers = {peer.name: peer for peer in changed if peer.name != self._me}
+        self._peers |= peers
+        for name, each in peers.items():
+            self._unusual.pop(name, None)
+            if each.stopping or (
+                each.reachable and (each.suspected or each.away_nodes or not each.stands_in)
+            ):
+                self._unusual[name] = each
+        running = {name for name, peer in peers.items() if peer.reachable}
+        returned, lost = running - self._speakers, self._speakers.intersection(peers) - running
+        if returned or lost:
+            self._speakers = (self._speakers | returned) - lost
+        if returned:  # after a partition, a speaker that returns may know more
+            self._known &= self._speakers | self._nodes.keys()
+        unusual = self._unusual.values()
         self.vips_can_stay = self._stand_in_time > 0 and all(
-            peer.stands_in for peer in known.values() if peer.reachable
+            each.stands_in for each in unusual if each.reachable
         )
-        self._keeping |= speakers
-        self._known |= speakers
-        self._doubted -= speakers
+        self._keeping |= returned
+        self._known |= returned
+        self._doubted -= returned
+        self._claims = {name: claim for name, claim in self._claims.items() if now < claim[1]}
         if self.vips_can_stay:
-            stopping = {peer.name for peer in known.values() if peer.stopping}
+            stopping = {peer.name for peer in unusual if peer.stopping}
             self._keeping |= stopping - self._known
             self._known |= stopping
-            self._learn([node for name in speakers | stopping for node in known[name].away_nodes], now)
-        for name in tuple(self._keeping):
-            peer = known.get(name)
+            self._learn([(name, target) for name, (target, _) in self._claims.items()], now)
+            self._learn([node for peer in unusual for node in peer.away_nodes], now)
+        for name in sorted(self._keeping.intersection((*peers, *self._unusual, *self._nodes))):
+            peer = self._peers.get(name)
             if peer is not None and peer.reachable and not peer.suspected:
                 if name in self._nodes and self._nodes[name].away_since is not None:
                     del self._nodes[name]
@@ -206,6 +230,21 @@ class AwayNodes:
                 self._lose(name)
             else:
                 self._check_kernel(name, peer, now)
+
+    def forget(self, name: str) -> None:
+        """Drop a dead member that gossip has removed.  Its node may still keep its VIPs."""
+        self._peers.pop(name, None)
+
+    def claim(self, name: str, target: Target, now: float) -> bool:
+        """Note that another speaker calls a node away.  Return True if `update` must be called."""
+        if name not in self._speakers and (name in self._claims or len(self._claims) < MAX_CLAIMS):
+            self._claims[name] = target, now + CLAIM_TIME
+        return name not in self._known
+
+    def stand_in(self, name: str, now: float) -> None:
+        """Send queries to a node often, because this speaker answers for its VIPs."""
+        if (node := self._nodes.get(name)) is not None and not node.has_stand_in:
+            node.has_stand_in, node.due_at = True, min(node.due_at, now + INTERVAL)
 
     def _check_kernel(self, name: str, peer: Peer | None, now: float) -> None:
         """Send queries to a node whose speaker is unreachable or suspected."""
@@ -240,17 +279,18 @@ class AwayNodes:
             node = self._nodes[name] = _Node(peer.targets, now)
         return node
 
-    def speaker_silent(self, peer: Peer, now: float) -> AbstractSet[str]:
+    def speaker_silent(self, name: str, now: float) -> bool:
         """Start to send queries to a node whose speaker is silent, before gossip calls it unreachable.
 
-        Return the speakers that should do the same if they would have to take over a VIP of that node.  Most
-        of them do not watch it, so they do not know that it is silent.
+        Return True if the speakers that would take over its VIPs should do the same.  Most of them do not
+        watch it, so they do not know that it is silent.
         """
-        keeps_vips = self.vips_can_stay and peer.reachable and peer.name in self._keeping
-        if not keeps_vips or peer.name in self._nodes:
-            return frozenset()
-        self._start_queries(peer.name, peer, now)
-        return self._speakers - {self._me, peer.name}
+        peer = self._peers.get(name)
+        keeps_vips = self.vips_can_stay and name in self._speakers and name in self._keeping
+        if not keeps_vips or name in self._nodes:
+            return False
+        self._start_queries(name, peer, now)
+        return True
 
     def answered(self, target: Target, interface: str) -> None:
         """Record that another node has answered a query on this interface."""
@@ -282,8 +322,11 @@ class AwayNodes:
             if not node.judged:
                 # Delays of this process must not add up, or the decision comes too late.
                 node.due_at = max(node.due_at + FIRST_INTERVAL, now + FIRST_INTERVAL / 2)
+            elif node.unanswered > 0:
+                node.due_at = now + SHORT_INTERVAL
             else:
-                node.due_at = now + (INTERVAL if node.unanswered < 1 else SHORT_INTERVAL)
+                is_urgent = node.has_stand_in or node.away_since is None
+                node.due_at = now + INTERVAL * (1 if is_urgent else max(1, len(self._speakers) / MAX_ASKERS))
             queries += node.targets
         return queries
 

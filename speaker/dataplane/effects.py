@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import TypeAlias
 
@@ -87,6 +88,22 @@ class TellRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class Send:
+    """Send a message to these speakers by gossip."""
+
+    speakers: Collection[str]
+    payload: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class CheckAnswers:
+    """Ask the LAN for the VIP, because this speaker has reported that answers for it are missing."""
+
+    address: str
+    speaker: str
+
+
+@dataclass(frozen=True, slots=True)
 class ReportEvent:
     """Log the event and send it to the control plane."""
 
@@ -106,5 +123,7 @@ Effect: TypeAlias = (
     | AskSuccessor
     | AskPredecessor
     | TellRecord
+    | Send
+    | CheckAnswers
     | ReportEvent
 )

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
-from collections.abc import Callable, Collection, Mapping
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, Protocol
 
 import trio
@@ -38,6 +39,8 @@ SETTLE_TIME: Final = 0.02
 LEAVE_TIMEOUT: Final = 1.0
 LIST_TIMEOUT: Final = 0.5
 """Longest time in seconds from the first contact with another member until one sends its list of members."""
+MAX_STATES: Final = 16
+"""Largest number of lists of records that wait to be read."""
 UPDATE_TIMEOUT: Final = 0.1
 """Longest time in seconds to wait until gossip has sent new metadata.  After that, newer metadata may replace
 it."""
@@ -55,7 +58,7 @@ class Hooks(Protocol):
     def get_state(self, *, join: bool) -> bytes:
         """Return what another member must know after a push/pull.  `join`: one of both has just started."""
 
-    def merge_state(self, state: bytes) -> None:
+    async def merge_state(self, state: bytes) -> None:
         """Receive the same from another member."""
 
 
@@ -67,6 +70,8 @@ class _GossipDelegate(Delegate):
         self.got_list = trio.Event()
         """Set when another member has sent its list of members."""
         self._hooks = hooks
+        self._states: deque[bytes] = deque(maxlen=MAX_STATES)
+        self._got_state = Wakeup()
 
     def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `member_metadata` keeps the limit
         return self.metadata
@@ -86,7 +91,15 @@ class _GossipDelegate(Delegate):
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:  # noqa: ARG002
         # later, because gossip must not wait for decisions about thousands of VIPs
-        trio.lowlevel.current_trio_token().run_sync_soon(self._hooks.merge_state, state)
+        if state not in self._states:
+            self._states.append(state)
+            self._got_state.set()
+
+    async def merge_states(self) -> None:
+        while True:
+            await self._got_state.wait()
+            while self._states:
+                await self._hooks.merge_state(self._states.popleft())
 
     def decrypts_all_forms(self, node: Node) -> bool:
         return Ability.ALL_KEY_FORMS in find_abilities(node.meta)
@@ -163,11 +176,15 @@ class Gossip:
             await trio.sleep(SETTLE_TIME)
         return self.lost_address
 
-    def send(self, name: str, payload: bytes) -> None:
-        """Send a user message to a member in one datagram, which can be lost."""
+    def send(self, names: Iterable[str], payload: bytes) -> None:
+        """Send a user message to each of these members in one datagram, which can be lost."""
         if self._member is not None:
-            with contextlib.suppress(MemberlistError):  # gossip has forgotten the member
-                self._member.send(name, payload)
+            with contextlib.suppress(MemberlistError):  # it has just ended
+                self._member.send_many(names, payload)
+
+    def node(self, name: str) -> Node | None:
+        """Return a member, also a dead one; None if gossip does not know it."""
+        return self._member.node(name) if self._member is not None else None
 
     def nodes(self) -> tuple[Node, ...]:
         """Return all known members, including dead members and members that have left."""
@@ -222,6 +239,7 @@ class Gossip:
                 self._keep_joined(member)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_metadata, member)
+                    nursery.start_soon(self._delegate.merge_states)
                     nursery.start_soon(self._report_joined, member)
             finally:
                 self._member = None

@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from memberlist import Node, State
-from speaker.dataplane import member_metadata
 from speaker.dataplane.l2.ethernet import render_mac
 from speaker.dataplane.vip import Sender
 
@@ -37,33 +35,6 @@ class MemberMacs:
     macs: tuple[bytes, ...]
     """The member's hardware addresses; empty if its speaker does not report them."""
     has_left: bool = False
-
-
-def find_macs(
-    nodes: Iterable[Node],
-    me: str,
-    known: Mapping[str, MemberMacs],
-    away: Mapping[str, Mapping[str, bytes]],
-) -> Mapping[str, MemberMacs]:
-    """Return the hardware addresses of the other members, by name.
-
-    `known`: the result of the last call.  `away`: see `AwayNodes.nodes`.
-    """
-    # Dead members stay in the table.  A returning member announces VIPs before gossip reports its
-    # return.  The last frames of a leaving member arrive after gossip has reported that it left.
-    members = {
-        node.name: MemberMacs(
-            node.name, node.address, member_metadata.read(node.meta).macs, has_left=node.state is State.LEFT
-        )
-        for node in nodes
-        if node.name != me
-    }
-    # Gossip removes a dead member after some time, but its node may keep its VIPs for longer.  A speaker
-    # that has just started has never seen this member.
-    kept = {
-        name: known.get(name) or MemberMacs(name, "", tuple(macs.values())) for name, macs in away.items()
-    }
-    return kept | members
 
 
 @dataclass(slots=True)

@@ -7,15 +7,13 @@ from __future__ import annotations
 
 import enum
 import functools
-import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Annotated, Final
 
 import msgspec
 
 from crier.ops import logs
-from memberlist import Node, State
 from speaker.dataplane.l2.links import Link
 from speaker.vip_owner import ALL_BUT
 
@@ -110,8 +108,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     """True if the speaker is about to stop but its node keeps its VIPs.  Then another speaker must answer for
     them."""
     away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
-    """Nodes that work and keep their VIPs although their speakers do not run.  A speaker that starts learns
-    them from the others."""
+    """Only older speakers send this.  Each change of it makes every speaker tell all others."""
     ranks: Annotated[
         tuple[
             tuple[
@@ -143,13 +140,8 @@ _decoder: Final = msgspec.msgpack.Decoder(MemberMetadata)
 
 
 def encode(metadata: MemberMetadata) -> bytes:
-    """Encode the metadata.
-
-    If it is too long, leave out nodes whose speaker is away first, then the IP addresses.
-    """
+    """Encode the metadata.  If it is too long, leave out the IP addresses."""
     encoded = _MAGIC + _encoder.encode(metadata)
-    if len(encoded) > MAX_SIZE and metadata.away_nodes:
-        return encode(msgspec.structs.replace(metadata, away_nodes=metadata.away_nodes[:-1]))
     if len(encoded) > MAX_SIZE and metadata.addresses:
         return encode(msgspec.structs.replace(metadata, addresses=()))
     return encoded
@@ -165,12 +157,6 @@ def find_abilities(data: bytes | None) -> Ability:
     if not is_crier(data) or data is None or data.startswith(_FIRST_FORMAT, len(_MAGIC)):
         return Ability(0)
     return Ability(read(data).abilities)
-
-
-def find_able(members: Iterable[Node], ability: Ability) -> set[str]:
-    """Return the members with this ability, also those that hang or are cut off at the moment."""
-    known = (node for node in members if node.state is not State.LEFT)
-    return {node.name for node in known if ability in find_abilities(node.meta)}
 
 
 def decode(data: bytes | None) -> MemberMetadata:
@@ -221,9 +207,3 @@ def list_unable(failed: AbstractSet[int], restrictions: AbstractSet[int]) -> tup
     if len(failed) > MAX_UNABLE > len(working):
         return (*sorted(working), ALL_BUT)
     return tuple(sorted(failed))[:MAX_UNABLE]
-
-
-@functools.lru_cache(maxsize=4096)
-def node_number(name: str) -> int:
-    """Return a 32-bit number that stands for a node."""
-    return zlib.crc32(name.encode("utf-8", "surrogateescape"))

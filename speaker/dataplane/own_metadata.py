@@ -1,16 +1,14 @@
-"""Describes this node's interfaces, and the nodes whose speaker is away, for the gossip metadata."""
+"""Describes this node's interfaces for the gossip metadata."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import islice
 
 from speaker.dataplane import member_metadata
-from speaker.dataplane.away_nodes import AwayNodes
 from speaker.dataplane.desired_state_decoder import DecodedState
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.member_metadata import AwayNode, MemberMetadata
+from speaker.dataplane.member_metadata import MemberMetadata
 
 
 def describe_interfaces(
@@ -32,13 +30,3 @@ def describe_interfaces(
         unable=member_metadata.list_unable(failed, restrictions.keys()),
         addresses=tuple(interfaces.values())[: member_metadata.MAX_MACS],
     )
-
-
-def describe_away_nodes(me: str, away: AwayNodes) -> tuple[AwayNode, ...]:
-    """Return the nodes whose speaker is away, at most `MAX_AWAY_NODES`, with their addresses for queries.
-
-    If there are more, each speaker names others, so that a speaker that starts learns of all.
-    """
-    names = sorted(away.nodes, key=lambda name: member_metadata.node_number(f"{me} {name}"))
-    nodes = (AwayNode(name, *target) for name in names for target in away.targets(name))
-    return tuple(islice(nodes, member_metadata.MAX_AWAY_NODES))

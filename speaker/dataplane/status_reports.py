@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Final
 
@@ -12,10 +13,8 @@ import msgspec
 import trio
 
 from crier.ops import logs
-from memberlist import Node, State, Statistics
-from speaker.dataplane import member_metadata
+from memberlist import Statistics
 from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.away_nodes import AwayNodes
 from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.event_log import EventLog
 from speaker.dataplane.gossip import Gossip
@@ -24,7 +23,8 @@ from speaker.dataplane.l2.layer2 import Layer2, pack
 from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.loop_latency import LoopLatency
 from speaker.dataplane.mac_table import MacTable
-from speaker.dataplane.member_metadata import Ability, MemberMetadata
+from speaker.dataplane.member_metadata import MemberMetadata
+from speaker.dataplane.member_report import MemberReport, to_text
 from speaker.dataplane.outbox import Outbox
 from speaker.dataplane.vip import VipState
 from speaker.dataplane.vip_monitor import VipMonitor
@@ -43,7 +43,6 @@ from speaker.ipc.messages import (
     InterfaceSubnet,
     LanLink,
     Members,
-    MemberStatus,
     NodeAddresses,
     VipChanges,
     VipStatus,
@@ -141,12 +140,25 @@ class VipReport:
         return vip.claimed_by
 
 
+@dataclass(slots=True)
+class OwnState:
+    """What the data plane knows of itself.  The reports only read it."""
+
+    generation: int = 0
+    """Generation of the desired state that is in use."""
+    knows_members: bool = False
+    """True after gossip has received the list of members."""
+    metadata: MemberMetadata = field(default_factory=MemberMetadata)
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The interface of each IP address that this node has."""
+
+
 class StatusReports:
     """Creates all messages to the control plane.  `outbox.mark` requests a new snapshot."""
 
     def __init__(
         self,
-        node: str,
+        own: OwnState,
         announcer: Announcer,
         l2: Layer2Driver,
         gossip: Gossip | None,
@@ -154,22 +166,14 @@ class StatusReports:
         *,
         monitor: VipMonitor | None,
         macs: MacTable,
-        away: AwayNodes,
     ) -> None:
-        self._away = away
-        self._node, self._announcer, self._l2, self._gossip, self._bfd = node, announcer, l2, gossip, bfd
+        self._own, self._announcer, self._l2, self._gossip, self._bfd = own, announcer, l2, gossip, bfd
+        self._node = announcer.me
+        self._member_report = MemberReport(announcer.me)
         self._query_results: set[str] = monitor.changed if monitor is not None else set()
         """VIPs for which the result of the monitor's queries has changed."""
         self._started_at = trio.current_time()
         self._vip_report = VipReport(announcer, l2.layer2, monitor, macs)
-        self.generation = 0
-        """Generation of the desired state that is in use."""
-        self.knows_members = False
-        """True after gossip has received the list of members."""
-        self.metadata = MemberMetadata()
-        """This node's own metadata."""
-        self.node_addresses: Mapping[str, str] = {}
-        """The interface of each IP address that this node has."""
         self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
         """The subnets of this node's interfaces that can announce VIPs."""
         self.links: tuple[LanLink, ...] = ()
@@ -202,7 +206,7 @@ class StatusReports:
         """Report the interfaces and their subnets if they have changed."""
         on_lan = sorted(link for link in self._l2.layer2.links if link.leads_to_lan)[:MAX_LINKS]
         links = tuple(
-            LanLink(link.index, _to_text(link.name), link.mac, link.kind == "bridge") for link in on_lan
+            LanLink(link.index, to_text(link.name), link.mac, link.kind == "bridge") for link in on_lan
         )
         if (self.subnets, self.links) != (state := (self._l2.subnets.pairs(), links)):
             self.subnets, self.links = state
@@ -213,46 +217,19 @@ class StatusReports:
         return Hello(
             protocol=PROTOCOL,
             node=self._node,
-            generation=self.generation,
+            generation=self._own.generation,
             membership=self._gossip is not None,
             controlplane_starts=starts,
         )
 
     async def _members(self) -> Members:
-        nodes = self._gossip.nodes() if self._gossip is not None else ()
-        present, away = self._away.present, self._away.nodes
-
-        def report(node: Node) -> MemberStatus:
-            metadata = self.metadata if node.name == self._node else member_metadata.read(node.meta)
-            return MemberStatus(
-                name=_to_text(node.name),
-                address=node.address,
-                port=node.port,
-                state=node.state.name.lower(),
-                reachable=node.name in present,
-                unable=metadata.unable,
-                away=node.name in away,
-                metallb_election=node.state not in (State.DEAD, State.LEFT)
-                and not metadata.follows_placement,
-                balances=Ability.BALANCES in Ability(metadata.abilities),
-                keeps=Ability.KEEPS_CONNECTIONS in Ability(metadata.abilities),
-                needs_annotations=node.state not in (State.DEAD, State.LEFT)
-                and member_metadata.is_crier(node.meta)
-                and Ability.READS_RECORDS not in Ability(metadata.abilities),
-            )
-
-        statuses = tuple(map(report, nodes))
-        # Gossip does not know these members: it forgot them, or this speaker started after they had failed.
-        forgotten = away.keys() - {node.name for node in nodes}
-        statuses += tuple(MemberStatus(name, "", 0, "dead", reachable=False, away=True) for name in forgotten)
-        joined = self._announcer.may_answer
-        members = tuple(sorted(statuses, key=lambda member: member.name))
-        macs = {_to_text(node.name): member_metadata.read(node.meta).macs for node in nodes}
+        peers, joined = self._announcer.peers, self._announcer.may_answer
+        members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
-        return Members(members, joined, joined or self.knows_members, macs, problem)
+        return Members(members, joined, joined or self._own.knows_members, macs, problem)
 
     async def _addresses(self) -> NodeAddresses:
-        addresses = (InterfaceAddress(address, name) for address, name in self.node_addresses.items())
+        addresses = (InterfaceAddress(address, name) for address, name in self._own.addresses.items())
         subnets = (InterfaceSubnet(str(subnet), name) for subnet, name in self.subnets)
         return NodeAddresses(
             tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]),
@@ -263,7 +240,7 @@ class StatusReports:
     async def _vips(self) -> EncodedVipStatuses:
         self._l2.counted.clear()
         self._query_results.clear()
-        return await self._vip_report.make(self.generation)
+        return await self._vip_report.make(self._own.generation)
 
     async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
         """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
@@ -290,7 +267,7 @@ def _gossip_status(statistics: Statistics | None) -> GossipStatus | None:
         return None
     watched = tuple(itertools.islice(sorted(statistics.watched.items()), MAX_WATCHED))
     return GossipStatus(
-        watched={_to_text(name): suspected for name, suspected in watched},
+        watched={to_text(name): suspected for name, suspected in watched},
         isolated=statistics.isolated,
         queued=statistics.queued,
         probes=statistics.probes,
@@ -302,10 +279,5 @@ def _gossip_status(statistics: Statistics | None) -> GossipStatus | None:
             "sent": statistics.packets_sent,
             "unsent": statistics.packets_unsent,
         },
-        failure_timeouts={_to_text(name): round(statistics.failure_timeouts[name], 3) for name, _ in watched},
+        failure_timeouts={to_text(name): round(statistics.failure_timeouts[name], 3) for name, _ in watched},
     )
-
-
-def _to_text(name: str) -> str:
-    """Replace invalid UTF-8 in a member's name, which can contain any bytes."""
-    return name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")

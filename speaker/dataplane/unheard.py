@@ -6,7 +6,7 @@ If the fault is that of the whole LAN, no move helps.  So another node's VIP mus
 there is one, and fewer than half of the speakers give up.
 
 Nothing tests a node without VIPs.  So the decision holds until the speaker ends, and no VIP moves back and
-forth.  The node still answers for a VIP until another one does (`OwnerElection.is_fit`).
+forth.  The node still answers for a VIP until another one does (`Availability.is_fit`).
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class UnheardOwner:
     def decide(self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float) -> str:
         """Return the VIP because of which `restrictions` has grown; "" if it has not.
 
-        `unheard`: see `OwnerElection.update`.
+        `unheard`: see `Availability.unheard`.
         """
         for restriction, doubt in tuple(self._doubts.items()):
             given_up = sum((name, restriction) in unheard for name in speakers)

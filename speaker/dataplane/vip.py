@@ -61,6 +61,8 @@ class VipState:
     """The node with whose hardware address this node answers; "" if it uses its own address."""
     why: str = ""
     """Why this node has begun to answer for the VIP."""
+    taken_from: str = ""
+    """The node that had the VIP before this one, if it had failed."""
     is_new: bool = False
     """True if probably no speaker has announced the address yet.  Then this node probes it before it
     answers."""

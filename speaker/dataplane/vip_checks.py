@@ -60,22 +60,26 @@ class VipChecks:
                 del self._asked[address]
             self._check_moved(now)
             if self._announcer.may_answer:
-                for address in self._monitor.choose(self._announcer.addresses(), now):
+                speakers = len(self._announcer.peers.reachable or ()) or 1
+                for address in self._monitor.choose(self._announcer.addresses(), now, speakers):
                     self._query(address, now)
 
     def check_stand_in(self, owner: str, now: float) -> None:
         """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
         vips = filter(None, map(self._announcer.vip, self._announcer.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
-            self._monitor.check_soon(vip.address, now)
+            self._check_as_witness(vip.address, now)
+
+    def _check_as_witness(self, address: str, at: float) -> None:
+        if self._announcer.is_witness(address):
+            self._monitor.check_soon(address, at)
             self._check_soon.set()
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
         """Check soon which hosts answer for those of these VIPs that the last call did not contain."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
-            self._monitor.check_soon(address, now)
-            self._check_soon.set()
+            self._check_as_witness(address, now)
 
     def _check_moved(self, now: float) -> None:
         """Check soon who answers for VIPs that are new or have moved, unless these are many."""
@@ -87,7 +91,8 @@ class VipChecks:
         moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
         self._owners = owners
         for address in moved if len(moved) <= MAX_QUERIES else ():
-            self._monitor.check_soon(address, now + RECHECK_AFTER)
+            if self._announcer.is_witness(address):
+                self._monitor.check_soon(address, now + RECHECK_AFTER)
 
     def ask(self, addresses: Iterable[str], now: float) -> None:
         """Check soon which hosts answer for these VIPs, because a user wants to know."""

@@ -11,6 +11,7 @@ only causes an announcement (`address_conflicts`) or a question to another speak
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from itertools import islice
 from typing import Final
 
 from speaker.dataplane.address_conflicts import ConflictDefence
@@ -29,7 +30,7 @@ from speaker.dataplane.l2.layer2 import pack
 from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.member_metadata import Ability
-from speaker.dataplane.owner_election import SETTLED, OwnerElection
+from speaker.dataplane.owner_election import SETTLED, WITNESSES, OwnerElection
 from speaker.dataplane.record_repeats import RecordRepeats
 from speaker.dataplane.vip import NEVER, Sender, VipState
 from speaker.dataplane.vip_phases import Event, Phase
@@ -86,7 +87,7 @@ class VipDecisions:
         if vip.phase is not Phase.IDLE or not self.may_answer:
             return ""
         if not vip.is_held:
-            speaker = election.find_speaker(vip.entry)
+            speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else ""
         else:
             speaker = record.speaker if election.find_place(vip) == self.me else ""
         return speaker if speaker != self.me and election.can(speaker, Ability.KEEPS_RECORDS) else ""
@@ -97,6 +98,8 @@ class VipDecisions:
         if len(vip.entries) > 1:  # Services share the VIP, but differ in their candidates
             vip.entry = next((each for each in vip.entries if election.find_speaker(each)), vip.entry)
         vip.is_held = self._is_held(vip, now)
+        if vip.record is None and not self.may_answer:
+            return  # the other speakers are not known yet, so the search would pass nearly all candidates
         if vip.phase.answering and not self._follow_record(vip, now, effects):
             return
         if vip.is_held and not vip.phase.answering:
@@ -136,7 +139,8 @@ class VipDecisions:
             if not self._is_missed(vip, now, 1):
                 return False
         elif not self._was_cut_off(vip, speaker, now):
-            if vip.phase is not Phase.HANDING_OVER:  # it may be an old record that its speaker has forgotten
+            # That speaker must announce the VIP again, unless it has forgotten this record.
+            if vip.phase is not Phase.HANDING_OVER:
                 self._repeats.tell_all(vip.address, now, effects)
             self._stop(vip, "handed_over", f"{speaker} answers", effects)
             return True
@@ -172,7 +176,7 @@ class VipDecisions:
             vip.owner = self.me  # at once, because no node gets the packets now
             self._answer(vip, why, now, effects)
             place = election.find_place(vip)
-        is_ours = place == self.me or place in election.away
+        is_ours = place == self.me or place in election.peers.away_macs
         successor = election.find_speaker(vip.entry) if election.leaving else place
         # If no other speaker runs, one may just be starting.  It must learn that this node keeps the VIP.
         waits = election.leaving and election.staying
@@ -265,9 +269,10 @@ class VipDecisions:
         """Return whether this node must answer because `speaker`, whose turn it is, does not."""
         if vip.record is None or not speaker:  # without a record, that one may still send probes
             return False
-        candidates = (name for name in vip.entry.candidates if name != speaker)
-        others = [name for name in candidates if self.election.can_answer(name, vip.entry)]
-        if not self._is_missed(vip, now, 1 + others.index(self.me)):
+        first = tuple(islice(self.election.list_speakers(vip.entry, without=speaker), WITNESSES))
+        # Later speakers also wait for the turns of failed candidates, so they need not look at each one.
+        turn = 1 + (first if self.me in first else vip.entry.candidates).index(self.me)
+        if not self._is_missed(vip, now, turn):
             return False
         if not self.election.can(speaker, Ability.KEEPS_RECORDS):
             self._write(vip, speaker, speaker, now, effects)
@@ -282,8 +287,7 @@ class VipDecisions:
         election, listens = self.election, now < self.listens_until
         if vip.record is not None and (vip.record.node == self.me or not listens):
             return False
-        names = (name for name in vip.entry.candidates if name != self.me)
-        others = {name for name in names if election.can_answer(name, vip.entry)}
+        others = set(election.list_speakers(vip.entry, without=self.me))
         keeping = {name for name in others if election.can(name, Ability.KEEPS_RECORDS)}
         older = {name for name in others - keeping if election.can(name, Ability.HANDS_OVER)}
         if vip.phase is Phase.WAITING:
@@ -296,7 +300,7 @@ class VipDecisions:
 
     def _find_away_node(self, vip: VipState) -> str:
         """Return the node that keeps the VIP although its speaker does not run, or "" if there is none."""
-        interfaces = self.election.away.get(vip.owner or "", ())
+        interfaces = self.election.peers.away_macs.get(vip.owner or "", ())
         return vip.owner or "" if any(is_selected(name, vip.interfaces) for name in interfaces) else ""
 
     def _answer(self, vip: VipState, why: str, now: float, effects: list[Effect]) -> None:
@@ -306,6 +310,7 @@ class VipDecisions:
         announces = vip.phase is Phase.HANDING_OVER and not stand_in_for and not vip.stand_in_for
         before = (vip.record or NOBODY).node
         if before not in ("", self.me) and not self.election.works(before, vip.entry):
+            vip.taken_from = before
             self.election.provisional.add(vip.address, now)
         self.answering += not vip.phase.answering
         self._repeats.stop(vip.address)

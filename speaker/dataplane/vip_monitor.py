@@ -1,6 +1,6 @@
 """Checks with ARP and NDP queries which hosts answer for each VIP.  Does no I/O.
 
-Each VIP is queried about once per interval, less often if `MAX_RATE` does not suffice.  The queries are ARP
+Each VIP is queried about once per interval, less often in a large cluster.  The queries are ARP
 probes or neighbour solicitations that change no neighbour table.  The owner also queries its own VIPs, and
 then no host should answer.  A fault is reported if two queries in a row find it while the owner is the same.
 The time between them is longer than a hand-over takes.
@@ -30,6 +30,8 @@ ANSWER_TIME: Final = 0.5
 MAX_RATE: Final = 5.0
 """Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
 process."""
+MAX_ASKING: Final = 10
+"""More speakers share the regular queries of this many."""
 MAX_QUERIES: Final = int(MAX_RATE * ROUND)
 """Largest number of queries in one round."""
 RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
@@ -118,8 +120,8 @@ class VipMonitor:
         seconds = SHORT_ROUND if self._open or self._recheck_at else self._round
         return seconds * self._rng.uniform(0.8, 1.2)
 
-    def choose(self, addresses: AbstractSet[str], now: float) -> list[str]:
-        """Return the VIPs to query in this round, suspected faults first."""
+    def choose(self, addresses: AbstractSet[str], now: float, speakers: int = 1) -> list[str]:
+        """Return the VIPs to query in this round, suspected faults first.  `speakers`: how many run."""
         chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
         for address in chosen:
             del self._recheck_at[address]
@@ -127,7 +129,7 @@ class VipMonitor:
         if elapsed < self._round / 2:
             return chosen
         self._credited_at = now
-        rate = min(len(addresses) / self._interval, MAX_RATE)
+        rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_ASKING / speakers)
         self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
         while self._credit >= 1 and len(chosen) < MAX_QUERIES:
             self._credit -= 1

@@ -14,6 +14,10 @@ import msgspec
 MAX_RECORDS: Final = 65_536
 """Largest number of records in one message."""
 
+FIRST_LIMIT: Final = 1 << 32
+"""A version may be this high, plus the Unix time in milliseconds.  No speaker counts that fast.  The limit
+grows, so speakers can exceed each version that a faulty one sends."""
+
 _Name = Annotated[str, msgspec.Meta(max_length=253)]
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
@@ -54,9 +58,10 @@ def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
     return tuple(RecordGroup(*names, tuple(vips)) for names, vips in groups.items())
 
 
-def ungroup(groups: Iterable[RecordGroup]) -> Iterator[tuple[bytes, Record]]:
-    """Yield the address and the record of each VIP.  Leave out what is no IP address."""
+def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
+    """Yield the address and the record of each VIP, unless it is no IP address or the version is too high."""
+    highest = FIRST_LIMIT + int(1000 * unix_time)
     for one in groups:
         for address, version in one.vips:
-            if len(address) in (4, 16):
+            if len(address) in (4, 16) and version <= highest:
                 yield address, Record(version, one.node, one.speaker)

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-PROTOCOL: Final = 14
+PROTOCOL: Final = 15
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -253,6 +253,10 @@ class MemberStatus(msgspec.Struct, frozen=True):
     needs_annotations: bool = False
     """True if an older speaker of Crier runs there, which reads the facts about other nodes only from the
     annotations of their ConfigurationStates."""
+    lacks_kube_proxy: bool = False
+    """True if its kube-proxy does not work, although that of another node does."""
+    unheard: tuple[int, ...] = ()
+    """Values of `Vip.restriction` for which other speakers get no answers from the member."""
 
 
 class Members(_Message, frozen=True):

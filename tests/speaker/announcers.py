@@ -12,6 +12,7 @@ from speaker.dataplane.effects import (
     TellRecord,
 )
 from speaker.dataplane.member_metadata import ABILITIES, Ability
+from speaker.dataplane.peers import PeerView
 from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_phases import Phase
 from speaker.dataplane.vip_record import NOBODY, Record
@@ -46,6 +47,23 @@ def apply(announcer: Announcer, state: DesiredState, now: float) -> list[Effect]
     return announcer.apply_changes(changes, now)
 
 
+def sees(announcer, reachable, now, unable=None, away=None, speakers=None, unheard=frozenset()):
+    """Tell the announcer which speakers run.  `speakers`: their abilities; by default all of them."""
+    speakers = dict.fromkeys(reachable, ABILITIES) if speakers is None else speakers
+    running = frozenset({*reachable, announcer.me})
+    able = {each: {name for name in running if each in speakers.get(name, Ability(0))} for each in Ability}
+    view = PeerView(
+        running,
+        {name: frozenset(each) for name, each in (unable or {}).items() if each},
+        frozenset(away or ()),
+        able[Ability.LACKS_KUBE_PROXY] if able[Ability.HAS_KUBE_PROXY] else set(),
+        frozenset(unheard),
+        away_macs=away or {},
+        abilities=speakers,
+    )
+    return announcer.update_members(view, now)
+
+
 def member(
     me: str = "a",
     *candidates: str,
@@ -61,7 +79,7 @@ def member(
     """
     announcer = Announcer(me, membership=True, policy=policy)
     announcer.open(now - 1.0)
-    announcer.update_members(set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
+    sees(announcer, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
     announcer.joined(now - 1.0)
     apply(announcer, desired(*(candidates or (me,)), tiers=tiers), now)
     return announcer

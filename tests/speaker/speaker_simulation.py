@@ -9,12 +9,11 @@ import random
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from ipaddress import ip_address
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from memberlist import Delegate, Silent, reconnect
+from memberlist import Delegate, reconnect
 from memberlist.config import Address
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import Notify
@@ -22,26 +21,17 @@ from memberlist.testing import Host, Simulation
 from memberlist.wire.messages import PushPull, StreamMessage
 from speaker.dataplane import member_metadata
 from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.away_nodes import AwayNodes, Peer, Target
-from speaker.dataplane.effects import (
-    Announce,
-    AskPredecessor,
-    AskSuccessor,
-    Effect,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
-    TellRecord,
-)
+from speaker.dataplane.away_nodes import Target
+from speaker.dataplane.dialogue import Dialogue
+from speaker.dataplane.effects import Announce, Effect, Send, StartAnswering, StopAnnouncing, StopAnswering
 from speaker.dataplane.gossip import LIST_TIMEOUT
-from speaker.dataplane.handover_messages import Records, decode, encode
 from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
 from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.member_metadata import ABILITIES, AwayNode, MemberMetadata
+from speaker.dataplane.member_metadata import ABILITIES, MemberMetadata
+from speaker.dataplane.peers import Peers
 from speaker.dataplane.vip import Sender
-from speaker.dataplane.vip_record import Record, group, ungroup
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply
+from tests.speaker.announcers import apply, sees
 
 SYN_TIMEOUT: Final = 1.0
 """Seconds until Linux repeats a SYN.  The time doubles with each further attempt."""
@@ -58,27 +48,27 @@ _View: TypeAlias = tuple[str, frozenset[str]]
 class _Gossip(Delegate):
     """Gives gossip a speaker's metadata and records."""
 
-    def __init__(self, name: str, learn: Callable[[dict[str, Record]], None]) -> None:
-        self._name, self._learn = name, learn
+    def __init__(self, name: str, simulation: SpeakerSimulation) -> None:
+        self._name, self._simulation = name, simulation
         self.stopping = False
-        self.away_nodes: frozenset[str] = frozenset()
-        self.announcer: Announcer | None = None
+        self.speaker: Speaker | None = None
+
+    @property
+    def metadata(self) -> MemberMetadata:
+        mac = _mac(self._name)
+        return MemberMetadata((mac,), (), (mac,), self.stopping, abilities=int(ABILITIES))
 
     def node_meta(self, limit: int = 512) -> bytes:
-        mac = _mac(self._name)
-        away = tuple(AwayNode(name, _mac(name), _mac(name)) for name in sorted(self.away_nodes))
-        return member_metadata.encode(
-            MemberMetadata((mac,), (), (mac,), self.stopping, away, abilities=int(ABILITIES))
-        )
+        return member_metadata.encode(self.metadata)
+
+    def inform_first(self, name: str) -> Collection[str]:
+        return self.speaker.announcer.list_successors(name)
 
     def local_state(self, join: bool) -> bytes:
-        records = self.announcer.records() if self.announcer is not None else ()
-        return encode(Records("", group({pack(address): record for address, record in records})))
+        return self.speaker.dialogue.get_state(join=join)
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:
-        message = decode(state)
-        assert isinstance(message, Records)
-        self._learn({str(ip_address(address)): record for address, record in ungroup(message.groups)})
+        self._simulation.at(0.0, partial(self._simulation.merge, self.speaker, state))
 
 
 @dataclass(eq=False)
@@ -87,9 +77,8 @@ class Speaker:
 
     host: Host
     announcer: Announcer
-    away: AwayNodes
-    leaving: frozenset[str] = frozenset()
-    """Nodes that the API describes as leaving, as this speaker knows."""
+    peers: Peers
+    dialogue: Dialogue
     reached: bool = False
     answering: dict[str, str] = field(default_factory=dict)
     """For each VIP the node whose hardware address the speaker answers with."""
@@ -145,46 +134,48 @@ class SpeakerSimulation(Simulation):
         self._loaded: set[str] = set()
         self._chance = random.Random(f"lan {seed}")
         self._names = [f"n{number}" for number in range(size)]
-        addresses = [f"{'192.0.2.' if number % 2 else '2001:db8::'}{number}" for number in range(1, vips + 1)]
-        self.state = DesiredState(
-            1,
-            tuple(
-                Vip(
-                    vip,
-                    ("ns/svc",),
-                    tuple(self._chance.sample(self._names, size)),
-                    tiers=(size,) if equal else (),
-                )
-                for vip in addresses
-            ),
-        )
+        self.state = DesiredState(1, self._make_vips(vips, tiers=(size,) if equal else ()))
+        self._texts = {pack(vip.address): vip.address for vip in self.state.vips}
         self._metadata: dict[str, _Gossip] = {}
         settings = {"watch": True, "ping_hosts": True, **settings}
         super().__init__(seed=seed, size=size, delegate=self._make_delegate, **settings)
         for speaker in self.speakers.values():
             self._reach(speaker)
 
+    def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
+        addresses = [
+            f"{'192.0.2.' if number % 2 else '2001:db8::'}{number}" for number in range(1, count + 1)
+        ]
+        shuffle = partial(self._chance.sample, self._names, len(self._names))
+        return tuple(Vip(vip, ("ns/svc",), tuple(shuffle()), tiers=tiers) for vip in addresses)
+
     def _make_delegate(self, name: str) -> Delegate:
-        self._metadata[name] = _Gossip(name, partial(self._learn, name))
+        self._metadata[name] = _Gossip(name, self)
         return self._metadata[name]
 
-    def _learn(self, name: str, records: dict[str, Record]) -> None:
-        speaker = self.speakers.get(name)
-        if speaker is not None and speaker.host.running:
-            self._act(speaker, speaker.announcer.learn(records.items(), self.now))
+    def merge(self, speaker: Speaker, state: bytes) -> None:
+        if speaker.host.running:
+            for effects in speaker.dialogue.merge_state(state, lambda: self.now, self.now):
+                self._act(speaker, effects)
 
     def start(self, name: str, address: str | None = None, **settings: Any) -> Host:
         host = super().start(name, address, **settings)
         self.dead_nodes.discard(name)
-        speaker = self.speakers[name] = Speaker(
-            host, Announcer(name, membership=True), AwayNodes(name, self.stand_in_time), self.leaving
+        announcer, peers = Announcer(name, membership=True), Peers(name, host.core.node, self.stand_in_time)
+        dialogue = Dialogue(announcer, peers, random.Random(f"{name} {self.now}"))
+        dialogue.texts, peers.leaving = self._texts, self.leaving
+        speaker = self.speakers[name] = self._metadata[name].speaker = Speaker(
+            host, announcer, peers, dialogue
         )
-        self._metadata[name].announcer = speaker.announcer
-        self._act(speaker, apply(speaker.announcer, self.state, self.now))
+        peers.set_own(self._metadata[name].metadata)
+        self._configure(speaker)
         speaker.announcer.open(self.now)
         self._view(speaker)
         self._keep_joined(speaker, reconnect.FIRST_DIALS if self.now else reconnect.DIALS)
         return host
+
+    def _configure(self, speaker: Speaker) -> None:
+        self._act(speaker, apply(speaker.announcer, self.state, self.now))
 
     def crash(self, name: str) -> None:
         """Kill the speaker.  Its node lives."""
@@ -199,7 +190,7 @@ class SpeakerSimulation(Simulation):
     def stop(self, name: str) -> None:
         """Stop the speaker with SIGTERM.  It ends when another speaker answers."""
         speaker = self.speakers[name]
-        staying = speaker.away.vips_can_stay and name not in speaker.leaving
+        staying = speaker.peers.kernels.vips_can_stay and name not in speaker.peers.leaving
         speaker.stops = True
         if staying:
             self._metadata[name].stopping = True
@@ -214,7 +205,7 @@ class SpeakerSimulation(Simulation):
     def set_leaving(self, *names: str) -> None:
         self.leaving = frozenset(names)
         for speaker in self.speakers.values():
-            speaker.leaving = self.leaving
+            speaker.peers.leaving = self.leaving
             if speaker.host.running:
                 self._view(speaker)
 
@@ -262,7 +253,7 @@ class SpeakerSimulation(Simulation):
 
     def believe(self, name: str, members: set[str]) -> None:
         """Let a speaker take these nodes for the living ones, until its gossip has news."""
-        self._act(self.speakers[name], self.speakers[name].announcer.update_members(members, self.now))
+        self._act(self.speakers[name], sees(self.speakers[name].announcer, members, self.now))
 
     def load(self, name: str, pause: Callable[[], float], work: Callable[[], float]) -> None:
         """Freeze a speaker for `pause` seconds after each `work` seconds, until `relieve`."""
@@ -326,53 +317,25 @@ class SpeakerSimulation(Simulation):
         if not events or speaker is None or speaker.host is not host:
             return
         for event in events:
-            if isinstance(event, Silent):
-                successors = speaker.announcer.list_successors(event.node.name)
-                for name in sorted(successors & speaker.away.speaker_silent(Peer.of(event.node), self.now)):
-                    self._report_silent(host.name, name, event.node.name)
-        self._view(speaker)
-        if not speaker.reached and any(
-            node.reachable and node.name != host.name for node in host.core.members()
-        ):  # as in `Gossip`, it waits for a list of all members
-            self._at(self.now + LIST_TIMEOUT, partial(self._reach, speaker))
-
-    def _report_silent(self, sender: str, receiver: str, silent: str) -> None:
-        """Simulate the message of a speaker that gets no answer from another one."""
-
-        def receive() -> None:
-            speaker = self.speakers[receiver]
-            if self.now < speaker.host.frozen_until:
-                self._at(speaker.host.frozen_until, receive)
-            elif speaker.host.running:
-                for node in speaker.host.core.nodes():
-                    if node.name == silent:
-                        speaker.away.speaker_silent(Peer.of(node), self.now)
-                self._apply_members(speaker)
-
-        if self._chance.random() >= self.network.loss and (sender, receiver) not in self.network.cut:
-            self._at(self.now + self._delay(), receive)
+            if effects := speaker.dialogue.handle(event, self.now, self.now):
+                self._act(speaker, effects)
+        self._act(speaker, speaker.dialogue.catch_up(self.now))
+        if not speaker.reached and len(speaker.peers.view.reachable) > 1:
+            self._at(self.now + LIST_TIMEOUT, partial(self._reach, speaker))  # as in `Gossip`
 
     def _view(self, speaker: Speaker) -> None:
-        speaker.away.update(map(Peer.of, speaker.host.core.nodes()), speaker.leaving, self.now)
-        self._apply_members(speaker)
-
-    def _apply_members(self, speaker: Speaker) -> None:
-        away = {name: macs.keys() for name, macs in speaker.away.nodes.items()}
-        members, nodes = speaker.away.present, speaker.host.core.nodes()
-        speakers = dict.fromkeys((node.name for node in nodes), ABILITIES)
-        self._act(speaker, speaker.announcer.update_members(members, self.now, None, away, speakers))
+        speaker.peers.is_outdated = True
+        self._act(speaker, speaker.dialogue.catch_up(self.now))
 
     def _query_nodes(self, speaker: Speaker) -> None:
         """Send queries to the kernels of nodes whose speaker is away."""
-        before = speaker.away.present, speaker.away.nodes
-        for target in speaker.away.tick(self.now):
+        for target in speaker.peers.tick(self.now):
             name, me = target.mac.decode().strip(), speaker.host.name
             is_cut = self.network.cut & {(name, me), (me, name)}
             is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
             if self._kernel_answers(name) and not is_cut and not is_lost:
                 self._at(self.now + self._delay(), partial(self._node_answered, speaker, target))
-        if (speaker.away.present, speaker.away.nodes) != before:
-            self._apply_members(speaker)
+        self._act(speaker, speaker.dialogue.catch_up(self.now))
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now
@@ -381,7 +344,7 @@ class SpeakerSimulation(Simulation):
         if self.now < speaker.host.frozen_until:
             self._at(speaker.host.frozen_until, partial(self._node_answered, speaker, target))
         else:
-            speaker.away.answered(target, "eth0")
+            speaker.peers.kernels.answered(target, "eth0")
 
     def _reach(self, speaker: Speaker) -> None:
         if not speaker.reached and speaker.host.running:
@@ -390,7 +353,7 @@ class SpeakerSimulation(Simulation):
             self._look()
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        for effect in effects:
+        for effect in speaker.dialogue.address(effects, self.now):
             match effect:
                 case StartAnswering(vip, _, away):
                     if not away and speaker.answering.get(vip) != speaker.host.name:
@@ -401,12 +364,8 @@ class SpeakerSimulation(Simulation):
                 case StopAnswering(vip):
                     speaker.answering.pop(vip, None)
                     speaker.announcements.stop(vip)
-                case AskSuccessor(vip, successor):
-                    self._ask(speaker, vip, successor, takes_over=False)
-                case AskPredecessor(vip, predecessor):
-                    self._ask(speaker, vip, predecessor, takes_over=True)
-                case TellRecord(vip, to):
-                    self._tell(speaker, vip, to)
+                case Send(names, payload) if speaker.host.running:
+                    self._perform(speaker.host, speaker.host.core.send_user_to(names, payload))
                 case Announce(vip, rounds):
                     speaker.announcements.start(vip, self.now, rounds or ROUNDS)
         self._announce(speaker)
@@ -415,25 +374,6 @@ class SpeakerSimulation(Simulation):
         if speaker.stops and not speaker.announcer.answering and speaker.host.running:
             self.crash(speaker.host.name)
         self._arm(speaker)
-        metadata = self._metadata[speaker.host.name]
-        if metadata.away_nodes != (nodes := frozenset(speaker.away.nodes)):
-            metadata.away_nodes = nodes
-            self._send_metadata(speaker)
-
-    def _tell(self, speaker: Speaker, vip: str, to: str) -> None:
-        """Simulate the gossip messages with a record."""
-        sender, record = speaker.host.name, speaker.announcer.record(vip)
-        for name in [to] if to else [name for name in self.speakers if name != sender]:
-            lost = self._chance.random() < self.network.loss
-            if not lost and (sender, name) not in self.network.cut:
-                arrive = partial(self._told, self.speakers[name], vip, record, sender)
-                self._at(self.now + self._delay(), arrive)
-
-    def _told(self, speaker: Speaker, vip: str, record: Record, sender: str) -> None:
-        if self.now < speaker.host.frozen_until:
-            self._at(speaker.host.frozen_until, partial(self._told, speaker, vip, record, sender))
-        elif speaker.host.running and self.speakers[speaker.host.name] is speaker:
-            self._act(speaker, speaker.announcer.learn([(vip, record)], self.now, sender))
 
     def _announce(self, speaker: Speaker) -> None:
         sender = speaker.host.name
@@ -442,34 +382,6 @@ class SpeakerSimulation(Simulation):
                 lost = self._chance.random() < self.network.loss
                 if name != sender and not lost and (sender, name) not in self.network.cut:
                     self._at(self.now + self._delay(), partial(self._frame, name, vip, sender))
-
-    def _ask(self, speaker: Speaker, vip: str, to: str, *, takes_over: bool) -> None:
-        """Simulate the gossip messages of a hand-over: a speaker's question and the answer."""
-        asker = speaker.host.name
-
-        def passes(sender: str, receiver: str) -> bool:
-            return self._chance.random() >= self.network.loss and (sender, receiver) not in self.network.cut
-
-        def question() -> None:
-            other = self.speakers[to]
-            if not other.host.running or not passes(to, asker):
-                return
-            if self.now < other.host.frozen_until:  # if it restarts, the question is lost
-                self._at(other.host.frozen_until, lambda: question() if self.speakers[to] is other else None)
-                return
-            answered, effects = other.announcer.asked([vip], asker, self.now, takes_over=takes_over)
-            self._act(other, effects)
-            if answered is not None:
-                self._at(self.now + self._delay(), partial(answer, bool(answered)))
-
-        def answer(confirms: bool) -> None:
-            if speaker.host.running and self.now < speaker.host.frozen_until:
-                self._at(speaker.host.frozen_until, partial(answer, confirms))
-            elif speaker.host.running:
-                self._act(speaker, speaker.announcer.replied([vip], to, self.now, answers=confirms))
-
-        if passes(asker, to):
-            self._at(self.now + self._delay(), question)
 
     def _frame(self, name: str, vip: str, sender: str) -> None:
         self.last_heard.setdefault(vip, {})[name] = sender
@@ -486,7 +398,7 @@ class SpeakerSimulation(Simulation):
         due_at = min(
             speaker.announcer.next_deadline(),
             speaker.announcements.next_deadline(),
-            speaker.away.next_deadline(),
+            speaker.peers.kernels.next_deadline(),
             speaker.announcer.count_at,
         )
         if speaker.frames:
@@ -507,7 +419,7 @@ class SpeakerSimulation(Simulation):
             if self.now >= speaker.announcer.count_at:
                 speaker.received += speaker.host.name not in self.unplugged
                 speaker.announcer.count_frames(speaker.received, self.now)
-            if self.now >= speaker.away.next_deadline():
+            if self.now >= speaker.peers.kernels.next_deadline():
                 self._query_nodes(speaker)
             if self.now >= min(speaker.announcer.next_deadline(), speaker.announcements.next_deadline()):
                 self._act(speaker, speaker.announcer.tick(self.now))

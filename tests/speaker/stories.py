@@ -313,7 +313,7 @@ class Story(SpeakerSimulation):
             return
         off = {node for node in self.dead_nodes if node not in self.booting}
         self.leaving = frozenset(self.cordoned | off)
-        speaker.leaving = self.leaving
+        speaker.peers.leaving = self.leaving
         self._act(speaker, apply(speaker.announcer, self.state, self.now))
         self._view(speaker)
         self._look()

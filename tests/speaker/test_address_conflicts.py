@@ -21,6 +21,7 @@ from tests.speaker.announcers import (
     acts,
     member,
     reported,
+    sees,
     take,
 )
 
@@ -87,19 +88,23 @@ def test_a_vip_of_another_owner_is_not_defended() -> None:
 def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() -> None:
     announcer = member("a", "b", "a")
     announcer.heard(VIP, SPEAKER_B, 10.0)
-    announcer.update_members({"b"}, 10.001)
+    sees(announcer, {"b"}, 10.001)
     take(announcer, "b", 10.002)
     for now in (10.2, 10.4, 11.0):
         assert acts(announcer.tick(now)) == []
     assert announcer.next_deadline() == float("inf")
 
 
-def test_the_owner_announces_again_when_a_competitor_returns() -> None:
-    announcer = member("a", "a", "b")
+@pytest.mark.parametrize("competitor", ["the former owner", "keeps no records"])
+def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) -> None:
+    announcer = member("a", "a", "b", others="b" if competitor == "the former owner" else "", tiers=(2,))
+    if competitor == "the former owner":
+        take(announcer, "b", 0.0)
+        sees(announcer, set(), 0.5)
     announcer.tick(1.0)
     announcer.tick(2.0)
-    assert acts(announcer.update_members({"b"}, 5.0)) == []
+    assert acts(sees(announcer, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
     assert announcer.tick(5.0 + RETURN_DELAY) == [Announce(VIP, None)]
-    assert announcer.update_members({"b", "no candidate"}, 6.0) == [TellRecord(VIP, "no candidate")]
+    assert sees(announcer, {"b", "no candidate"}, 6.0) == [TellRecord(VIP, "no candidate")]
     assert announcer.next_deadline() == float("inf")

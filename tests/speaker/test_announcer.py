@@ -46,6 +46,7 @@ from tests.speaker.announcers import (
     member,
     phase,
     record,
+    sees,
     take,
 )
 
@@ -81,7 +82,7 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
         announcer = Announcer("a", membership=True)
         apply(announcer, desired("a"), 0.0)
         announcer.open(0.0)
-        announcer.update_members({"b", "c"}, 0.1)
+        sees(announcer, {"b", "c"}, 0.1)
         announcer.wait(0.1)
         assert acts(announcer.tick(5.0)) == []
         return announcer
@@ -89,7 +90,7 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
     assert acts(start().joined(5.0)) == [StartAnswering(VIP, None)]
     assert acts(start().tick(0.1 + LONGEST_WAIT)) == [StartAnswering(VIP, None)]
     after_failure = start()
-    assert acts(after_failure.update_members({"b"}, 6.0)) == []
+    assert acts(sees(after_failure, {"b"}, 6.0)) == []
     assert acts(after_failure.tick(after_failure.next_deadline())) == [StartAnswering(VIP, None)]
     assert after_failure.next_deadline() > 6.0
 
@@ -113,7 +114,7 @@ def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
     announcer = member("c", "a", "b", "c", others=["a", "b", "d"])
     assert announcer.list_successors("a") == {"b"}
     assert announcer.list_successors("b") == set(), "it has no VIP"
-    announcer.update_members({"a", "d"}, 1.0)
+    sees(announcer, {"a", "d"}, 1.0)
     assert announcer.list_successors("a") == {"c"}
 
 
@@ -121,7 +122,7 @@ def test_the_successor_of_a_stand_in_is_known_too() -> None:
     """The stand-in answers, although the VIP belongs to `a`, which works without its speaker."""
     announcer = member("c", "a", "b", "c", "d", others=["a", "b", "d"])
     announcer.learn([(VIP, Record(1, "a", "b"))], 1.0)
-    announcer.update_members({"b", "d"}, 1.0, away={"a": {"eth0"}})
+    sees(announcer, {"b", "d"}, 1.0, away={"a": {"eth0"}})
     assert announcer.list_successors("b") == {"c"}
 
 
@@ -150,7 +151,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 def handing_over(abilities: Ability = ABILITIES) -> Announcer:
     """Return the announcer of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
     announcer = member("a", "b", "a")
-    assert acts(announcer.update_members({"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
+    assert acts(sees(announcer, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
     return announcer
 
 
@@ -165,7 +166,7 @@ def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
     announcer = handing_over(OLDER)
     assert announcer.replied([VIP, "198.51.100.1"], "c", 1.1, answers=True) == []
-    announcer.update_members(set(), 1.2)
+    sees(announcer, set(), 1.2)
     assert announcer.replied([VIP], "b", 1.3, answers=True) == []
     assert phase(announcer) is Phase.OWNED
     assert StopAnswering(VIP) in handing_over(OLDER).replied([VIP], "b", 1.1, answers=True)
@@ -208,14 +209,14 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     announcer = handing_over()
-    assert acts(announcer.update_members(set(), 1.1)) == [StartAnswering(VIP, None), Announce(VIP, None)]
+    assert acts(sees(announcer, set(), 1.1)) == [StartAnswering(VIP, None), Announce(VIP, None)]
     assert acts(until_idle(announcer, 1.1)) == []
 
 
 def test_a_hand_over_goes_on_with_another_new_owner() -> None:
     announcer = member("a", "b", "c", "a")
-    announcer.update_members({"b", "c"}, 1.0)
-    assert acts(announcer.update_members({"c"}, 1.5)) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
+    sees(announcer, {"b", "c"}, 1.0)
+    assert acts(sees(announcer, {"c"}, 1.5)) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
     assert acts(take(announcer, "c", 1.6)) == [StopAnswering(VIP)]
 
 
@@ -226,7 +227,7 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
     assert announcer.answering is False
     alone = member("a", "a", "b")
     assert acts(alone.leave(1.0)) == [StopAnswering(VIP)]
-    assert acts(alone.update_members({"b"}, 1.1)) == []
+    assert acts(sees(alone, {"b"}, 1.1)) == []
     without_gossip = Announcer("a", membership=False)
     apply(without_gossip, desired("a", "b"), 0.0)
     assert acts(without_gossip.leave(1.0)) == [StopAnswering(VIP)]
@@ -247,7 +248,7 @@ def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() ->
 def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
     announcer = member("a", "b", "a")
-    assert QueryVip(VIP, None) in announcer.update_members({"b"}, 1.0, speakers={})
+    assert QueryVip(VIP, None) in sees(announcer, {"b"}, 1.0, speakers={})
     announcer.heard(VIP, Sender(MAC, "b"), 1.1)  # its answer
     assert StopAnswering(VIP) in announcer.tick(1.1 + MIN_ASK_INTERVAL)
 
@@ -256,7 +257,7 @@ def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
     """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
     announcer = member("a", "a", "b")
     assert acts(announcer.leave(1.0, staying=True)) == [StopAnnouncing(VIP)]
-    assert TellRecord(VIP, "b") in announcer.update_members({"b"}, 1.5)
+    assert TellRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
     assert acts(announcer.learn([(VIP, Record(9, "a", "b"))], 1.6)) == [StopAnswering(VIP)]
     announcer = member("a", "a", "b")
     announcer.leave(1.0, staying=True)
@@ -292,7 +293,7 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     announcer = member("a", "a", others=["b"])
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
     assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
-    effects = acts(announcer.update_members(set(), 2.0))
+    effects = acts(sees(announcer, set(), 2.0))
     assert effects == [StartAnswering(VIP, frozenset({"eth1"})), Announce(VIP, None)]
 
 
@@ -321,24 +322,24 @@ def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
 
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
     announcer = member("b", "a", "b", others={"a"})
-    assert announcer.update_members({"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
-    assert acts(announcer.update_members({"a"}, 2.0, {"a": {0}})) == [StartAnswering(VIP, None)]
-    assert acts(announcer.update_members({"a"}, 3.0, {})) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
+    assert sees(announcer, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
+    assert acts(sees(announcer, {"a"}, 2.0, {"a": {0}})) == [StartAnswering(VIP, None)]
+    assert acts(sees(announcer, {"a"}, 3.0, {})) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
 
 
 @pytest.mark.parametrize("others", [{"b"}, set()])
 def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
     announcer = member("a", "a", "b", others={"b"})
-    effects = announcer.update_members(others, 1.0, {"a": {0}})
+    effects = sees(announcer, others, 1.0, {"a": {0}})
     assert acts(effects) == [StopAnswering(VIP)]
     assert announcer.heard(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert acts(announcer.update_members({"b"}, 9.0, {})) == [StartAnswering(VIP, None)]
+    assert acts(sees(announcer, {"b"}, 9.0, {})) == [StartAnswering(VIP, None)]
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
     announcer = Announcer("a", membership=False)
     apply(announcer, desired("a", "b"), 0.0)
-    assert announcer.update_members(set(), 1.0, {"a": {0}}) == []
+    assert sees(announcer, set(), 1.0, {"a": {0}}) == []
     assert phase(announcer) is Phase.OWNED
 
 
@@ -357,7 +358,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
         announcer = nodes[name] = Announcer(name, membership=True)
         announcer.open(0.0)
         apply(announcer, DesiredState(1, vips), 0.0)
-        announcer.update_members(set("abcd"), 0.0, unable)
+        sees(announcer, set("abcd"), 0.0, unable)
         announcer.joined(0.0)
         announcer.tick(LEARN_TIME)
     for vip in vips:
@@ -376,7 +377,7 @@ def test_no_frame_makes_an_owner_stop_answering(
 ) -> None:
     """The better candidate `a` is dead; any host can send frames with its hardware address."""
     announcer = member("b", "a", "b", "c", others={"a", "c"}, policy=policy)
-    announcer.update_members({"c"}, 1.0)
+    sees(announcer, {"c"}, 1.0)
     effects = []
     for step in range(1, 600):
         now = 1.0 + step / 10
@@ -388,6 +389,6 @@ def test_no_frame_makes_an_owner_stop_answering(
 def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
     """Otherwise a third node would take it, which ends its connections."""
     announcer = member("b", "a", "c", others="ac", tiers=(2,))
-    announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
     announcer.learn([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
     assert record(announcer) == Record(7, "a", "")

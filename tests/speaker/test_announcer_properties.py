@@ -11,7 +11,7 @@ from speaker.dataplane.announcer import LEARN_TIME, Announcer
 from speaker.dataplane.vip_record import NOBODY, Record
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.vip_owner import split
-from tests.speaker.announcers import VIP, apply, member
+from tests.speaker.announcers import VIP, apply, member, sees
 
 NAMES = st.sampled_from("abcde")
 RANKINGS = st.permutations("abcde")
@@ -54,7 +54,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):
             now += 0.3
-            announcer.update_members(data.draw(st.sets(NAMES)), now)
+            sees(announcer, data.draw(st.sets(NAMES)), now)
             if data.draw(st.booleans()):
                 apply(
                     announcer,
@@ -64,7 +64,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
     now = 2.0
     for announcer in announcers.values():
         apply(announcer, wanted, now)
-        announcer.update_members(alive, now)
+        sees(announcer, alive, now)
         announcer.learn(records.items(), now)
         announcer.joined(now)
         announcer.tick(now + LEARN_TIME)
@@ -89,7 +89,7 @@ def test_the_loss_of_another_node_than_the_owner_moves_nothing(
     announcer = member(me, *ranking, others=alive)
     owner = next(name for name in ranking if name in alive)
     before = copy.copy(announcer.vip(VIP))
-    effects = announcer.update_members(alive - {lost}, 5.0)
+    effects = sees(announcer, alive - {lost}, 5.0)
     if lost not in (owner, me):
         assert effects == []
         assert announcer.vip(VIP) == before

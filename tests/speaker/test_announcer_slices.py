@@ -15,7 +15,7 @@ from speaker.dataplane.vip_decisions import OFFER_TIME
 from speaker.dataplane.vip_phases import Phase
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply, member, take
+from tests.speaker.announcers import apply, member, sees, take
 
 MANY = 10_000
 
@@ -31,7 +31,7 @@ def plan(*candidates: str, generation: int = 1, count: int = MANY) -> DesiredSta
 def cluster_of_two(me: str, other: str, *candidates: str) -> Announcer:
     announcer = Announcer(me, membership=True)
     announcer.open(0.0)
-    announcer.update_members({other}, 0.0, speakers={})
+    sees(announcer, {other}, 0.0, speakers={})
     announcer.joined(0.0)
     apply(announcer, plan(*candidates), 0.0)
     drain(announcer, 0.0)
@@ -54,7 +54,7 @@ def drain(announcer: Announcer, now: float) -> list[Effect]:
 def test_a_take_over_of_ten_thousand_vips_is_done_in_slices_the_first_at_once() -> None:
     announcer = cluster_of_two("b", "a", "a", "b")
     assert not announcer.answering
-    first = [e.address for e in announcer.update_members(set(), 1.0) if isinstance(e, StartAnswering)]
+    first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartAnswering)]
     assert len(first) == SLICE
     rest = [e.address for e in drain(announcer, 1.0) if isinstance(e, StartAnswering)]
     assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
@@ -66,7 +66,7 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
     apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
     drain(announcer, 1.0)
     assert sum(map(announcer.owns, announcer.addresses())) == len(own)
-    assert sum(isinstance(e, StartAnswering) for e in announcer.update_members(set(), 2.0)) == SLICE
+    assert sum(isinstance(e, StartAnswering) for e in sees(announcer, set(), 2.0)) == SLICE
 
 
 def test_ten_thousand_new_vips_are_applied_in_slices() -> None:
@@ -83,7 +83,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     announcer = cluster_of_two("b", "a", "a", "b")
     apply(announcer, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
     apply(announcer, plan("a", "b", "c", generation=3), 1.0)
-    effects = announcer.update_members(set(), 1.0)
+    effects = sees(announcer, set(), 1.0)
     assert sum(isinstance(e, StartAnswering) for e in effects) == SLICE
     drain(announcer, 1.0)
     assert all(announcer.owns(address(n)) for n in range(MANY))
@@ -113,7 +113,7 @@ def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
 
 def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
     announcer = cluster_of_two("b", "a", "b", "a")
-    announcer.update_members({"a"}, 0.5)  # a speaker that keeps records
+    sees(announcer, {"a"}, 0.5)  # a speaker that keeps records
     apply(announcer, plan("a", "b", generation=2), 1.0)
     last = address(MANY - 1)
     assert announcer.owns(last), "its turn has not come yet"
@@ -142,8 +142,8 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
             apply(patient, news, now)
         else:
             alive = {name for name in names if rng.random() < 0.6}
-            hurried.update_members(alive, now, speakers={})
-            patient.update_members(alive, now, speakers={})
+            sees(hurried, alive, now, speakers={})
+            sees(patient, alive, now, speakers={})
         drain(patient, now)
         if rng.random() < 0.5:
             hurried.tick(now)

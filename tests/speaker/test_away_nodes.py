@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane.away_nodes import (
+    CLAIM_TIME,
     INTERVAL,
     LATE,
     MAX_EARLY_QUERIES,
@@ -125,9 +126,8 @@ def test_a_suspected_node_is_asked_before_gossip_has_decided() -> None:
 
 def test_the_first_speaker_that_suspects_a_node_lets_the_others_ask_it_too() -> None:
     nodes = joined()
-    (suspected,) = (peer for peer in peers() if peer.name == "b")
-    assert nodes.speaker_silent(suspected, 1.0) == {"c"}
-    assert nodes.speaker_silent(suspected, 1.01) == frozenset(), "the others ask it already"
+    assert nodes.speaker_silent("b", 1.0)
+    assert not nodes.speaker_silent("b", 1.01), "the others ask it already"
 
 
 def test_short_delays_of_this_process_do_not_add_up() -> None:
@@ -176,7 +176,8 @@ def test_a_node_that_gossip_has_forgotten_keeps_its_vips() -> None:
     nodes = joined()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     ask(nodes, 1.0, 2.0, yes)
-    nodes.update([Peer("c")], frozenset(), 2.0)
+    nodes.forget("b")
+    nodes.update([], frozenset(), 2.0)
     ask(nodes, 2.0, 3.0, yes)
     assert "b" in nodes.nodes
 
@@ -250,7 +251,30 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
 
 def test_a_lost_ping_causes_few_questions() -> None:
     nodes = joined()
-    nodes.speaker_silent(peers()[0], 1.0)
+    nodes.speaker_silent("b", 1.0)
     assert 0 < ask(nodes, 1.0, 60.0, yes) <= MAX_EARLY_QUERIES
     assert nodes.present == {"a", "b", "c"}
     assert nodes.next_deadline() == float("inf")
+
+
+@pytest.mark.parametrize("speakers", [100, 1000])
+def test_only_the_stand_in_of_a_large_cluster_asks_often(speakers: int) -> None:
+    nodes = joined()
+    nodes.update([Peer(f"n{number}") for number in range(speakers)], frozenset(), 0.0)
+    nodes.update(peers(reachable=False), frozenset(), 1.0)
+    ask(nodes, 1.0, 2.0, yes)
+    assert 0 < speakers * ask(nodes, 2.0, 12.0, yes) <= 10 * 1200
+    nodes.stand_in("b", 12.0)
+    ask(nodes, 12.0, 12.0 + SOON, no)
+    assert nodes.nodes == {}
+
+
+def test_the_word_of_another_speaker_counts_only_for_a_moment() -> None:
+    nodes = AwayNodes("a", 300.0)
+    assert nodes.claim("b", B, 1.0)
+    nodes.update([Peer("c")], frozenset(), 1.0 + CLAIM_TIME)
+    assert nodes.present == {"a", "c"}
+    nodes.claim("b", B, 3.0)
+    nodes.update([], frozenset(), 3.0)
+    ask(nodes, 3.0, 4.0, yes)
+    assert nodes.nodes == {"b": {"eth0": B.mac}}

@@ -17,7 +17,7 @@ from speaker.dataplane.announcer import Announcer
 from speaker.dataplane.effects import Effect, StartAnswering
 from speaker.dataplane.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import VIP, apply
+from tests.speaker.announcers import VIP, apply, sees
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,
@@ -60,7 +60,7 @@ class Cluster:
         """Report all nodes as members to every announcer, and do everything that is due."""
         effects: dict[str, list[Effect]] = {}
         for name, announcer in self.announcers.items():
-            effects[name] = announcer.update_members(set(self.announcers), now)
+            effects[name] = sees(announcer, set(self.announcers), now)
         for at in (now, now + HANDOVER_TIMEOUT):
             for name, announcer in self.announcers.items():
                 while announcer.next_deadline() <= at:

@@ -16,7 +16,7 @@ import trio.testing
 from scapy.layers.inet6 import ICMPv6ND_NS, IPv6
 from scapy.layers.l2 import ARP, Ether
 
-from memberlist import Config
+from memberlist import Config, UserMessage
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.handover_messages import Records, encode
 from speaker.dataplane.l2 import arp, netlink
@@ -29,7 +29,7 @@ from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.vip_record import Record, group
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import VIP, apply, desired
+from tests.speaker.announcers import VIP, apply, desired, sees
 from tests.speaker.lan import lan
 from tests.speaker.test_dataplane import arrived
 from tests.waiting import wait_until
@@ -110,7 +110,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
         plane.l2.set_vips([pack(VIP)])
         apply(plane.announcer, desired("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.announcer.joined(0.0))
-        plane.announcer.update_members({"b"}, 0.0)
+        sees(plane.announcer, {"b"}, 0.0)
     assert plane.announcer.answering
     with ours, lans:
         plane.l2._sockets[ETH0.index].arp = ours
@@ -118,7 +118,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
         lans.send(
             bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
         )
-        plane.merge_state(encode(Records("b", group({pack(VIP): Record(9, "b", "b")}))))
+        plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
     assert not plane.announcer.answering
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 

@@ -24,6 +24,7 @@ from tests.speaker.announcers import (
     desired,
     phase,
     reported,
+    sees,
     take,
 )
 
@@ -37,7 +38,7 @@ def member(
     """Return an announcer whose first desired state had no VIPs."""
     announcer = Announcer(me, membership=True, policy=policy, probe_time=TIME)
     announcer.open(0.0)
-    announcer.update_members(set(others), 0.0)
+    sees(announcer, set(others), 0.0)
     announcer.joined(0.0)
     apply(announcer, DesiredState(1, ()), 0.0)
     return announcer
@@ -91,10 +92,10 @@ def test_a_take_over_never_waits_for_probes() -> None:
         if change:
             assert acts(apply(announcer, desired("a", "b", generation=3), 1.1)) == ANSWERS
         else:
-            assert acts(announcer.update_members(change, 1.1)) == ANSWERS
-            announcer.update_members({"b"}, 2.0)
+            assert acts(sees(announcer, change, 1.1)) == ANSWERS
+            sees(announcer, {"b"}, 2.0)
             assert acts(take(announcer, "b", 2.1)) == [StopAnswering(VIP)]
-            assert acts(announcer.update_members(change, 7.0)) == ANSWERS
+            assert acts(sees(announcer, change, 7.0)) == ANSWERS
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
@@ -184,7 +185,7 @@ def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> N
     assert announcer.leave(1.1) == [StopAnswering(VIP)]
     assert not announcer.answering
     announcer = probing(others=())
-    assert announcer.update_members({"b"}, 1.1) == [], "still the first candidate"
+    assert sees(announcer, {"b"}, 1.1) == [], "still the first candidate"
 
 
 def test_other_interfaces_are_used_for_the_next_probe() -> None:

@@ -14,7 +14,7 @@ from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_monitor import ANSWER_TIME, Query, VipMonitor
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import MAC, VIP, apply, desired, member
+from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
 
 HAS, LACKS, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
 
@@ -37,7 +37,7 @@ class Cluster:
         pairs = {(name, 0) for name in unheard}
         effects = {}
         for name, each in self.announcers.items():
-            effects[name] = each.update_members(set(running), self.now, None, None, speakers, pairs)
+            effects[name] = sees(each, set(running), self.now, None, None, speakers, pairs)
             effects[name] += apply(each, self.state, self.now) + each.learn(records, self.now)
             effects[name] += each.joined(self.now)
         for name in running:

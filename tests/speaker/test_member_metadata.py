@@ -41,11 +41,9 @@ def test_metadata_survives_encoding_and_fits_the_limit(made: MemberMetadata) -> 
     assert member_metadata.decode(octets) == made
 
 
-def test_metadata_that_is_too_long_contains_fewer_living_nodes() -> None:
-    made = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(LIVING,) * MAX_AWAY_NODES)
-    read = member_metadata.decode(member_metadata.encode(made))
-    assert 0 < len(read.away_nodes) < MAX_AWAY_NODES
-    assert read.addresses == made.addresses
+def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
+    made = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(LIVING,))
+    assert member_metadata.decode(member_metadata.encode(made)) == made
 
 
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])

@@ -217,6 +217,7 @@ async def test_a_user_who_asks_gets_an_answer_at_once(autojump_clock: object) ->
     announcer = SimpleNamespace(
         me="b", may_answer=True, vip=lambda address: vip if address == VIP else None, owns=lambda _: False,
         addresses=lambda: {VIP}, entries=lambda _: (entry,), select_interfaces=lambda _: None,
+        is_witness=lambda _: True, peers=SimpleNamespace(reachable={"a", "b"}),
     )  # fmt: skip
     monitor = VipMonitor("b", 3600.0, random.Random(1))
 

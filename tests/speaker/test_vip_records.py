@@ -27,7 +27,7 @@ from speaker.dataplane.vip_decisions import CONFLICT_INTERVAL, NEXT_DELAY, OFFER
 from speaker.dataplane.vip_phases import Phase
 from speaker.dataplane.vip_record import NOBODY, Record, group, ungroup
 from speaker.ipc.messages import DesiredState
-from tests.speaker.announcers import MAC, OLDER, VIP, acts, apply, desired, member, phase, record, told
+from tests.speaker.announcers import MAC, OLDER, VIP, acts, apply, desired, member, phase, record, sees, told
 
 STARTS = [StartAnswering(VIP, None)]
 OTHERS = {"a", "b", "c"}
@@ -46,7 +46,7 @@ def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (
 
 def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
     announcer = idle("b", "a", "b", "c")
-    effects = announcer.update_members({"c"}, 1.0)
+    effects = sees(announcer, {"c"}, 1.0)
     assert (acts(effects), told(effects)) == (STARTS, [""])
     assert record(announcer) == Record(6, "b", "b")
     again = [announcer.tick(announcer.next_deadline()) for _ in TELL_AGAIN]
@@ -59,20 +59,20 @@ def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
     for name, turns in (("c", 1), ("d", 2)):
         announcer = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         announcer.learn([(VIP, Record(5, "a", "a"))], 0.0)
-        assert announcer.update_members(set("bcd"), 1.0) == []
+        assert sees(announcer, set("bcd"), 1.0) == []
         assert acts(announcer.tick(0.99 + turns * NEXT_DELAY)) == []
         assert acts(announcer.tick(1.0 + turns * NEXT_DELAY)) == STARTS
         prompt = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
         prompt.learn([(VIP, Record(5, "a", "a"))], 0.0)
-        prompt.update_members(set("bcd"), 1.0)
+        sees(prompt, set("bcd"), 1.0)
         prompt.learn([(VIP, Record(6, "b", "b"))], 1.01)
         assert prompt.next_deadline() == float("inf")
 
 
 def test_a_vip_stays_when_the_failed_node_returns() -> None:
     announcer = idle("b", "a", "b", "c")
-    announcer.update_members({"c"}, 1.0)
-    effects = announcer.update_members({"a", "c"}, 9.0)
+    sees(announcer, {"c"}, 1.0)
+    effects = sees(announcer, {"a", "c"}, 9.0)
     assert (acts(effects), told(effects)) == ([], ["a"]), "the returned node learns who has it"
     effects = apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
     assert acts(effects) == [], "the API names the new node"
@@ -84,7 +84,7 @@ def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
     announcer = Announcer("a", membership=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.open(0.0)
-    announcer.update_members({"b", "c"}, 0.1)
+    sees(announcer, {"b", "c"}, 0.1)
     announcer.learn([(VIP, Record(6, "b", "b"))], 0.1)
     assert announcer.joined(0.1) == []
     assert announcer.next_deadline() == float("inf")
@@ -96,7 +96,7 @@ def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() 
     announcer = idle("b", "a", "b", "c")
     apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
     assert announcer.asked([VIP], "a", 1.0, takes_over=False) == ([], [])
-    assert acts(announcer.update_members({"c"}, 1.001)) == STARTS
+    assert acts(sees(announcer, {"c"}, 1.001)) == STARTS
     effects = apply(announcer, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
     assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
     assert acts(announcer.tick(announcer.next_deadline())) == [AskSuccessor(VIP, "c")], "it asks again"
@@ -104,8 +104,8 @@ def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() 
 
 def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
     announcer = idle("b", "a", "b", "c")
-    announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
-    assert AskSuccessor(VIP, "a") in announcer.update_members({"a"}, 2.0)
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert AskSuccessor(VIP, "a") in sees(announcer, {"a"}, 2.0)
     announcer.learn([(VIP, Record(8, "c", "c"))], 2.001)
     effects = [effect for step in range(1, 40) for effect in announcer.tick(2.0 + step / 10)]
     assert record(announcer) == Record(9, "a", "b")
@@ -115,7 +115,7 @@ def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
 def test_a_record_from_before_the_last_start_changes_nothing() -> None:
     """Another speaker, which hung meanwhile, still knows it."""
     announcer = idle("b", "a", "b", "c")
-    announcer.update_members(set(), 1.0, away={"a": {"eth0"}})
+    sees(announcer, set(), 1.0, away={"a": {"eth0"}})
     assert record(announcer) == Record(6, "a", "b")
     effects = announcer.learn([(VIP, Record(8, "c", "b"))], 2.0, "c")
     assert (acts(effects), told(effects)) == ([], [""])
@@ -134,28 +134,28 @@ def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_befor
 def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
     announcer = member("a", "a", "b", "c", others={"b"}, tiers=(3,))
     assert acts(apply(announcer, desired("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
-    assert AskSuccessor(VIP, "c") in announcer.update_members({"b", "c"}, 2.0)
+    assert AskSuccessor(VIP, "c") in sees(announcer, {"b", "c"}, 2.0)
 
 
 def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate() -> None:
     for tiers, moves in (((1, 2), True), ((), True), ((3,), False)):
         announcer = idle("b", "a", "b", "c", tiers=tiers)
-        announcer.update_members({"c"}, 1.0)
-        assert (AskSuccessor(VIP, "a") in announcer.update_members({"a", "c"}, 2.0)) is moves
+        sees(announcer, {"c"}, 1.0)
+        assert (AskSuccessor(VIP, "a") in sees(announcer, {"a", "c"}, 2.0)) is moves
 
 
 def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
     announcer = Announcer("b", membership=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.open(0.0)
-    announcer.update_members({"a", "c"}, 0.1)
+    sees(announcer, {"a", "c"}, 0.1)
     announcer.learn([(VIP, Record(6, "b", "b"))], 0.1)
     assert acts(announcer.joined(0.1)) == STARTS
 
 
 def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
     announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
-    effects = announcer.update_members({"b"}, 1.0, {"a": {0}})
+    effects = sees(announcer, {"b"}, 1.0, {"a": {0}})
     assert (acts(effects), told(effects)) == ([StopAnswering(VIP)], [""])
     released = record(announcer)
     other = idle("b", "a", "b", "c")
@@ -163,7 +163,7 @@ def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
     assert (released.node, released.speaker) == ("", "")
     effects = other.learn([(VIP, Record(6, "", ""))], 1.0)
     assert acts(effects) == [], "a works, as far as b knows"
-    assert acts(other.update_members({"a", "c"}, 1.1, {"a": {0}})) == STARTS
+    assert acts(sees(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
 
 
 # ---------------------------------------------------------------------------------------------- stand-ins
@@ -171,29 +171,29 @@ def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
 
 def test_a_stand_in_answers_with_the_nodes_address_and_hands_back() -> None:
     announcer = idle("b", "a", "b", "c")
-    effects = announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
+    effects = sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
     assert acts(effects) == [StartAnswering(VIP, None, "a")]
     assert record(announcer) == Record(6, "a", "b")
-    effects = announcer.update_members({"a", "c"}, 2.0)
+    effects = sees(announcer, {"a", "c"}, 2.0)
     assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
     assert acts(announcer.learn([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopAnswering(VIP)]
 
 
 def test_a_stand_in_takes_over_when_the_kernel_is_silent() -> None:
     announcer = idle("b", "a", "b", "c")
-    announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
-    assert acts(announcer.update_members({"c"}, 2.0)) == STARTS
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert acts(sees(announcer, {"c"}, 2.0)) == STARTS
     assert record(announcer) == Record(7, "b", "b")
 
 
 def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
     """A user moves the VIP to `c` while neither the speaker of `a` nor that of `c` runs."""
     announcer = idle("b", "a", "b", "c")
-    announcer.update_members({"c"}, 1.0, away={"a": {"eth0"}})
-    announcer.update_members(set(), 2.0, away={"a": {"eth0"}})
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    sees(announcer, set(), 2.0, away={"a": {"eth0"}})
     apply(announcer, desired(*"cab", tiers=(3,), generation=2), 3.0)
     assert phase(announcer) is Phase.STANDING_IN
-    assert AskSuccessor(VIP, "c") in announcer.update_members({"c"}, 4.0, away={"a": {"eth0"}})
+    assert AskSuccessor(VIP, "c") in sees(announcer, {"c"}, 4.0, away={"a": {"eth0"}})
 
 
 # ------------------------------------------------------------------------------------------------ two owners
@@ -215,8 +215,8 @@ def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
     """The minority has an owner of its own, whose record is newer."""
     announcer = idle("a", "a", "b", "c", owner="c")
     announcer.learn([(VIP, Record(6, "a", "a"))], 0.0)
-    announcer.update_members({"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    announcer.update_members({"b", "c"}, 9.0)
+    sees(announcer, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    sees(announcer, {"b", "c"}, 9.0)
     effects = announcer.learn([(VIP, Record(7, "c", "c"))], 9.01, "c")
     assert (acts(effects), told(effects)) == ([Announce(VIP, None)], [""])
     assert record(announcer) == Record(8, "a", "a")
@@ -227,8 +227,8 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
     nodes = {name: member(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
     for name, other in ("ab", "ba"):
         speakers = dict.fromkeys(OTHERS, ABILITIES)
-        nodes[name].update_members(OTHERS - {other}, 5.0, speakers=speakers)
-        nodes[name].update_members(OTHERS, 9.0, speakers=speakers)
+        sees(nodes[name], OTHERS - {other}, 5.0, speakers=speakers)
+        sees(nodes[name], OTHERS, 9.0, speakers=speakers)
     sender, messages = "a", 0
     while messages < 20:
         receiver = "b" if sender == "a" else "a"
@@ -243,8 +243,8 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
 
 def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
     announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
-    announcer.update_members(set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
-    announcer.update_members({"a", "b"}, 9.0)
+    sees(announcer, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    sees(announcer, {"a", "b"}, 9.0)
     assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0 + SETTLED / 2)) == [StopAnswering(VIP)]
 
 
@@ -252,8 +252,8 @@ def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_tol
     """It meets that one first.  Gossip reports the return of the new owner only a round later."""
     announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
     speakers = dict.fromkeys(OTHERS, ABILITIES)
-    announcer.update_members(set(), 1.0, speakers=speakers)
-    announcer.update_members({"b"}, 9.0, speakers=speakers)
+    sees(announcer, set(), 1.0, speakers=speakers)
+    sees(announcer, {"b"}, 9.0, speakers=speakers)
     assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
     assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopAnswering(VIP)]
 
@@ -282,7 +282,7 @@ def test_a_speaker_that_starts_waits_for_records() -> None:
     announcer = Announcer("a", membership=True)
     apply(announcer, desired("a", "b"), 0.0)
     announcer.open(0.0)
-    announcer.update_members({"b"}, 0.0)
+    sees(announcer, {"b"}, 0.0)
     assert announcer.joined(0.0) == []
     assert acts(announcer.tick(LEARN_TIME - 0.01)) == []
     assert acts(announcer.tick(LEARN_TIME)) == STARTS
@@ -344,7 +344,7 @@ def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
     """Its kernel answers now, so no other speaker must."""
     announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
     assert announcer.node_addresses({VIP: "eth0"}, 1.0)[0] == StopAnswering(VIP)
-    announcer.update_members({"b", "c"}, 2.0)
+    sees(announcer, {"b", "c"}, 2.0)
     assert announcer.record(VIP) == Record(1, "a", "a")
     assert acts(announcer.node_addresses({}, 3.0)) == STARTS
 
@@ -363,7 +363,7 @@ def starting(**speakers: Ability) -> Announcer:
     announcer = Announcer("b", membership=True)
     apply(announcer, desired("b", "a", "c"), 0.0)
     announcer.open(0.0)
-    announcer.update_members(set(speakers), 0.0, speakers=speakers)
+    sees(announcer, set(speakers), 0.0, speakers=speakers)
     return announcer
 
 
@@ -403,7 +403,7 @@ def test_speakers_of_metallb_are_not_asked() -> None:
 def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
     announcer = idle("c", "a", "b", "c")
     speakers = {"a": ABILITIES, "b": OLDER}
-    assert announcer.update_members({"b"}, 1.0, speakers=speakers) == []
+    assert sees(announcer, {"b"}, 1.0, speakers=speakers) == []
     effects = announcer.tick(1.0 + NEXT_DELAY)
     assert (acts(effects), told(effects)) == ([], [""])
     assert record(announcer) == Record(6, "b", "b")
@@ -439,9 +439,9 @@ RECORDS = st.builds(Record, st.integers(0, 99), NAMES, NAMES)
 def test_records_survive_their_message(records: dict[bytes, Record]) -> None:
     message = decode(encode(Records("a", group(records))))
     assert isinstance(message, Records)
-    assert dict(ungroup(message.groups)) == records
+    assert dict(ungroup(message.groups, 2.0**62)) == records
 
 
 @pytest.mark.parametrize("length", [5, 15])
 def test_what_is_no_address_is_left_out(length: int) -> None:
-    assert list(ungroup(group({bytes(length): NOBODY}))) == []
+    assert list(ungroup(group({bytes(length): NOBODY}), 0.0)) == []

@@ -31,7 +31,7 @@ from speaker.dataplane.vip_phases import Phase
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
-from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts, reported, told
+from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts, reported, sees, told
 
 METALLB = Ability(0)
 STARTS, STOPS = StartAnswering(VIP, None), StopAnswering(VIP)
@@ -57,7 +57,7 @@ class Node:
 
     def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
         kept = {name: {"eth0"} for name in away}
-        return self.announcer.update_members(set(names), self.now, away=kept, speakers=self.speakers, **more)
+        return sees(self.announcer, set(names), self.now, away=kept, speakers=self.speakers, **more)
 
     def wants(self, order: str, **fields: Any) -> list[Effect]:
         return self.announcer.apply_changes({VIP: (entry(order, **fields),)}, self.now)

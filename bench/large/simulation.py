@@ -1,0 +1,244 @@
+"""Accidents in the simulation of whole speakers, with the real code of gossip and of the data plane's cores.
+
+Each call of this code is timed, and the simulated speaker stands still for so long.  Each packet also costs
+the CPU time that its encryption and its system call take on this machine.
+"""
+
+from __future__ import annotations
+
+import gc
+import socket
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from ipaddress import IPv4Address
+from typing import Any, Final
+
+from bench.large.figure import Figure
+from memberlist.driver import MAX_BURST
+from memberlist.effects import Effect as GossipEffect
+from memberlist.effects import SendPacket
+from memberlist.testing import Host, secure_wire
+from memberlist.wire import codec
+from memberlist.wire.messages import Suspect
+from speaker.dataplane.effects import Effect, StartAnswering
+from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
+from speaker.dataplane.vip_record import Record
+from speaker.ipc.messages import Vip
+from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
+
+EVENTS: Final = ("update", "crash", "power-off")
+WINDOW: Final = 16.0
+"""Seconds for which the packets of an event are counted.  SWIM needs 12 s to declare one of 1,000 dead."""
+RESTART_AFTER: Final = 3.0
+
+
+def measure_packet() -> float:
+    """Return the CPU seconds for the encryption and the system call of a packet, on one of its two ends."""
+    wire, part, count = secure_wire(), codec.encode(Suspect(1, "worker-0001", "worker-0002")), 2000
+    with socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.bind(("127.0.0.1", 0))
+        began = time.thread_time()
+        for _ in range(count):
+            udp.sendto(wire.seal([part], crc=True, nonce=bytes(12)), udp.getsockname())
+            wire.open(udp.recv(2000))
+    return (time.thread_time() - began) / count / 2
+
+
+class LargeCluster(SpeakerSimulation):
+    """A cluster that has run for a long time.  Each VIP is on its first candidate."""
+
+    def __init__(self, nodes: int, vips: int, *, packet_cost: float = 0.0, seed: int = 1) -> None:
+        """`packet_cost` 0: no work takes time, and the same seed gives the same run."""
+        self._is_ready, self._packet_cost, self._spent, self._depth = False, packet_cost, 0.0, 0
+        self.frames = 0
+        """Announcements and queries to kernels."""
+        self.announced: set[str] = set()
+        self.taken: dict[str, float] = {}
+        """The time at which each VIP has come to another node."""
+        self.longest: dict[str, float] = {}
+        self.busy: dict[str, float] = {}
+        super().__init__(seed=seed, size=nodes, vips=vips, stand_in_time=300.0, equal=True)
+        self.places = {vip.address: vip.candidates[0] for vip in self.state.vips}
+        records = {address: Record(2, node, node) for address, node in self.places.items()}
+        for name, speaker in self.speakers.items():
+            own = {address: Record(1, name, name) for address, node in self.places.items() if node == name}
+            speaker.announcer.learn((records | own).items(), self.now)  # the owner writes the second
+            super()._configure(speaker)
+        self.run(1.5)
+        for speaker in self.speakers.values():
+            speaker.announcements = AnnouncementSchedule()
+        self._is_ready = True
+
+    def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
+        shuffle = partial(self._chance.sample, self._names, len(self._names))
+        addresses = (str(IPv4Address("10.200.0.1") + number) for number in range(count))
+        return tuple(Vip(vip, ("ns/svc",), tuple(shuffle()), tiers=tiers) for vip in addresses)
+
+    def _configure(self, speaker: Speaker) -> None:
+        if self._is_ready:
+            super()._configure(speaker)
+
+    def _keep_joined(self, speaker: Speaker, dials: int) -> None:
+        if self._is_ready and len(speaker.peers.view.members) < len(self._names):
+            super()._keep_joined(speaker, dials)
+
+    def _look(self) -> None:
+        self.log.clear()
+
+    def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
+        for effect in effects if self._is_ready else ():
+            if isinstance(effect, StartAnswering):
+                node = effect.stand_in_for or speaker.host.name
+                if node != self.places[effect.address]:
+                    self.places[effect.address], self.taken[effect.address] = node, self.now
+        super()._act(speaker, effects)
+
+    def _announce(self, speaker: Speaker) -> None:
+        for vip in speaker.announcements.due(self.now, 64):
+            if self._is_ready:
+                self.announced.add(vip)
+                self.frames += 1
+                self._at(self.now + self._delay(), partial(self._broadcast, vip, speaker.host.name))
+
+    def _broadcast(self, vip: str, sender: str) -> None:
+        for name in self._names:
+            if name != sender:
+                self.charge(self.hosts[name], partial(self._frame, name, vip, sender), packets=1)
+
+    def _kernel_answers(self, name: str) -> bool:
+        self.frames += 1
+        return super()._kernel_answers(name)
+
+    def _perform(self, host: Host, effects: Sequence[GossipEffect]) -> None:
+        """Send many packets in bursts, as `memberlist.driver` does."""
+        packets = [each for each in effects if isinstance(each, SendPacket)]
+        if not self._is_ready:
+            packets = [each for each in packets if not isinstance(each.parts[0], bytes)]
+        if len(packets) > MAX_BURST:
+            later = partial(self.charge, host, partial(self._send_rest, host, packets[MAX_BURST:]))
+            self.at(2 * MAX_BURST * self._packet_cost, later)
+        others = [each for each in effects if not isinstance(each, SendPacket)]
+        self._spent += len(packets[:MAX_BURST]) * self._packet_cost
+        super()._perform(host, packets[:MAX_BURST] + others)
+
+    def _send_rest(self, host: Host, packets: list[SendPacket]) -> None:
+        if host.powered:
+            self._perform(host, packets)
+
+    # ------------------------------------------------------------------------------------------ CPU time
+
+    def charge(self, host: Host, work: Callable[[], object], packets: int = 0) -> None:
+        """Do work of a speaker, which stands still for as long as it takes."""
+        if not (self._is_ready and self._packet_cost) or self._depth:
+            work()
+            return
+        self._spent, self._depth, began = packets * self._packet_cost, 1, time.thread_time()
+        work()
+        spent, self._depth = self._spent + time.thread_time() - began, 0
+        self.longest[host.name] = max(self.longest.get(host.name, 0.0), spent)
+        self.busy[host.name] = self.busy.get(host.name, 0.0) + spent
+        host.frozen_until = max(host.frozen_until, self.now) + spent
+
+    def _deliver(self, datagram: Any) -> None:
+        host = self.hosts[self._by_address[datagram.to]]
+        if self.now < host.frozen_until:
+            self._at(host.frozen_until, datagram)
+        else:
+            self.charge(host, partial(super()._deliver, datagram), packets=1)
+
+    def _wake(self, host: Host) -> None:
+        if self.now < host.frozen_until:
+            self._at(host.frozen_until, host)
+        else:
+            self.charge(host, partial(super()._wake, host))
+
+    def _turn(self, speaker: Speaker) -> None:
+        if self.now < speaker.host.frozen_until:
+            super()._turn(speaker)
+        else:
+            self.charge(speaker.host, partial(super()._turn, speaker))
+
+    def merge(self, speaker: Speaker, state: bytes) -> None:
+        slices = speaker.dialogue.merge_state(state, lambda: self.now, self.now)
+
+        def take() -> None:
+            if speaker.host.running and (effects := next(slices, None)) is not None:
+                self._act(speaker, effects)
+                self._at(speaker.host.frozen_until, partial(self.charge, speaker.host, take))
+
+        self.charge(speaker.host, take)
+
+    # -------------------------------------------------------------------------------------------- events
+
+    def happen(self, event: str, victim: str, seconds: float = WINDOW) -> int:
+        """Let an event happen, and return the number of packets and frames in the next seconds."""
+        for record in (self.announced, self.taken, self.longest, self.busy):
+            record.clear()
+        before = self.packets + self.frames
+        if event in ("update", "crash"):
+            (self.stop if event == "update" else self.crash)(victim)
+            self.at(RESTART_AFTER, partial(self.start, victim))
+        elif event == "power-off":
+            self.power_off(victim)
+        self.run(seconds)
+        return self.packets + self.frames - before
+
+    def find_victim(self, used: set[str]) -> str:
+        """Return a node with an average number of VIPs."""
+        counts = dict.fromkeys(self._names, 0)
+        for node in self.places.values():
+            counts[node] += 1
+        mean = len(self.places) / len(counts)
+        return min((name for name in counts if name not in used), key=lambda name: abs(counts[name] - mean))
+
+
+def measure(nodes: int, vips: int) -> list[Figure]:
+    gc.disable()  # a collection of all speakers' objects would be charged to one
+    try:
+        return _measure(LargeCluster(nodes, vips, packet_cost=measure_packet()))
+    finally:
+        gc.enable()
+
+
+def _measure(cluster: LargeCluster) -> list[Figure]:
+    figures, used = [], set[str]()
+    cluster.run(2.0)
+    idle = cluster.happen("nothing", "", WINDOW / 4) * 4
+    resting = 4 * sum(cluster.busy.values()) / len(cluster.busy)
+    for event in EVENTS:
+        victim, began = cluster.find_victim(used), cluster.now
+        used.add(victim)
+        own = {address for address, node in cluster.places.items() if node == victim}
+        packets = cluster.happen(event, victim) - idle
+        others = [name for name in cluster.busy if name != victim]
+        lost = own if event == "power-off" else set()
+        answers = [
+            address for each in cluster.speakers.values() if each.host.running for address in each.answering
+        ]
+        figures += [
+            Figure(f"{event}: packets", packets, ""),
+            Figure(
+                f"{event}: CPU of another speaker",
+                1e3 * (sum(map(cluster.busy.get, others)) / len(others) - resting),
+                "ms",
+            ),
+            Figure(
+                f"{event}: longest stop of another speaker",
+                1e3 * max(map(cluster.longest.get, others)),
+                "ms",
+                50,
+            ),
+            Figure(f"{event}: VIPs that move for no reason", len(cluster.taken.keys() - lost), "", 0),
+            Figure(f"{event}: VIPs of other nodes that are announced", len(cluster.announced - own), "", 0),
+            Figure(
+                f"{event}: VIPs without one owner",
+                len(answers) + len(cluster.places) - 2 * len(set(answers)),
+                "",
+                0,
+            ),
+        ]
+        if lost:
+            last = max(cluster.taken.get(address, float("inf")) for address in lost)
+            figures.append(Figure(f"{event}: its VIPs answer after", 1e3 * (last - began), "ms", 300))
+    return figures
