@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from speaker.ipc.messages import Members
+from speaker.ipc.messages import MemberStatus
 
 ALL_BUT: Final = (1 << 32) - 1
 """Among the values of `Vip.restriction` for which no interface of a node works, this number means: all values
@@ -94,9 +94,9 @@ class Availability:
         return unable is None or (restriction in unable) is (ALL_BUT in unable)
 
     @classmethod
-    def of(cls, members: Members) -> Availability:
+    def of(cls, members: Iterable[MemberStatus]) -> Availability:
         """Create an `Availability` from the gossip members that the data plane reports."""
-        available = [member for member in members.members if member.reachable or member.away]
+        available = [member for member in members if member.reachable or member.away]
         return cls(
             frozenset(member.name for member in available if member.reachable),
             {member.name: frozenset(member.unable) for member in available if member.unable},

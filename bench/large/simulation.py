@@ -120,7 +120,7 @@ class LargeCluster(SpeakerSimulation):
             self.at(2 * MAX_BURST * self._packet_cost, later)
         others = [each for each in effects if not isinstance(each, SendPacket)]
         self._spent += len(packets[:MAX_BURST]) * self._packet_cost
-        super()._perform(host, packets[:MAX_BURST] + others)
+        super()._perform(host, [*packets[:MAX_BURST], *others])
 
     def _send_rest(self, host: Host, packets: list[SendPacket]) -> None:
         if host.powered:
@@ -178,11 +178,14 @@ class LargeCluster(SpeakerSimulation):
         before = self.packets + self.frames
         if event in ("update", "crash"):
             (self.stop if event == "update" else self.crash)(victim)
-            self.at(RESTART_AFTER, partial(self.start, victim))
+            self.at(RESTART_AFTER, partial(self._restart, victim))
         elif event == "power-off":
             self.power_off(victim)
         self.run(seconds)
         return self.packets + self.frames - before
+
+    def _restart(self, name: str) -> None:
+        self.start(name)
 
     def find_victim(self, used: set[str]) -> str:
         """Return a node with an average number of VIPs."""
@@ -220,12 +223,12 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
             Figure(f"{event}: packets", packets, ""),
             Figure(
                 f"{event}: CPU of another speaker",
-                1e3 * (sum(map(cluster.busy.get, others)) / len(others) - resting),
+                1e3 * (sum(map(cluster.busy.__getitem__, others)) / len(others) - resting),
                 "ms",
             ),
             Figure(
                 f"{event}: longest stop of another speaker",
-                1e3 * max(map(cluster.longest.get, others)),
+                1e3 * max(map(cluster.longest.__getitem__, others)),
                 "ms",
                 50,
             ),

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeVar
 
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.own_addresses import with_own_addresses
 from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
 from speaker.controlplane.l2_plan import L2Plan, plan
+from speaker.ipc.messages import MemberStatus
 from speaker.vip_owner import Availability
+
+T = TypeVar("T")
 
 ANY_NODE: Final = ""
 """Passed to `plan` instead of the name of a node.  The name only affects the interfaces in the result, which
@@ -37,7 +41,7 @@ class Election:
 
     def owner(self, decision: ServiceDecision) -> str:
         """Return the node that should answer for a Service, or "" if there is none."""
-        present = next(filter(None, map(self.owners.get, decision.addresses)), "")
+        present = next(filter(None, map(self.owners.get, decision.addresses)), None)
         return (
             self.speakers.find_owner(decision.candidates, decision.restriction, decision.tiers, present) or ""
         )
@@ -114,29 +118,35 @@ def read_availability(cluster: ClusterState) -> Availability:
 
     If no speaker answered `crier`, the speakers whose pods are ready count as reachable.
     """
-    reports, reachable, away = (Counter[str]() for _ in range(3))
-    unable = Counter[tuple[str, int]]()
     opinions = cluster.opinions
     for node, member in cluster.members:
         if member.name == node:
             opinions.setdefault(node, Counter())[member] += 1
-    for name, seen in opinions.items():
-        for member, count in seen.items():
-            reports[name] += count
-            reachable[name] += count * member.reachable
-            away[name] += count * member.away
-            unable.update({(name, restriction): count for restriction in member.unable})
-    if not reports:
+    if not any(opinions.values()):
         return Availability(frozenset(speaker.node for speaker in cluster.speakers if speaker.pod.ready))
-    restrictions: dict[str, set[int]] = {}
-    for (name, restriction), count in unable.items():
-        if 2 * count > reports[name]:
-            restrictions.setdefault(name, set()).add(restriction)
+    return Availability.of(_find_majority(name, seen) for name, seen in opinions.items())
 
-    def majority(votes: Counter[str]) -> frozenset[str]:
-        return frozenset(name for name, count in votes.items() if 2 * count > reports[name])
 
-    return Availability(majority(reachable), restrictions, majority(away))
+def _find_majority(name: str, seen: Counter[SpeakerMember]) -> MemberStatus:
+    """Return what more than half of the speakers say about a member."""
+
+    def agreed(ask: Callable[[SpeakerMember], Iterable[T]]) -> tuple[T, ...]:
+        votes = Counter[T]()
+        for member, count in seen.items():
+            votes.update(dict.fromkeys(ask(member), count))
+        return tuple(value for value, count in votes.items() if 2 * count > seen.total())
+
+    return MemberStatus(
+        name,
+        "",
+        0,
+        "",
+        reachable=any(agreed(lambda each: [each.reachable])),
+        unable=agreed(lambda each: each.unable),
+        away=any(agreed(lambda each: [each.away])),
+        lacks_kube_proxy=any(agreed(lambda each: [each.lacks_kube_proxy])),
+        unheard=agreed(lambda each: each.unheard),
+    )
 
 
 def has_metallb_election(cluster: ClusterState) -> bool:

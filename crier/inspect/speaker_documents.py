@@ -40,7 +40,9 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     balances: bool = False
     keeps: bool = False
     needs_annotations: bool = False
-    """For these three, see `MemberStatus` in speaker/ipc/messages.py."""
+    lacks_kube_proxy: bool = False
+    unheard: tuple[int, ...] = ()
+    """For these five, see `MemberStatus` in speaker/ipc/messages.py."""
 
 
 class CandidateGroup(msgspec.Struct, frozen=True):

@@ -48,7 +48,7 @@ class DataPlaneState:
             case Members():
                 self.members = message
                 if self.hello.membership:
-                    self.availability = Availability.of(message)
+                    self.availability = Availability.of(message.members)
             case NodeAddresses():
                 self.addresses = message
             case VipStatuses():

@@ -25,7 +25,7 @@ _SORTED_BY: Final = (Ability.KEEPS_RECORDS, Ability.HAS_KUBE_PROXY, Ability.LACK
 
 @dataclass(frozen=True, slots=True)
 class PeerView(Availability):
-    """What this speaker knows of all nodes at one moment.  A node runs a speaker, is away, or has failed."""
+    """The state of all nodes at one moment.  A node runs a speaker, is away, or has failed."""
 
     away_macs: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
     """For each node that is away: the interfaces of this node that reach it, and its MAC address there."""

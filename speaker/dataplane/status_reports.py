@@ -142,7 +142,7 @@ class VipReport:
 
 @dataclass(slots=True)
 class OwnState:
-    """What the data plane knows of itself.  The reports only read it."""
+    """The state of the data plane itself.  The reports only read it."""
 
     generation: int = 0
     """Generation of the desired state that is in use."""

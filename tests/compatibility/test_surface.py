@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -32,4 +33,5 @@ def test_nothing_that_existed_needs_more(release: Path, today: set[str]) -> None
     before = release.read_text("utf-8").splitlines()
     new = [line for line in today.difference(before) if line.startswith("needs ")]
     owners = {line: line.removeprefix("needs ").partition(": ")[0] for line in new}
-    assert not [line for line, owner in owners.items() if any(old.startswith(owner) for old in before)]
+    known = {line: re.compile(rf"{re.escape(owner)}\b") for line, owner in owners.items()}
+    assert not [line for line, owner in known.items() if any(map(owner.match, before))]

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from speaker.dataplane import member_metadata
 from speaker.dataplane.member_metadata import (
     ABILITIES,
-    MAX_AWAY_NODES,
     MAX_MACS,
     MAX_SIZE,
     MAX_UNABLE,
