@@ -471,6 +471,8 @@ async def test_the_status_document(cluster: Cluster) -> None:
             "balances": False,
             "keeps": False,
             "needs_annotations": False,
+            "lacks_kube_proxy": False,
+            "unheard": [],
         }
         (vip,) = document["vips"]
         assert vip["address"] == "10.20.30.2"
