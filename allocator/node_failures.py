@@ -7,12 +7,13 @@ of mistake.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
+
+from crier.kube.model.node_report import REPORTERS
 
 REPORT_LIFETIME: Final = 15.0
 """Seconds for which a report that a node is down counts.  Afterwards Kubernetes' own decision is close."""
@@ -24,6 +25,8 @@ API_SETTLE_TIME: Final = 3.0
 speakers may be old."""
 MIN_REPORTS: Final = 2
 """Smallest number of speakers that can cause an action, even if only one speaker should run."""
+CHOSEN_REPORTS: Final = 2 * REPORTERS // 3
+"""Number of a node's chosen reporters that cause an action."""
 LARGEST_SHARE: Final = 3
 """The controller acts for at most one node in so many."""
 
@@ -34,6 +37,8 @@ class Evidence:
 
     reports: Mapping[str, Mapping[str, float]]
     """For each speaker, by the name of its node: the nodes that it reports as down, and the Unix time."""
+    chosen: AbstractSet[str] = frozenset()
+    """The speakers that report only the nodes for which they are chosen.  Older ones report all."""
     speakers: int
     """Number of speakers that should run, including those on failed nodes."""
     nodes: Mapping[str, bool]
@@ -63,13 +68,21 @@ def count_majority(speakers: int) -> int:
 
 def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     """Return the actions that follow from the evidence.  `now`: the Unix time."""
+    chosen = {name: down for name, down in evidence.reports.items() if name in evidence.chosen}
+    # By chance, most reporters of a node can be on the smaller side of a partition.  They miss many nodes.
+    sound = {name: down for name, down in chosen.items() if len(down) <= REPORTERS // LARGEST_SHARE}
     majority = count_majority(evidence.speakers)
-    current, newest, all_time = _count_reports(evidence, now)
+    newest = _find_current(_collect(evidence.reports, evidence.nodes), majority, now)
+    newest |= _find_current(_collect(sound, evidence.nodes), CHOSEN_REPORTS, now)
+    reported = {
+        name
+        for reports, needed in ((evidence.reports, majority), (chosen, CHOSEN_REPORTS))
+        for name, times in _collect(reports, evidence.nodes).items()
+        if len(times) >= needed
+    }
     ready = {name for name, is_ready in evidence.nodes.items() if is_ready}
-    down = sorted(
-        name for name, count in current.items() if count >= majority and name in ready - evidence.handled
-    )
-    returned = tuple(sorted(name for name in evidence.handled if all_time[name] < majority))
+    down = sorted(newest.keys() & ready - evidence.handled)
+    returned = tuple(sorted(name for name in evidence.handled if name not in reported))
     if not down:
         return Decision(make_ready=returned)
     if not evidence.speakers:
@@ -88,23 +101,23 @@ def decide(evidence: Evidence, max_nodes_down: int, now: float) -> Decision:
     return Decision(make_unready={name: newest[name] for name in down}, make_ready=returned)
 
 
-def _count_reports(evidence: Evidence, now: float) -> tuple[Counter[str], dict[str, float], Counter[str]]:
-    """Count the speakers that report each node as down.  A speaker has one vote, and none about its own node.
-
-    Returns the number of reports from about the same time just now, the time of the newest, and the number of
-    all reports.
-    """
+def _collect(reports: Mapping[str, Mapping[str, float]], nodes: Container[str]) -> dict[str, list[float]]:
+    """Return the times of the reports about each node.  A speaker has none about its own node."""
     times: dict[str, list[float]] = {}
-    for speaker, down in evidence.reports.items():
-        if speaker in evidence.nodes:  # otherwise it is the Lease of a deleted node
+    for speaker, down in reports.items():
+        if speaker in nodes:  # otherwise it is the Lease of a deleted node
             for name, at in down.items():
                 if name != speaker:
                     times.setdefault(name, []).append(at)
-    current: Counter[str] = Counter()
+    return times
+
+
+def _find_current(times: Mapping[str, list[float]], needed: int, now: float) -> dict[str, float]:
+    """Return the nodes with enough reports from about the same time just now, and the time of the newest."""
     newest: dict[str, float] = {}
     for name, reported in times.items():
         last = max((at for at in reported if at <= now + MAX_TIME_DIFFERENCE), default=-inf)
-        if now - last <= REPORT_LIFETIME:
+        count = sum(last - MAX_TIME_DIFFERENCE <= at <= last for at in reported)
+        if now - last <= REPORT_LIFETIME and count >= needed:
             newest[name] = last
-            current[name] = sum(last - MAX_TIME_DIFFERENCE <= at <= last for at in reported)
-    return current, newest, Counter({name: len(reported) for name, reported in times.items()})
+    return newest

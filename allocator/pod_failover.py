@@ -197,6 +197,7 @@ class PodFailover:
     def _evidence(self) -> Evidence:
         return Evidence(
             reports={report.speaker: report.down for report in self._reports.objects.values()},
+            chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
             speakers=sum(speakers.desired for speakers in self._speakers.objects.values()),
             nodes={name: node.ready for name, node in self._nodes.objects.items()},
             handled=self.handled.keys(),

@@ -13,8 +13,11 @@ import math
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import lru_cache
 from typing import Final
 
+from crier.election.node_order import rank
+from crier.kube.model.node_report import REPORTERS
 from speaker.ipc.messages import MemberStatus
 
 REPEAT_INTERVAL: Final = 1.0
@@ -27,6 +30,20 @@ PROOF_INTERVAL: Final = 60.0
 """Seconds between two questions to a node whose speaker is reachable, but whose port has never answered."""
 MAX_QUESTIONS: Final = 16
 """Largest number of questions at the same time.  Nodes without a reachable speaker come first."""
+
+
+@lru_cache(maxsize=1)
+def choose_nodes(me: str, speakers: frozenset[str]) -> frozenset[str] | None:
+    """Return the nodes that this speaker reports; None in a small cluster, where it reports all.
+
+    They follow it in a ring that is sorted by hash.  So the reporters of a node are not in one rack.
+    `speakers`: the nodes that have a speaker's pod.  Gossip's members would differ in a partition.
+    """
+    if len(speakers) <= 2 * REPORTERS:
+        return None
+    ring = rank("reporters", speakers | {me})
+    first = ring.index(me) + 1
+    return frozenset((ring + ring)[first : first + REPORTERS])
 
 
 class Answer(Enum):
@@ -79,21 +96,33 @@ class LostNodes:
         An entry stays until gossip reaches the node's speaker again.  Gossip forgets dead members earlier.
         """
 
-    def update(self, members: Iterable[MemberStatus], existing: Container[str], now: float) -> None:
-        """Apply the newest gossip members.  `existing`: names of the nodes in Kubernetes."""
-        current = {member.name: member for member in members if member.name != self._me}
+    def update(
+        self,
+        members: Iterable[MemberStatus],
+        existing: Container[str],
+        now: float,
+        chosen: Container[str] | None = None,
+    ) -> None:
+        """Apply the newest gossip members.
+
+        `existing`: names of the nodes in Kubernetes.  `chosen`: the result of `choose_nodes`.
+        """
+        others = {member.name: member for member in members if member.name != self._me}
+        current = {name: member for name, member in others.items() if chosen is None or name in chosen}
         for name in self._nodes.keys() - current.keys():
             del self._nodes[name]
         for name, member in current.items():
             self._update_node(name, member, now)
-        self.down = {name: at for name, at in self.down.items() if name in existing}
+        self.down = {
+            name: at
+            for name, at in self.down.items()
+            if name in existing and not (name in others and others[name].reachable)
+        }
 
     def _update_node(self, name: str, member: MemberStatus, now: float) -> None:
         node = self._nodes.get(name)
         if node is None or (node.address, node.port) != (member.address, member.port):
             node = self._nodes[name] = _Node(member.address, member.port, due_at=now)
-        if member.reachable:
-            self.down.pop(name, None)
         if node.reachable is not member.reachable:
             node.reachable = member.reachable
             node.changes += 1

@@ -178,7 +178,7 @@ class ControlPlane:
             on_change=self._config_state.wake,
             on_error=on_error,
         )
-        self._node_reports = NodeReportWriter(api, settings, self.dataplane, self.watches.nodes, on_error)
+        self._node_reports = NodeReportWriter(api, settings, self.dataplane, self.watches, on_error)
 
     def _make_metrics(self) -> Metrics:
         is_native = self._settings.bgp_type is BgpType.NATIVE
@@ -365,6 +365,7 @@ class ControlPlane:
         """Send the addresses of the other speakers to the data plane if they changed."""
         self._wake_fact_writers()  # they say whether this speaker reaches most others
         self._plan_due.set()  # a node without a speaker's pod loses its VIPs
+        self._node_reports.update()
         seeds = self.watches.seeds()
         if seeds != self._seeds:
             self._seeds = seeds

@@ -17,16 +17,15 @@ from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.names import speaker_name
-from crier.kube.model.node import Node
 from crier.kube.model.node_report import NodeReport, report_document
-from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.wakeup import Wakeup
 from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kernel_check import connect
-from speaker.controlplane.lost_nodes import LostNodes, Question
+from speaker.controlplane.lost_nodes import LostNodes, Question, choose_nodes
 from speaker.controlplane.status_writers import Writer
+from speaker.controlplane.watches import Watches
 from speaker.settings import Settings
 
 log = logs.get(__name__)
@@ -44,22 +43,23 @@ class NodeReportWriter(Writer):
         api: Api,
         settings: Settings,
         dataplane: DataPlaneState,
-        nodes: Mirror[Node],
+        watches: Watches,
         on_error: Callable[[str], None],
     ) -> None:
         # The dead node may have had an API server.  So each report uses a new connection.
         super().__init__(api.with_patience(SHORT_PATIENCE), settings, on_error)
         self._dataplane = dataplane
-        self._nodes = nodes
+        self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes
         self._lost = LostNodes(settings.node_name)
-        self._written: tuple[str, dict[str, float]] | None = None
-        """The UID of the speaker's Node and the reported nodes, as this process wrote them; None before the
-        first write."""
+        self._written: tuple[str, dict[str, float], bool] | None = None
+        """The UID of the speaker's Node, the reported nodes and `is_chosen`, as this process wrote them; None
+        before the first write."""
+        self._chosen: frozenset[str] | None = None
         self._is_read = False
         self._members_changed = Wakeup()
 
     def update(self) -> None:
-        """Request a check of the gossip members, because one of them has changed."""
+        """Request a check of the gossip members, because they or the speakers' pods have changed."""
         self._members_changed.set()
 
     async def ask_nodes(self) -> None:
@@ -68,7 +68,8 @@ class NodeReportWriter(Writer):
             while True:
                 await self._members_changed.wait(self._lost.next_deadline())
                 now = trio.current_time()
-                self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now)
+                self._chosen = choose_nodes(self._node, self._list_speakers())
+                self._lost.update(self._dataplane.member_statuses, self._nodes.objects, now, self._chosen)
                 for question in self._lost.due(now):
                     nursery.start_soon(self._ask, question)
                 self.wake()
@@ -89,17 +90,17 @@ class NodeReportWriter(Writer):
             return math.inf  # the Node was deleted, and Kubernetes deletes the Lease with it
         # The first Lease is written before any failure.  So the controller notices at once if a speaker may
         # not write, or runs without --pod-failover.
-        down = dict(self._lost.down)
-        if (node.uid, down) != self._written:
+        down, is_chosen = dict(self._lost.down), self._chosen is not None
+        if (node.uid, down, is_chosen) != self._written:
             log.info("down_nodes_reported", nodes=sorted(down))
-            lease = report_document(self._node, node.uid, down, unix_time())
+            lease = report_document(self._node, node.uid, down, unix_time(), is_chosen=is_chosen)
             try:
                 await self._api.apply(
                     resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
                 )
             finally:
                 self._api.close()
-            self._written = node.uid, down
+            self._written = node.uid, down, is_chosen
         return math.inf
 
     async def _read(self) -> dict[str, float]:

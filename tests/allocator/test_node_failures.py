@@ -16,7 +16,7 @@ from allocator.node_failures import (
     Evidence,
     decide,
 )
-from speaker.controlplane.lost_nodes import Answer, LostNodes, Question
+from speaker.controlplane.lost_nodes import Answer, LostNodes, Question, choose_nodes
 from speaker.ipc.messages import MemberStatus
 
 NOW: Final = 1e9
@@ -41,6 +41,35 @@ def test_a_majority_of_all_speakers_must_report_the_node() -> None:
     assert failed(evidence("a", "b", "c")) == ()
     assert failed(evidence("a", "b", "c", "d")) == ("f",)
     assert failed(evidence("a", "b", "c", "d", speakers=8)) == (), "speakers that do not run count, too"
+
+
+def cut_off(count: int, side: set[str], *, are_old: bool = False) -> Evidence:
+    """Return the reports of the speakers on one side of a partition about the nodes on the other."""
+    names = frozenset(f"n{number}" for number in range(count))
+    watched = {name: names if are_old else choose_nodes(name, names) or names for name in side}
+    return Evidence(
+        reports={name: dict.fromkeys(nodes - side, NOW) for name, nodes in watched.items()},
+        chosen=frozenset() if are_old else side,
+        speakers=count,
+        nodes=dict.fromkeys(names, True),
+    )
+
+
+def test_in_a_large_cluster_few_speakers_report_a_node_until_it_returns() -> None:
+    found = cut_off(200, {f"n{number}" for number in range(1, 200)})
+    assert sum(map(len, found.reports.values())) == 30
+    assert failed(found) == ("n0",)
+    assert decide(replace(found, handled={"n0"}), 3, NOW + 100) == Decision()
+    assert decide(replace(found, handled={"n0"}, reports={}), 3, NOW).make_ready == ("n0",)
+
+
+@pytest.mark.parametrize("are_old", [False, True])
+def test_the_smaller_side_of_a_partition_decides_nothing_even_with_all_reporters_of_a_node(
+    are_old: bool,
+) -> None:
+    reporters = cut_off(200, {f"n{number}" for number in range(1, 200)}).reports
+    side = {name for name, down in reporters.items() if down}
+    assert decide(cut_off(200, side, are_old=are_old), 60, NOW) == Decision()
 
 
 def test_one_speaker_is_never_enough() -> None:

@@ -19,6 +19,10 @@ LABEL_VALUE: Final = "nodes"
 SELECTOR: Final = f"{LABEL}={LABEL_VALUE}"
 ANNOTATION: Final = "crier.dev/down-nodes"
 """Annotation with the nodes that are down: `NODE=TIME`, separated by commas."""
+CHOSEN_ANNOTATION: Final = "crier.dev/chosen-reporter"
+"""Annotation that is `true` if the speaker reports only the nodes for which it is one of the `REPORTERS`."""
+REPORTERS: Final = 30
+"""Number of speakers that report each node, if the cluster has more than twice as many."""
 PREFIX: Final = "speaker-"
 """The Lease of a speaker has this prefix and the name of its node. An admission policy checks this."""
 MAX_NODES: Final = 256
@@ -67,6 +71,8 @@ class NodeReport(Namespaced):
     """Name of the node on which the speaker runs."""
     down: Mapping[str, float]
     """Unix time at which the speaker found a node to be down, by the name of the node."""
+    is_chosen: bool = False
+    """See `CHOSEN_ANNOTATION`."""
 
     @classmethod
     def decode(cls, data: bytes) -> NodeReport:
@@ -77,6 +83,7 @@ class NodeReport(Namespaced):
             name=meta.name,
             speaker=read_node(meta),
             down=_parse((meta.annotations or {}).get(ANNOTATION, "")),
+            is_chosen=(meta.annotations or {}).get(CHOSEN_ANNOTATION) == "true",
         )
 
 
@@ -95,8 +102,11 @@ def _parse(text: str) -> dict[str, float]:
     return down
 
 
-def report_document(speaker: str, uid: str, down: Mapping[str, float], now: float) -> dict[str, Any]:
+def report_document(
+    speaker: str, uid: str, down: Mapping[str, float], now: float, *, is_chosen: bool = False
+) -> dict[str, Any]:
     """Return the Lease with the report of a speaker.  `uid`: see `lease_document`."""
     entries = (f"{node}={format_micro_time(at)}" for node, at in sorted(down.items())[:MAX_NODES])
-    lease = lease_document(speaker, uid, {LABEL: LABEL_VALUE}, {ANNOTATION: ",".join(entries)})
+    annotations = {ANNOTATION: ",".join(entries)} | ({CHOSEN_ANNOTATION: "true"} if is_chosen else {})
+    lease = lease_document(speaker, uid, {LABEL: LABEL_VALUE}, annotations)
     return lease | {"spec": {"holderIdentity": speaker, "renewTime": format_micro_time(now)}}

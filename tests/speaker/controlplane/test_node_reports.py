@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
 from crier.kube import resources
-from crier.kube.model.node_report import ANNOTATION, PREFIX
+from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
 from speaker.controlplane.kernel_check import connect
-from speaker.controlplane.lost_nodes import Answer
+from speaker.controlplane.lost_nodes import Answer, choose_nodes
 from speaker.ipc.messages import Members, MemberStatus
 from tests.places import free_port
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
@@ -89,6 +89,34 @@ async def test_the_speaker_reports_a_silent_node_until_it_returns() -> None:
             # A new process knows the report of the previous one, and withdraws it.
             await report_members(speaker, port, reachable=True)
             await wait_for_report(cluster)
+
+
+async def test_among_many_a_speaker_asks_and_reports_only_some_nodes() -> None:
+    port, names = free_port(), frozenset(["iris1", *(f"n{number}" for number in range(80))])
+    chosen = choose_nodes("iris1", names) or frozenset()
+    lost = min(chosen)
+
+    async def tell(reached: frozenset[str]) -> None:
+        members = (MemberStatus(name, HERE, port, "alive", name in reached) for name in sorted(names))
+        await speaker.dataplane.tell(Members(tuple(members), True))
+
+    async with open_cluster() as cluster, running(cluster, "--pod-failover") as speaker:
+        await cluster.api.create(resources.NODES, {"metadata": {"name": lost}})
+        writer = speaker.program._node_reports
+        writer._list_speakers = lambda: names
+        await until(lambda: lost in speaker.program.watches.nodes.objects)
+        await tell(names)  # the kernel refuses the connections, which is an answer
+        await until(
+            lambda: {name for name, node in writer._lost._nodes.items() if node.has_answered} == chosen
+        )
+        assert writer._lost._nodes.keys() == chosen
+        with listening(port, silent=True):
+            await tell(names - {lost})
+            await wait_for_report(cluster, lost)
+        lease = await cluster.api.get(resources.LEASES, f"{PREFIX}iris1", namespace=SPACE)
+        assert NodeReport.decode(lease).is_chosen
+        await tell(names)
+        await wait_for_report(cluster)
 
 
 async def test_a_node_without_a_speaker_is_not_reported() -> None:
