@@ -80,7 +80,9 @@ async def run(api: Api, settings: Settings) -> None:
     log.info("starting", version=__version__, namespace=settings.namespace, lb_class=settings.lb_class)
     async with trio.open_nursery() as nursery:
         stopping = await watch_stop_signals(nursery)
-        protected = partial(serve, routes, settings.health_host, settings.health_port, guard=guard(api))
+        protected = partial(
+            serve, routes, settings.health_host, settings.health_port, guard=guard(api), timeout=page.TIMEOUT
+        )
         await nursery.start(protected)
         if settings.webhook_mode != "disabled":
             nursery.start_soon(run_webhook, api, settings)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Mapping
+from typing import Final
 
 from crier.kube.client import Api
 from crier.kube.model.service import Service
 from crier.ops.http import Handler, Response
+
+TIMEOUT: Final = 30.0
+"""Seconds that the server gives a request.  The page asks each speaker, and there can be a thousand."""
 
 
 def routes(

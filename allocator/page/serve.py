@@ -29,8 +29,7 @@ MAX_AGE: Final = 2.0
 SPEAKER_TIMEOUT: Final = 3.0
 """Longest wait in seconds for a speaker's answer, so that a dead speaker does not delay the page for long."""
 API_TIMEOUT: Final = 0.9 * REQUEST_TIMEOUT
-"""Longest wait in seconds for the state of the cluster.  After `REQUEST_TIMEOUT`, the server would answer
-without a page."""
+"""Longest wait in seconds for the state of the cluster, from the request or from the last answer of a pod."""
 COUNT_INTERVAL: Final = 15.0
 """Least time in seconds between two counts of connections.  A million of them cost a speaker seconds."""
 COUNT_TIMEOUT: Final = 1.0
@@ -64,6 +63,8 @@ class StatusPage:
         self._namespace = namespace
         self._version = version
         self._pods = PodClient(api, namespace, Via.NODE, SPEAKER_TIMEOUT)
+        self._pods.on_progress = self._wait_longer
+        self._waiting: set[trio.CancelScope] = set()
         self._lock = trio.Lock()
         self._responses: dict[Callable[[Overview], Response], Response] = {}
         """The responses that were made from `_overview`, by the function that made each of them."""
@@ -95,12 +96,19 @@ class StatusPage:
     async def _answer(self, form: Callable[[Overview], Response]) -> Response | str:
         """Return the response, or why there is none."""
         problem = f"The Kubernetes API has not answered within {API_TIMEOUT:g} s."
-        with trio.move_on_after(API_TIMEOUT):
+        with trio.move_on_after(API_TIMEOUT) as scope:
+            self._waiting.add(scope)
             try:
                 return await self._read(form)
             except* ApiError as problems:
                 problem = f"The Kubernetes API does not answer: {problems.exceptions[0]}."
+            finally:
+                self._waiting.remove(scope)
         return problem
+
+    def _wait_longer(self) -> None:
+        for scope in self._waiting:
+            scope.deadline = trio.current_time() + API_TIMEOUT
 
     def _as_page(self, status: Overview) -> Response:
         return self._render(status, 200, "")

@@ -18,7 +18,7 @@ from urllib.parse import urlencode
 import msgspec
 import trio
 
-from crier.inspect.pod_client import PodClient, Unreachable
+from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
 from crier.inspect.records import Event, ProgramPod
 from crier.inspect.short_documents import MAX_LISTED, WITNESSES, Completer
 from crier.inspect.speaker_documents import (
@@ -381,9 +381,15 @@ class ClusterReader:
     async def _read_speakers(self, pods: list[ProgramPod], options: ReadOptions) -> None:
         """Ask all speakers.  If most witnesses are silent, others take their place."""
         pods = sorted(pods, key=lambda pod: (not pod.ready, pod.name))
+        waiting = enumerate(pods)
+
+        async def read_next() -> None:  # one speaker after the other, so that its requests share a connection
+            for number, pod in waiting:
+                await self._read_speaker(pod, options, "all" if number < WITNESSES else "own")
+
         async with trio.open_nursery() as nursery:
-            for number, pod in enumerate(pods):
-                nursery.start_soon(self._read_speaker, pod, options, "all" if number < WITNESSES else "own")
+            for _ in range(MAX_AT_ONCE):
+                nursery.start_soon(read_next)
         answered = [pod for pod in pods if (each := self._speakers.get(pod.name)) and each.document]
         others = [pod for pod in answered if pod not in pods[:WITNESSES]]
         async with trio.open_nursery() as nursery:

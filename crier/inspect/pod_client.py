@@ -13,6 +13,7 @@ from __future__ import annotations
 import math
 import re
 import ssl
+from collections.abc import Callable
 from enum import Enum
 from typing import Final, TypeVar
 
@@ -74,6 +75,8 @@ class PodClient:
         self._namespace = namespace
         self._via = via
         self.patience = patience
+        self.on_progress: Callable[[], None] = lambda: None
+        """Called at the end of each request."""
         self._token = ""
         self._token_error = ""
         self._token_until = -math.inf
@@ -82,7 +85,7 @@ class PodClient:
         self._limiter = trio.CapacityLimiter(MAX_AT_ONCE)
         self._awaited: dict[object, tuple[str, float]] = {}
         self._pool = urllib3.PoolManager(
-            cert_reqs="CERT_NONE", assert_hostname=False, ssl_context=_unverified()
+            4 * MAX_AT_ONCE, cert_reqs="CERT_NONE", assert_hostname=False, ssl_context=_unverified()
         )
 
     def close(self) -> None:
@@ -126,6 +129,7 @@ class PodClient:
             raise Unreachable(str(problem)) from None
         finally:
             del self._awaited[question]
+            self.on_progress()
 
     async def _through_proxy(
         self, pod: ProgramPod, port: int, path: str, headers: dict[str, str], patience: float

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import replace
 from html.parser import HTMLParser
+from typing import Any
 
 import pytest
 import trio
@@ -306,6 +307,24 @@ async def test_an_api_server_that_hangs_delays_the_page_only_for_some_seconds(
     assert trio.current_time() - began < REQUEST_TIMEOUT
     assert (answer.status, answer.content_type) == (503, "text/html; charset=utf-8")
     assert "has not answered within" in answer.body.decode()
+
+
+async def test_the_page_waits_as_long_as_speakers_answer(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
+) -> None:
+    async def read_many() -> reader.ClusterState:
+        for _ in range(20):
+            await trio.sleep(1.0)
+            page._pods.on_progress()
+        return reader.ClusterState(namespace="metallb-system", at=0.0)
+
+    async def at_once(work: Any) -> Any:
+        return work()
+
+    page = StatusPage(Api.__new__(Api), "metallb-system", "1")
+    monkeypatch.setattr(page, "_read_cluster", read_many)
+    monkeypatch.setattr("allocator.page.serve._in_thread", at_once)
+    assert (await page.show()).status == 200
 
 
 async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
