@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import random
 import resource
 import subprocess
 import sys
@@ -78,23 +79,23 @@ def _look(nodes: int, vips: int, stage: Stage) -> list[Figure]:
 
 
 class _Speaker:
-    """A speaker with `--balance`.  Except for the witnesses, it has asked only for its neighbours' VIPs."""
+    """A speaker with `--balance` that has asked the LAN for all VIPs, each at another time."""
 
     def __init__(self, number: int, members: Members, plan: L2Plan) -> None:
         names = [member.name for member in members.members]
         self._name, self._near = names[number], [names[(number + step) % len(names)] for step in range(-3, 4)]
-        near, weights = {*self._near}, weigh(dict.fromkeys(names, 1))
+        weights, self._random = weigh(dict.fromkeys(names, 1)), random.Random(number)
         dataplane = DataPlaneState(Hello(PROTOCOL, self._name, 1, True, 1), members)
-        known = (vip for vip in plan.grouped.vips if number < WITNESSES or vip.placed_on in near)
-        dataplane.record(VipStatuses(1, tuple(self._report(vip.address, vip.placed_on) for vip in known)))
+        statuses = (self._report(vip.address, vip.placed_on) for vip in plan.grouped.vips)
+        dataplane.record(VipStatuses(1, tuple(statuses)))
         snapshot, head = Snapshot(dataplane, plan, lambda _: weights), SpeakerDocument(self._name, "1")
         views = ("own", "all") if number < WITNESSES else ("own",)
         self._documents = {view: b"".join(snapshot.status(head, view)) for view in views}
 
     def _report(self, address: str, owner: str) -> VipStatus:
-        is_own = owner == self._name
+        is_own, asked_at = owner == self._name, time.time() - 60 * self._random.random()
         return VipStatus(
-            address, owner, is_own, ("eth0",) * is_own, False, 0, 0, 0, "", (owner,), answered_at=time.time()
+            address, owner, is_own, ("eth0",) * is_own, False, 0, 0, 0, "", (owner,), answered_at=asked_at
         )
 
     async def answer(self, request: Request) -> Response:

@@ -400,7 +400,7 @@ class ClusterReader:
                 document = speaker.document
                 self._speakers[name] = replace(
                     speaker,
-                    document=self._completer.complete(document) if _is_own(document) else document,
+                    document=self._completer.complete(document) if document.view == "own" else document,
                     why=speaker.why and self._completer.complete_why(speaker.why),
                 )
 
@@ -409,7 +409,7 @@ class ClusterReader:
         try:
             path = "/status?lan=now" if options.ask_lan and view == "all" else "/status"
             document = await self._pods.ask(pod, f"{path}#view={view}", SpeakerDocument)
-            if not _is_own(document):
+            if document.view != "own":
                 document = self._completer.complete(document)
             is_small = len(document.vips) * len(document.members) <= MAX_LISTED
             if options.why and (options.why_only or (view == "all" and is_small)):
@@ -463,11 +463,6 @@ class ClusterReader:
             self._controllers.append(Controller(pod, error=str(problem)))
         else:
             self._controllers.append(Controller(pod, document))
-
-
-def _is_own(document: SpeakerDocument) -> bool:
-    """Return whether only the witnesses can say which nodes are candidates for the VIPs in the document."""
-    return any(not vip.candidates and vip.rule is None for vip in document.vips[:1])
 
 
 def _summarize(data: bytes) -> Service:

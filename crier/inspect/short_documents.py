@@ -6,7 +6,8 @@ members.  The others report their own part.  Lists of nodes are sent once, and a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from typing import Final, TypeVar
 
@@ -28,7 +29,8 @@ class Completer:
 
     def __init__(self) -> None:
         self._shared: dict[object, object] = {}
-        self._known: dict[tuple[str, tuple[str, ...]], SpeakerVip] = {}
+        self._known: dict[str, SpeakerVip] = {}
+        self._ages: dict[str, float] = {}
         self._shares: dict[tuple[Tiers, tuple[str, ...]], dict[str, float]] = {}
         self._orders: dict[int, tuple[str, ...]] = {}
 
@@ -36,8 +38,8 @@ class Completer:
         """Return the document with the candidates and shares of each of its VIPs."""
         groups = [self._share(group) for group in document.groups]
         vips = []
-        for vip in document.vips:
-            key, rule = (vip.address, vip.services), vip.rule
+        for vip in (*document.vips, *self._expand(document)):
+            key, rule = vip.address, vip.rule
             if rule is not None and 0 <= rule.group < len(groups):
                 group = groups[rule.group]
                 found = Candidates(group.tiers, rule.hashed, rule.placed_on, rule.only_on, rule.not_on)
@@ -51,7 +53,19 @@ class Completer:
             if vip.shares_without is not None:
                 done = replace(done, shares=self._divide(done.candidates, vip.shares_without))
             vips.append(done)
-        return replace(document, vips=tuple(vips), groups=tuple(groups))
+        return replace(document, vips=tuple(vips), groups=tuple(groups), answers=())
+
+    def _expand(self, document: SpeakerDocument) -> Iterator[SpeakerVip]:
+        """Yield a report for each answer, unless another speaker has had a newer one."""
+        reported = {vip.address for vip in document.vips}
+        for each in document.answers:
+            known, age = self._known.get(each.address), document.time - each.answered_at
+            if known and each.address not in reported and age < self._ages.get(each.address, math.inf):
+                self._ages[each.address] = age
+                hosts, at = (each.answered_by,), each.answered_at
+                yield SpeakerVip(
+                    known.address, known.services, owner=each.owner, answered_by=hosts, answered_at=at
+                )
 
     def complete_why(self, document: WhyDocument) -> WhyDocument:
         """Return the document with the candidates of each Service, if a witness has the same ones."""

@@ -203,6 +203,15 @@ class HinderedServices(msgspec.Struct, frozen=True):
     """The name of a `crier.diagnosis.obstacles.Fix`, if the command depends on the Service."""
 
 
+class LanAnswer(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The only answer to a speaker's last query for a VIP; see `SpeakerVip`."""
+
+    address: str
+    owner: str | None
+    answered_by: str
+    answered_at: float
+
+
 class DesiredStateStatus(msgspec.Struct, frozen=True):
     generation: int = 0
 
@@ -230,6 +239,9 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     has only those with the policy Local whose pods are here."""
     keeping: KeepingStatus = KeepingStatus()
     desired_state: DesiredStateStatus = DesiredStateStatus()
+    view: str = ""
+    answers: tuple[LanAnswer, ...] = ()
+    """In the view `own`: the newest answers for the VIPs of other nodes."""
     groups: tuple[CandidateGroup, ...] = ()
     """Only in the view `all`."""
     reaches_others: bool = False

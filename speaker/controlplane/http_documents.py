@@ -6,11 +6,13 @@ The whole `/status` and `/why` list the nodes for each VIP, which can be 100 MB.
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from functools import cache, cached_property
-from itertools import chain
+from functools import cached_property
+from heapq import nlargest
+from itertools import chain, islice
+from math import ceil
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -26,6 +28,7 @@ from crier.inspect.speaker_documents import (
     CandidateRule,
     DataPlaneStatus,
     HinderedServices,
+    LanAnswer,
     RoutesDocument,
     ServicePlacement,
     SpeakerDocument,
@@ -46,8 +49,9 @@ from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, Node
 MAX_UNUSUAL: Final = 32
 """Limit for the members that a speaker does not reach, and for other nodes' VIPs with a fault, in the view
 `own`."""
-REPORTERS: Final = 2
-"""Number of candidates that report the LAN's answer for each VIP in the view `own`."""
+ANSWERS: Final = 16
+"""Number of the LAN's answers for each VIP in the views `own` of all speakers, on average.  Each speaker asks
+for random VIPs, so one VIP in nine million gets none."""
 
 _GAP: Final = msgspec.Raw(b"\0")
 """Marks a place in a document.  JSON never contains this byte."""
@@ -79,7 +83,6 @@ class Snapshot:
         """`find_weights` returns the nodes that serve a Service with `--balance`."""
         self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
         self._node = dataplane.hello.node
-        self._list_working = cache(self._sort_working)
         self._shareless: dict[tuple[Tiers, bytes], tuple[str, ...] | None] = {}
 
     @cached_property
@@ -104,11 +107,12 @@ class Snapshot:
             routes: the plan for BGP.
         """
         decisions = routes.decisions if routes else {}
-        head = replace(head, joined=self._dataplane.joined, time=unix_time())
+        head = replace(head, joined=self._dataplane.joined, time=unix_time(), view=view)
         vips: Iterable[GroupedVip] = self._plan.grouped.vips
         if view == "own":
             head = self._add_unusual_members(head, speakers)
-            vips = yield from self._choose_own()
+            count = max(1, len(speakers), len(self._dataplane.member_statuses))
+            head, vips = replace(head, answers=self._list_answers(count)), self._choose_own()
             unrouted = [each for each in decisions.values() if each.is_local]
         else:
             unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
@@ -132,35 +136,22 @@ class Snapshot:
         lacks = len(unusual) > MAX_UNUSUAL
         return replace(head, members=members, reaches_others=not lacks, lacks_members=lacks)
 
-    def _choose_own(self) -> Generator[bytes, None, list[GroupedVip]]:
-        """Return the VIPs of this node, some with a fault, and its part of those for which it has asked.
+    def _choose_own(self) -> list[GroupedVip]:
+        """Return the VIPs of this node, and some of the others that have a fault."""
+        states = self._dataplane.vip_statuses
+        faulty = (each for each in states if each.anomaly or each.claimed_by or len(each.answered_by) > 1)
+        chosen = {each.address for each in states if each.answering or each.owner == self._node}
+        chosen.update(each.address for each in islice(faulty, MAX_UNUSUAL))
+        return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
 
-        Its part are the VIPs whose owner comes just before it by name, and as many others as give four
-        reports for each VIP in the cluster.
-        """
-        chosen, faulty, asked = [], [], []
-        budget = 4 * len(self._plan.grouped.vips)
-        for vip in self._plan.grouped.vips:
-            yield b""
-            if (state := self._states.get(vip.address)) is None:
-                continue
-            if state.answering or state.owner == self._node:
-                chosen.append(vip)
-            elif state.anomaly or state.claimed_by:
-                faulty.append(vip)
-            elif state.owner and state.answered_at:
-                nodes = self._list_working(self._plan.find_candidates(vip).tiers)
-                after = bisect_right(nodes, state.owner)
-                if any(
-                    nodes[(after + step) % len(nodes)] == self._node for step in range(REPORTERS) if nodes
-                ):
-                    chosen.append(vip)
-                elif (budget := budget - len(nodes)) >= 0:
-                    asked.append(vip)
-        return [*chosen, *faulty[:MAX_UNUSUAL], *asked]
-
-    def _sort_working(self, tiers: Tiers) -> list[str]:
-        return sorted(filter(self._dataplane.availability.is_reachable, chain(*tiers)))
+    def _list_answers(self, speakers: int) -> tuple[LanAnswer, ...]:
+        """Return the newest answers that this node has got for the VIPs of others."""
+        states = self._dataplane.vip_statuses
+        good = (each for each in states if each.owner != self._node and len(each.answered_by) == 1)
+        newest = nlargest(ceil(ANSWERS * len(states) / speakers), good, key=attrgetter("answered_at"))
+        return tuple(
+            LanAnswer(each.address, each.owner, each.answered_by[0], each.answered_at) for each in newest
+        )
 
     def _find_emptied(self) -> set[str]:
         """Return the nodes that own no VIP, although some are placed there."""

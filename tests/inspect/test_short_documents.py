@@ -49,6 +49,7 @@ class Speakers:
         self.paths: list[str] = []
         self.size = 0
         self.are_old = False
+        self.age: Callable[[str, str], float] = lambda *_: 1.0
 
     def _look(self, me: str) -> Snapshot:
         dataplane = DataPlaneState(Hello(PROTOCOL, me, 1, True, 1))
@@ -59,7 +60,7 @@ class Speakers:
             VipStatus(
                 vip.address, vip.placed_on, vip.placed_on == me, (), False, 0, 0, 0,
                 answered_by=(vip.placed_on,),
-                answered_at=unix_time() * (me in self.plan.find_candidates(vip)),
+                answered_at=unix_time() - self.age(me, vip.address),
             )
             for vip in self.plan.grouped.vips
         )  # fmt: skip
@@ -118,6 +119,13 @@ async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any
     speakers.are_old = True
     assert summarize(short) == summarize(await speakers.read())
     assert overview(short).vips[0].health == "ok"
+
+
+async def test_the_fresh_answer_of_any_one_speaker_shows_that_a_vip_works() -> None:
+    """In a large cluster, each speaker asks the LAN for few VIPs."""
+    speakers = Speakers(40)
+    speakers.age = lambda me, vip: 1.0 if speakers.names[(7 - int(vip.split(".")[3])) % 40] == me else 1000.0
+    assert {vip.health for vip in overview(await speakers.read()).vips} == {"ok"}
 
 
 async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
