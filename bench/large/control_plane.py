@@ -6,12 +6,13 @@ and the nodes that answer its tests of paths.
 
 from __future__ import annotations
 
+import http.client
 import os
 import socket
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from bench.large import objects
 from bench.large.figure import Figure
 from bench.large.objects import MEMORY_LIMIT, SUBNET, SYSTEM, Stage, address_node, name_node
+from lab.errors import LabError
 from speaker.connections.table import Table
 from speaker.controlplane import main as control_plane
 from speaker.controlplane.connections.paths import Probe
@@ -133,6 +135,7 @@ def _run(nodes: int, balance: bool, stage: Stage) -> list[Figure]:
         events: dict[str, Callable[[], None]] = {
             "a speaker is updated": partial(_update_speaker, stage, dataplane),
             "a node dies": partial(_kill_node, stage, dataplane),
+            "users look": _read_documents,
         }
         for event, happen in events.items():
             start, used = blocks.stat().st_size, objects.read_cpu(pid)
@@ -169,6 +172,15 @@ def _kill_node(stage: Stage, dataplane: _DataPlane) -> None:
     time.sleep(CONNECTION_WAIT + 1.0)
     status = {"conditions": [{"type": "Ready", "status": "Unknown"}]}
     stage.api.merge(f"/api/v1/nodes/{name_node(DEAD)}/status", {"status": status})
+
+
+def _read_documents() -> None:
+    """Read the short documents, and the first megabytes of the whole ones."""
+    for path in ("/status?view=all", "/status?view=own", "/why?only=s1", "/status", "/why"):
+        with closing(http.client.HTTPConnection("127.0.0.1", 17472)) as connection:
+            connection.request("GET", path)
+            if not connection.getresponse().read(4 << 20).startswith(b'{"node"'):
+                raise LabError(f"the control plane does not serve {path}")
 
 
 class _Blocks(trio.abc.Instrument):

@@ -16,6 +16,8 @@ from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.l2_plan import L2Plan
 from speaker.ipc.messages import VipStatus
 
+_NOT_OWNER = "notOwner", "another node owns its addresses"
+
 
 @dataclass(frozen=True, slots=True)
 class Announced:
@@ -154,12 +156,18 @@ class AnnouncedServices:
     def _find_withdrawn(self, plan: L2Plan, announced: Mapping[str, Announced]) -> Iterable[Withdrawn]:
         for key, before in sorted(self.services.items()):
             now = announced.get(key)
-            if now is None:
+            if now is None and self._is_candidate(plan, key):  # a decision would hash all nodes
+                yield Withdrawn(key, before.addresses, *_NOT_OWNER, False)
+            elif now is None:
                 decision = plan.decisions.get(key)
                 is_last = decision is not None and decision.objection is not None
                 yield Withdrawn(key, before.addresses, *self._explain(decision), is_last)
             elif now.addresses != before.addresses:
                 yield Withdrawn(key, before.addresses, "loadBalancerIPChanged", "its addresses changed")
+
+    def _is_candidate(self, plan: L2Plan, key: str) -> bool:
+        planned = plan.services.get(key)
+        return planned is not None and any(self._node in plan.find_candidates(vip) for vip in planned.vips)
 
     def _explain(self, decision: ServiceDecision | None) -> tuple[str, str]:
         """Return why this node no longer announces a Service: MetalLB's name for the reason, and a text."""
@@ -167,7 +175,7 @@ class AnnouncedServices:
             return "serviceDeleted", "it was deleted, or its loadBalancerClass changed"
         objection = decision.why_not(self._node)
         if objection is None:
-            return "notOwner", "another node owns its addresses"
+            return _NOT_OWNER
         return objection.reason, objection.text
 
     def _find_assigned(self, announced: Mapping[str, Announced]) -> Iterable[Assigned]:
