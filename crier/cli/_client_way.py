@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, TypeAlias
 
 from crier.diagnosis.finding import Finding, Symptom, named, step
@@ -56,9 +57,10 @@ def _judge_nodes(
         if (node, port) not in good:
             text = f"{node} {_describe(results.values())} that come over the LAN from {some(sorted(results))}"
             evidence = "a firewall or NetworkPolicy that admits clients, but no nodes, has this effect, too"
-            if any(each.accepted for each in results.values()):
-                evidence = ""
-            yield _fault(service, vip.address, port, [node], results.values(), text, evidence)
+            fault = _fault(service, vip.address, port, [node], results.values(), text, evidence)
+            if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
+                fault = replace(fault, evidence="", suspects=named("Node", *results))
+            yield fault
     if untested := sorted(find_serving(vip) - {node for node, _ in tried}):
         why = "no other speaker on its LAN has tried" if not tried else "only some nodes are tried"
         if not any(port.protocol == "TCP" for port in service.ports):

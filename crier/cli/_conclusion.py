@@ -8,7 +8,7 @@ from typing import Final
 from crier.cli._client_way import CHECK
 from crier.cli._way import Way
 from crier.diagnosis.checks.links import loss
-from crier.diagnosis.finding import Finding, Symptom
+from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.health import DOCTOR
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
@@ -62,7 +62,7 @@ def _blame(verdict: str, way: Way, steps: Sequence[Finding]) -> tuple[str, Remed
 
 
 def _explains(fault: Finding, step: Finding) -> bool:
-    nodes = fault.names("Node")
-    if step.check == CHECK and nodes and set(nodes).isdisjoint(step.names("Node")):
+    nodes = set(named("Node", *fault.names("Node")))
+    if step.check == CHECK and nodes and nodes.isdisjoint((*step.subjects, *step.suspects)):
         return False
     return bool(fault.explains & step.symptom) or (fault.check == loss.name and step.severity == "warning")

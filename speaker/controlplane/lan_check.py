@@ -13,9 +13,15 @@ from typing import Final
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from crier.election.reasons import Obstacle
 from crier.inspect.lan_document import MAX_TARGETS, SYNS, LanConnection, LanDocument
+from crier.kube.client import Api
+from crier.kube.errors import ApiError
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.service import Service
+from crier.kube.resources import SERVICES
 from crier.ops.http import Queried, Response
 from speaker.connections.ruleset import Signal
 from speaker.controlplane.dataplane_state import DataPlaneState
@@ -32,9 +38,9 @@ class LanCheck:
     """Answers `/why?service=NAMESPACE/NAME&to=NODE,NODE`, and passes other requests on to `why`."""
 
     def __init__(
-        self, why: Queried, dataplane: DataPlaneState, plan: Callable[[], L2Plan], *, balance: bool
+        self, why: Queried, api: Api, dataplane: DataPlaneState, plan: Callable[[], L2Plan], *, balance: bool
     ) -> None:
-        self._why, self._dataplane, self._plan, self._balance = why, dataplane, plan, balance
+        self._why, self._api, self._dataplane, self._plan, self._balance = why, api, dataplane, plan, balance
         self._one_at_a_time = trio.Lock()
         self.handler = Queried(why.page, self._answer)
 
@@ -43,10 +49,13 @@ class LanCheck:
             return await self._why.answer(query)
         found: list[LanConnection] = []
         if planned := self._plan().services.get(query.get("service", "")):
-            async with self._one_at_a_time:
-                found = await check_nodes(
-                    self._dataplane, planned, query["to"].split(","), balance=self._balance
+            with suppress(ApiError, DecodeError):  # the speaker's own copy may lack the ports
+                data = await self._api.get(
+                    SERVICES, planned.service.name, namespace=planned.service.namespace
                 )
+                planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
+                async with self._one_at_a_time:
+                    found = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
         return Response.json(msgspec.to_builtins(LanDocument(self._dataplane.hello.node, tuple(found))))
 
 
@@ -97,7 +106,7 @@ async def connect(
         replies = await sender.send(places, hardware_address(interface), SYN_TIMEOUT, ttl)
         outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
         return [
-            msgspec.structs.replace(
+            replace(
                 target,
                 sent=sent.count(target),
                 accepted=outcomes.count((target, True)),

@@ -235,7 +235,8 @@ class ControlPlane:
             documents = {path: handlers[path] for path in PUBLIC_PATHS}
             # only here, where requests are authenticated, can one make this speaker send SYNs to other nodes
             why, balance = cast("Queried", handlers["/why"]), self._settings.balance
-            documents["/why"] = LanCheck(why, self.dataplane, lambda: self.plan, balance=balance).handler
+            check = LanCheck(why, self._api, self.dataplane, lambda: self.plan, balance=balance)
+            documents["/why"] = check.handler
             name = self._settings.node_name
             nursery.start_soon(metrics_server.serve_metrics, documents, self._settings, name, self._api)
 

@@ -62,6 +62,10 @@ def test_a_known_cause_is_named() -> None:
     assert found.command == "sysctl net.ipv4.ip_forward=1"
     assert why(2, 1).conclusion.startswith(f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6")
     assert why(2, 1, state=losing(STATE, "iris1")).conclusion.startswith("It works only in part: 20% of")
+    (vip,) = vip_lines(STATE)
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 2)]}
+    (partly,) = judge_tests(STATE.services["default/web"], [vip], tests)
+    assert [each.name for each in partly.suspects] == ["iris2"], "the sender may have the fault"
 
 
 def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:

@@ -103,6 +103,10 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     assert json.loads(answered.stdout)["conclusion"] == "It works from this machine."
     assert why["conclusion"].startswith("It works from other nodes")
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
+    fetch = "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())"
+    address = f"{PAGE}why?service=default/web&to=node-2"  # the speaker's health port has the same number
+    unsigned = await run(*lab.cluster.lan.enter("node-1").split(), sys.executable, "-c", fetch, address)
+    assert {"services", "over_lan"} & json.loads(unsigned.stdout).keys() == {"services"}, "SYNs need a token"
     checks = (await crier(lab, "doctor", status=None))["checks"]
     assert [check for check in checks if check["state"] == "fail"] == []
     assert {"gossip-udp", "routes", "clock"} <= {check["name"] for check in checks if check["state"] == "ok"}
