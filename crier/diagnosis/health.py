@@ -236,7 +236,7 @@ def other_host(mac: str, routers: Mapping[str, str]) -> Finding:
         about, text = f"router {router} ({mac})", "it answers for addresses of Services"
         words = (
             "turn off proxy ARP on its interface to the nodes "
-            "(Linux: sysctl net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
+            "(Linux: net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
         )
     return Finding("error", text, Remedy(words), about=about, check=DUPLICATES)
 

@@ -7,7 +7,7 @@ from typing import Final
 from crier.diagnosis.sentences import first_sentence
 from crier.election.own_addresses import find_own_addresses
 from crier.inspect.cluster import ClusterState
-from crier.kube.model.pool import PoolIndex
+from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.timestamps import format_time
 
 REASONS: Final = ("StatusOverwritten", "StatusShared")
@@ -21,6 +21,8 @@ FIGHT: Final = 15.0
 def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
     """Return these Services, by `namespace/name`, with what the controller says about it."""
     since, just = (format_time(cluster.at - seconds) for seconds in (RECENT, FIGHT))
+    if read_pools(cluster.pools.values())[1]:  # the programs use an earlier version, with unknown addresses
+        since = just
     found: dict[str, str] = {}
     for event in cluster.events:
         service = cluster.services.get(event.about)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Iterable
@@ -73,7 +74,8 @@ async def start_with_other_clock(stage: Stage) -> None:
     directory = stage.cluster.run.directory / "clock"
     directory.mkdir(exist_ok=True)
     (directory / "sitecustomize.py").write_text(CLOCK, encoding="ascii")
-    await stage.replace_speaker("node-2", environment={"PYTHONPATH": str(directory)})
+    path = os.pathsep.join(filter(None, (str(directory), os.environ.get("PYTHONPATH"))))
+    await stage.replace_speaker("node-2", environment={"PYTHONPATH": path})
 
 
 def crash_speaker(stage: Stage) -> None:

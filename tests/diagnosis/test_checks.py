@@ -570,6 +570,12 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
             assert "loadBalancerClass" in check.advice
 
 
+def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:
+    state = cluster(pools={"default": pool_object("default", "10.20.30.9-10.20.30.1")})
+    old = event("default/web", "StatusOverwritten", "kube-vip undid 3 writes", format_time(state.at - 60))
+    assert "other-load-balancer" not in states(examine(replace(state, events=(old,))))
+
+
 def test_a_vip_that_namespaces_share() -> None:
     state = cluster({"a": (WEB,), "b": (WEB,)})
     sharing = {"metallb.io/allow-shared-ip": "key"}

@@ -44,7 +44,8 @@ EFFECT: Final = 20.0
 END: Final = 60.0
 """Longest time in seconds until a fault has ended after the remedy."""
 SERVICES: Final = ("web", "voice", "web6")
-LAN_FAULTS: Final = (*network.FAULTS, *nodes.FAULTS, *configuration.FAULTS)
+LAN_FAULTS: Final = (*configuration.FAULTS, *network.FAULTS, *nodes.FAULTS)
+"""Those of the configuration are first: for minutes, no Service gets an address that a node has had."""
 ROUTED_FAULTS: Final = routes.FAULTS
 CHECK_PAUSE: Final = 10.0
 """Seconds between two checks of a healthy cluster."""
