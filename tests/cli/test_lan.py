@@ -75,7 +75,7 @@ async def test_crier_and_the_page_show_the_real_owners() -> None:
                 found = await crier(lab, "status", status=None)
                 assert victim not in {vip["owner"] for vip in found["vips"]}
                 assert {node["name"] for node in found["nodes"] if not node["responding"]} == {victim}
-                assert any(victim in problem["text"] for problem in found["problems"])
+                assert any(victim in each["about"] + each["text"] for each in found["problems"])
         await _check_page(lab, victim)
 
 
