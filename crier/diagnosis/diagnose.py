@@ -49,7 +49,7 @@ def _link(findings: Sequence[Finding]) -> list[Finding]:
         causes = {
             subject: cause
             for subject in (*effect.suspects, *effect.subjects)
-            for cause in explaining.get(subject, ())
+            for cause in reversed(explaining.get(subject, ()))  # so the first one stays
             if findings[cause].explains & effect.symptom and not findings[cause].symptom & effect.explains
         }
         # the cause for one of its addresses must not hide the others

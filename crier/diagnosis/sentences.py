@@ -19,6 +19,7 @@ _PREFIX: Final = "configuration error: "
 _POOL_FIELD: Final = re.compile(r"spec\.(addresses|autoAssign|avoidBuggyIPs|serviceAllocation)")
 _PEER: Final = re.compile(r'for peer config "[^"]*"/"([^"]*)"')
 """Finds the BGPPeer in MetalLB's message about its Secret."""
+UNKNOWN: Final = "the cause is unknown: read the router's log, and compare its settings with the BGPPeer"
 OWN: Final = "\0"
 
 
@@ -39,7 +40,7 @@ def read_session_error(error: str, namespace: str, peer: str) -> tuple[str, Reme
     If the BGPPeer `peer` can be wrong, the remedy has the command that opens it.
     """
     text, _, words = error.partition(". Remedy: ")
-    words = words or "the cause is unknown: read the router's log, and compare its settings with the BGPPeer"
+    words = words or UNKNOWN
     is_ours = re.search(r"\b(here|address|BGPPeer)\b", words)
     return text, Remedy(words, edit("bgppeers", namespace, peer) if is_ours else "")
 

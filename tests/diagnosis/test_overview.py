@@ -272,6 +272,13 @@ def test_the_session_with_the_services_own_peer_is_blamed() -> None:
     assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
 
 
+def test_a_session_whose_cause_is_known_comes_first() -> None:
+    known = msgspec.structs.replace(FULL, last_error="it has no neighbor. Remedy: configure one")
+    for sessions in ((known, FULL, FULL), (FULL, FULL, known)):
+        first, _ = overview(with_sessions(cluster(), **dict(zip(NODES, sessions, strict=True)))).problems
+        assert (first.remedy, first.addresses) == ("configure one", (VIP,))
+
+
 def test_bfd_that_does_not_come_up_is_a_problem() -> None:
     summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=UP, iris3=UP))
     (problem,) = summary.problems

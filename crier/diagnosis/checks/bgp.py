@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
 from crier.diagnosis.finding import Finding, Severity, Symptom, named
-from crier.diagnosis.sentences import OWN, hide_address, read_session_error
+from crier.diagnosis.sentences import OWN, UNKNOWN, hide_address, read_session_error
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy
@@ -18,7 +18,7 @@ from crier.ops.text import some
 def sessions(survey: Survey) -> Iterator[Finding]:
     found = [session for document in survey.documents.values() for session in document.bgp]
     working = {session.peer for session in found if not session_problem(session)}
-    for finding in _by_error(survey, session_problem):
+    for finding in sorted(_by_error(survey, session_problem), key=lambda each: each.remedy.words == UNKNOWN):
         severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, explains=Symptom.NO_ROUTE)
     for finding in _by_error(survey, _held):
