@@ -7,11 +7,11 @@ announcement.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from speaker.dataplane.effects import Announce, Effect, ReportEvent
-from speaker.dataplane.timers import TimerQueue
-from speaker.dataplane.vip import Sender, VipState
+from speaker.dataplane.sender import Sender
 from speaker.settings import ConflictPolicy
 
 DEFEND_DELAY: Final = 0.2
@@ -21,36 +21,13 @@ DEFEND_INTERVAL: Final = 10.0
 """Shortest time in seconds between two defences of a VIP (RFC 5227 section 1.1)."""
 
 
-class ConflictDefence:
-    """Decides when and how the owner of a VIP reacts to conflicting announcements."""
-
-    def __init__(self, policy: ConflictPolicy) -> None:
-        self._policy = policy
-        self.due = TimerQueue()
-        """For each VIP with a conflict, the time at which to react."""
-
-    def record(self, vip: VipState, sender: Sender, now: float) -> None:
-        """Schedule a reaction to a conflicting announcement of a VIP that this node owns."""
-        if vip.address not in self.due:
-            vip.conflicting_sender = sender
-            self.due.set(vip.address, max(now + DEFEND_DELAY, vip.defended_at + DEFEND_INTERVAL))
-        elif sender.is_other_host:
-            vip.conflicting_sender = sender
-
-    def stop(self, vip: VipState) -> None:
-        """Do not react any more, because this node no longer owns the VIP."""
-        self.due.drop(vip.address)
-
-    def react(self, vip: VipState, now: float, effects: list[Effect]) -> None:
-        """Report the conflict, and announce the VIP again unless the policy is `REPORT`."""
-        vip.defended_at = now
-        sender = vip.conflicting_sender
-        if sender.speaker:
-            why = f"speaker {sender.speaker} also announced it"
-            effects.append(ReportEvent("contradicted", vip.address, why, sender.mac))
-        else:
-            host = "a host that is not a speaker" if sender.is_other_host else "another host"
-            mac = f", hardware address {sender.mac}," if sender.mac else ""
-            effects.append(ReportEvent("conflict", vip.address, f"{host}{mac} also announced it", sender.mac))
-        if not sender.is_other_host or self._policy is not ConflictPolicy.REPORT:
-            effects.append(Announce(vip.address, 1))
+def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Effect]:
+    """Report a conflict, and announce the VIP again unless the policy is `REPORT`."""
+    if sender.speaker:
+        yield ReportEvent("contradicted", address, f"speaker {sender.speaker} also announced it", sender.mac)
+    else:
+        host = "a host that is not a speaker" if sender.is_other_host else "another host"
+        mac = f", hardware address {sender.mac}," if sender.mac else ""
+        yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
+    if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
+        yield Announce(address, 1)

@@ -14,18 +14,22 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Final
 
+from speaker.dataplane.duplicate_address_detection import NewAddresses
 from speaker.dataplane.effects import Announce, Effect, TellRecord
 from speaker.dataplane.handover import JOIN_TIMEOUT
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.member_metadata import Ability
+from speaker.dataplane.owner_election import OwnerElection
 from speaker.dataplane.peers import PeerView
+from speaker.dataplane.sender import Sender
 from speaker.dataplane.spare_records import SpareRecords
-from speaker.dataplane.timers import TimerQueue, WorkQueue
-from speaker.dataplane.vip import NEVER, Sender, VipState
+from speaker.dataplane.timers import NEVER, TimerQueue, WorkQueue
+from speaker.dataplane.vip import VipState
+from speaker.dataplane.vip_actions import Actions
 from speaker.dataplane.vip_decisions import VipDecisions
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_phases import IDLE, Asked, Decide, Heard, Input, Owned, Replied
 from speaker.dataplane.vip_record import NOBODY, Record
+from speaker.dataplane.without_records import is_older
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
@@ -47,7 +51,7 @@ RETURN_DELAY: Final = 0.2
 class Cause:
     """The reason to decide about a VIP again."""
 
-    why: str
+    decide: Decide
     returned: frozenset[str] = frozenset()
     """Names of the members that have become reachable."""
 
@@ -56,7 +60,7 @@ class Announcer:
     """Decides for each VIP whether this node answers for it.
 
     `membership`: False if gossip is disabled.  Then every candidate counts as reachable.
-    `probe_time`: see `DuplicateAddressDetection`.
+    `probe_time`: see `NewAddresses`.
     """
 
     def __init__(
@@ -69,7 +73,9 @@ class Announcer:
     ) -> None:
         self.me = me
         self._vips: dict[str, VipState] = {}
-        self._decisions = VipDecisions(me, membership=membership, policy=policy, probe_time=probe_time)
+        self._election, self._new = OwnerElection(me, membership=membership), NewAddresses(probe_time)
+        self._actions = Actions(self._election, self._new.interval)
+        self._decisions = VipDecisions(self._actions, policy)
         self._announce_again = TimerQueue()
         """For each VIP that had a second owner, the time of the next announcement."""
         self._may_answer_at = float("inf") if membership else NEVER
@@ -113,31 +119,34 @@ class Announcer:
             if self.entries(address) != entries:
                 self._changes.put(address, entries)
             if not self._complete:
-                self._decisions.detection.remember(address)
+                self._new.remember(address)
         self._complete = self._complete or not more
         return self._work(now)
 
     def update_members(self, peers: PeerView, now: float) -> list[Effect]:
         """Apply the newest state of the other speakers and their nodes."""
-        change = self._decisions.election.update(peers, now)
+        change = self._election.update(peers, now)
         if not change:
             return []
         if self._waits and change.lost:
             self._may_answer_at = now
         worse = change.worse
         concerned = [vip for vip in self._vips.values() if _is_concerned(vip, worse)]
-        concerned.sort(key=lambda vip: vip.phase is Phase.OWNED)  # the others may have no node that answers
-        self._decide_later([vip.address for vip in concerned], Cause(change.why, frozenset(change.returned)))
+        concerned.sort(
+            key=lambda vip: isinstance(vip.phase, Owned)
+        )  # the others may have no node that answers
+        self._decide_later(
+            [vip.address for vip in concerned], Cause(Decide(change.why), frozenset(change.returned))
+        )
         return self._work(now)
 
     def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:
         """Handle records of other speakers.  `speaker`: the one that has sent them, if it needs a reply."""
-        election = self._decisions.election
         changed: list[str] = []
         effects: list[Effect] = []
         for address, record in records:
             vip = self._vips.get(address)
-            is_late = speaker == record.speaker != "" and not election.peers.is_reachable(speaker)
+            is_late = speaker == record.speaker != "" and not self._election.peers.is_reachable(speaker)
             if vip is None and record.speaker == self.me and speaker:
                 self._spare.put(address, record.release(), now)  # the sender waits for this speaker
                 effects.append(TellRecord(address, speaker))
@@ -151,9 +160,9 @@ class Announcer:
                 if record < (vip.record or NOBODY):
                     effects.append(TellRecord(address, speaker))
                 # A second owner sends its own record when it returns, and that of the first when it stops.
-                if record.speaker in (speaker, self.me) and election.has_returned(speaker, now):
+                if record.speaker in (speaker, self.me) and self._election.has_returned(speaker, now):
                     self._announce_later(vip, now)
-        self._decide_later(changed, Cause("there is a new record"))
+        self._decide_later(changed, Cause(Decide("there is a new record")))
         return effects + self._work(now)
 
     def node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
@@ -161,12 +170,12 @@ class Announcer:
 
         The kernel answers for these addresses, so the announcer does not.
         """
-        before, self._decisions.node_addresses = self._decisions.node_addresses, addresses
+        before, self._actions.node_addresses = self._actions.node_addresses, addresses
         for address in before.keys() ^ addresses.keys():
             if address in self._vips:
                 interface = addresses.get(address)
                 why = f"{interface} has the address" if interface else f"{before[address]} lost the address"
-                self._decide_later([address], Cause(f"interface {why}"))
+                self._decide_later([address], Cause(Decide(f"interface {why}")))
         return self._work(now)
 
     def update_subnets(self, subnets: Subnets, now: float) -> list[Effect]:
@@ -174,8 +183,8 @@ class Announcer:
         if subnets == self._decisions.subnets:
             return []
         self._decisions.subnets = subnets
-        used = [vip.address for vip in self._vips.values() if vip.phase is not Phase.IDLE]
-        self._decide_later(used, Cause("subnets changed"))
+        used = [vip.address for vip in self._vips.values() if vip.phase is not IDLE]
+        self._decide_later(used, Cause(Decide("subnets changed")))
         return self._work(now)
 
     def heard(self, address: str, sender: Sender, now: float, *, probing: bool = False) -> list[Effect]:
@@ -185,7 +194,7 @@ class Announcer:
         """
         effects: list[Effect] = []
         if (vip := self._catch_up(address, now, effects)) is not None:
-            self._decisions.heard(vip, sender, now, effects, probing=probing)
+            self._handle(vip, Heard(sender, probing), now, effects)
         return effects
 
     def asked(
@@ -198,12 +207,13 @@ class Announcer:
         """
         if takes_over and now < self._decisions.listens_until:
             return None, []
+        question = Asked(speaker, takes_over)
         answered: list[str] = []
         effects: list[Effect] = []
         for address in addresses:
-            vip = self._catch_up(address, now, effects)
-            if vip is not None and self._decisions.asked(vip, speaker, now, effects, takes_over=takes_over):
-                answered.append(address)
+            if (vip := self._catch_up(address, now, effects)) is not None:
+                self._handle(vip, question, now, effects)
+                answered += [address] if self._decisions.confirms(vip, question) else []
         return answered, effects
 
     def replied(self, addresses: Iterable[str], speaker: str, now: float, *, answers: bool) -> list[Effect]:
@@ -211,20 +221,19 @@ class Announcer:
         effects: list[Effect] = []
         for address in addresses:
             if (vip := self._catch_up(address, now, effects)) is not None:
-                self._decisions.replied(vip, speaker, now, effects, answers=answers)
+                self._handle(vip, Replied(speaker, answers), now, effects)
         return effects
 
     def count_frames(self, frames: int, now: float) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN."""
-        election = self._decisions.election
-        election.provisional.count(frames, now, has_majority=election.had_majority(now))
+        self._election.provisional.count(frames, now, has_majority=self._election.had_majority(now))
 
     def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
         """Hand all VIPs over to other nodes, and stop answering for those that no other node can take.
 
         `staying`: True if this node keeps its VIPs, and other speakers only answer for them.
         """
-        self._decisions.election.leave(staying=staying)
+        self._election.leave(staying=staying)
         return self._decide_all(now, "leaving")
 
     def tick(self, now: float) -> list[Effect]:
@@ -237,7 +246,9 @@ class Announcer:
             )
             return self._join(now, why)
         effects = self._work(now)
-        self._decisions.tick(self._vips, now, effects, SLICE)
+        for address, reason in self._actions.timers.due(now, SLICE):
+            self._handle(self._vips[address], reason, now, effects)
+        self._actions.repeats.tick(now, effects, SLICE)
         if not effects:  # this is less urgent
             again = self._announce_again.due(now, SLICE)
             effects += [Announce(address, None) for address in again if self.owns(address)]
@@ -247,7 +258,7 @@ class Announcer:
         """Return the time at which to call `tick`: infinity if there is nothing to do."""
         if self.busy:
             return NEVER
-        first = min(self._decisions.next_deadline(), self._announce_again.next())
+        first = min(self._actions.next_deadline(), self._announce_again.next())
         return first if self.may_answer else min(first, self._may_answer_at)
 
     # ----------------------------------------------------------------------------------------- queries
@@ -255,12 +266,12 @@ class Announcer:
     @property
     def count_at(self) -> float:
         """The time at which to call `count_frames`: infinity unless this node has just taken a VIP over."""
-        return self._decisions.election.provisional.due_at
+        return self._election.provisional.due_at
 
     @property
     def peers(self) -> PeerView:
         """The state of the other speakers with which the last decisions were made."""
-        return self._decisions.election.peers
+        return self._election.peers
 
     @property
     def may_answer(self) -> bool:
@@ -273,7 +284,7 @@ class Announcer:
     @property
     def answering(self) -> bool:
         """True if this node answers for at least one VIP."""
-        return self._decisions.answering > 0
+        return self._actions.answering > 0
 
     def record(self, address: str) -> Record:
         """Return the highest record of an address that this speaker knows."""
@@ -314,7 +325,7 @@ class Announcer:
     def owns(self, address: str) -> bool:
         """Return whether this node owns the VIP and answers for it."""
         vip = self._vips.get(address)
-        return vip is not None and vip.phase is Phase.OWNED
+        return vip is not None and isinstance(vip.phase, Owned)
 
     def list_successors(self, node: str) -> AbstractSet[str]:
         """Return the nodes that would take over VIPs of this node if it failed.
@@ -326,13 +337,13 @@ class Announcer:
             for vip in self._vips.values()
             if node == vip.owner or (vip.record is not None and node == vip.record.speaker)
         ]
-        find = self._decisions.election.find_speaker
+        find = self._election.find_speaker
         return {find(vip.entry, without=node) for vip in vips[:: 1 + len(vips) // SAMPLE]} - {""}
 
     def is_witness(self, address: str) -> bool:
         """Return whether this speaker is one of the few that check a VIP after an event."""
         vip = self._vips.get(address)
-        return vip is None or self._decisions.election.is_witness(vip.entry)
+        return vip is None or self._election.is_witness(vip.entry)
 
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
         """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""
@@ -345,7 +356,7 @@ class Announcer:
     # ---------------------------------------------------------------------------------- work, in slices
 
     def _decide_all(self, now: float, why: str) -> list[Effect]:
-        self._decide_later(list(self._vips), Cause(why))
+        self._decide_later(list(self._vips), Cause(Decide(why)))
         return self._work(now)
 
     def _decide_later(self, addresses: Iterable[str], cause: Cause) -> None:
@@ -356,7 +367,7 @@ class Announcer:
         for address in addresses:
             before = self._undecided.get(address)
             returned = cause.returned | before.returned if before is not None else cause.returned
-            self._undecided.put(address, Cause(cause.why, returned))
+            self._undecided.put(address, Cause(cause.decide, returned))
 
     def _work(self, now: float) -> list[Effect]:
         """Decide about at most `SLICE` VIPs.
@@ -380,19 +391,22 @@ class Announcer:
             self._apply_entries(address, entries, now, effects)
         return self._vips.get(address)
 
+    def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
+        self._actions.now, self._actions.effects = now, effects
+        self._decisions.handle(vip, event)
+
     def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
-        was_owned = vip.phase is Phase.OWNED
-        self._decisions.decide(vip, cause.why, now, effects)
-        if cause.returned and vip.phase.answering:
+        was_owned = isinstance(vip.phase, Owned)
+        self._handle(vip, cause.decide, now, effects)
+        if cause.returned and vip.answering:
             effects += [TellRecord(vip.address, name) for name in sorted(cause.returned)]
             # The former owner may have answered during a partition.  Speakers without records never say so.
-            can = self._decisions.election.can
-            mute = {name for name in cause.returned if not can(name, Ability.KEEPS_RECORDS)}
+            mute = {name for name in cause.returned if is_older(self._election, name)}
             if was_owned and (vip.taken_from in cause.returned or not mute.isdisjoint(vip.entry.candidates)):
                 self._announce_later(vip, now)
 
     def _announce_later(self, vip: VipState, now: float) -> None:
-        if vip.phase is Phase.OWNED and vip.address not in self._announce_again:
+        if isinstance(vip.phase, Owned) and vip.address not in self._announce_again:
             self._announce_again.set(vip.address, now + RETURN_DELAY)
 
     def _apply_entries(
@@ -401,26 +415,25 @@ class Announcer:
         vip = self._vips.get(address)
         if not entries:
             if vip is not None:
-                self._decisions.remove(vip, effects)
+                self._actions.effects = effects
+                self._decisions.remove(vip)
                 self._undecided.pop(address)
                 del self._vips[address]
                 if vip.record is not None:
                     self._spare.put(address, vip.record.release(), now)
             return
+        is_new = vip is None and self._new.remember(address) and self.may_answer
         if vip is None:
             vip = self._vips[address] = VipState(address, entries, entries[0])
-            vip.is_new = self._decisions.detection.remember(address) and self.may_answer
             if (record := self._spare.pop(address, now)) is not None and record != NOBODY:
                 vip.replace(record)
         vip.entries = entries
-        self._decisions.decide(vip, "the API has other candidates", now, effects)
-        if vip.phase is not Phase.PROBING:
-            vip.is_new = False  # another node sends the probes, and a take-over needs none
+        self._handle(vip, Decide("the API has other candidates", is_new), now, effects)
 
 
 def _is_concerned(vip: VipState, worse: AbstractSet[str]) -> bool:
     """Return whether a change of the members can affect a VIP.  `worse`: the nodes that may have failed."""
     record = vip.record
-    if vip.phase is not Phase.IDLE or not vip.is_held or record is None:
+    if vip.phase is not IDLE or not vip.is_held or record is None:
         return True
     return record.node in worse or record.speaker in worse

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from speaker.dataplane.l2.ethernet import render_mac
-from speaker.dataplane.vip import Sender
+from speaker.dataplane.sender import Sender
 
 ARP_TABLE: Final = Path("/proc/net/arp")
 MAX_SIZE: Final = 1 << 20

@@ -157,5 +157,7 @@ class OwnerElection:
         the VIP only provisionally.
         """
         vip, node = state.entry, state.record.node if state.record is not None else None
-        moves = vip.candidates[0] != state.wish or (node == self.me and state.address in self.provisional)
+        moves = vip.candidates[0] != state.first_then or (
+            node == self.me and state.address in self.provisional
+        )
         return self.peers.find_owner(vip.candidates, vip.restriction, vip.tiers, node, moves=moves) or ""

@@ -28,7 +28,7 @@ from speaker.dataplane.member_report import MemberReport, to_text
 from speaker.dataplane.outbox import Outbox
 from speaker.dataplane.vip import VipState
 from speaker.dataplane.vip_monitor import VipMonitor
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_phases import Answering, Owned
 from speaker.ipc.messages import (
     MAX_LINKS,
     MAX_NODE_ADDRESSES,
@@ -103,16 +103,16 @@ class VipReport:
 
     def _status(self, vip: VipState) -> VipStatus:
         address = pack(vip.address)
-        interfaces = self._layer2.interfaces(address) if vip.phase.answering else ()
+        interfaces = self._layer2.interfaces(address) if vip.answering else ()
         counters = self._layer2.counters.get(address)
         answered_by, anomaly = self._monitor.state(vip.address) if self._monitor is not None else ((), "")
         answered_at = self._monitor.answered_at(vip.address) if self._monitor is not None else None
         return VipStatus(
             address=vip.address,
             owner=vip.owner,
-            answering=vip.phase.answering,
+            answering=vip.answering,
             interfaces=interfaces,
-            missing_interfaces=vip.phase is Phase.OWNED and not interfaces,
+            missing_interfaces=isinstance(vip.phase, Owned) and not interfaces,
             requests_received=counters.requests_received if counters else 0,
             responses_sent=counters.responses_sent if counters else 0,
             gratuitous_sent=counters.gratuitous_sent if counters else 0,
@@ -122,12 +122,12 @@ class VipReport:
             anomaly=anomaly,
             stand_in_for=vip.stand_in_for,
             announces=self._announced_services(vip),
-            why=vip.why if vip.phase.answering else "",
+            why=vip.phase.why if isinstance(vip.phase, Answering) else "",
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
         me = self._announcer.me
-        if not vip.phase.answering or vip.owner != me:
+        if not vip.answering or vip.owner != me:
             return ()
         return tuple(service for entry in vip.entries if me in entry.candidates for service in entry.services)
 

@@ -6,9 +6,12 @@ import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 Value = TypeVar("Value")
+
+NEVER: Final = -float("inf")
+"""The time of something that has not happened."""
 
 
 class TimerQueue:
@@ -45,6 +48,46 @@ class TimerQueue:
             key = heapq.heappop(self._heap)[1]
             del self._times[key]
             yield key
+
+
+class Timers(Generic[Value]):
+    """Keeps timers that carry their reason.  A key has at most one for each class of reason."""
+
+    def __init__(self, kinds: Iterable[type[Value]]) -> None:
+        self._queues = {kind: TimerQueue() for kind in kinds}
+        self._reasons: dict[str, dict[type[Value], Value]] = {}
+
+    def set(self, key: str, at: float, reason: Value) -> None:
+        self._queues[type(reason)].set(key, at)
+        self._reasons.setdefault(key, {})[type(reason)] = reason
+
+    def replace(self, key: str, reason: Value) -> None:
+        """Give a running timer another reason of the same class."""
+        self._reasons[key][type(reason)] = reason
+
+    def has(self, key: str, kind: type[Value]) -> bool:
+        return key in self._queues[kind]
+
+    def count(self, kind: type[Value]) -> int:
+        return len(self._queues[kind])
+
+    def drop(self, key: str) -> None:
+        """Stop all timers of a key."""
+        for kind in self._reasons.pop(key, ()):
+            self._queues[kind].drop(key)
+
+    def next(self) -> float:
+        """Return the earliest time, or infinity if no timer runs."""
+        return min(map(TimerQueue.next, self._queues.values())) if self._reasons else float("inf")
+
+    def due(self, now: float, limit: int) -> Iterator[tuple[str, Value]]:
+        """Remove and yield the timers whose time has come, at most `limit` of each class."""
+        for kind, queue in self._queues.items():
+            for key in queue.due(now, limit):
+                reason = self._reasons[key].pop(kind)
+                if not self._reasons[key]:
+                    del self._reasons[key]
+                yield key, reason
 
 
 class WorkQueue(Generic[Value]):

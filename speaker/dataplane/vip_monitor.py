@@ -18,7 +18,7 @@ from enum import Enum
 from typing import Final
 
 from speaker.dataplane.handover import HANDOVER_TIMEOUT
-from speaker.dataplane.vip import Sender
+from speaker.dataplane.sender import Sender
 
 ROUND: Final = 5.0
 """Seconds between two rounds of queries, plus or minus 20 %.  Each round wakes up all speakers of the

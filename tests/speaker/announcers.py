@@ -13,8 +13,7 @@ from speaker.dataplane.effects import (
 )
 from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.peers import PeerView
-from speaker.dataplane.vip import Sender
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.sender import Sender
 from speaker.dataplane.vip_record import NOBODY, Record
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
@@ -112,7 +111,7 @@ def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:
     return [(effect.what, effect.mac) for effect in effects if isinstance(effect, ReportEvent)]
 
 
-def phase(announcer: Announcer, address: str = VIP) -> Phase:
+def phase(announcer: Announcer, address: str = VIP) -> type:
     vip = announcer.vip(address)
     assert vip is not None
-    return vip.phase
+    return type(vip.phase)

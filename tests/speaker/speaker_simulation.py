@@ -29,7 +29,7 @@ from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
 from speaker.dataplane.l2.layer2 import pack
 from speaker.dataplane.member_metadata import ABILITIES, MemberMetadata
 from speaker.dataplane.peers import Peers
-from speaker.dataplane.vip import Sender
+from speaker.dataplane.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply, sees
 

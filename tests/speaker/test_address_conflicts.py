@@ -9,7 +9,7 @@ import pytest
 from speaker.dataplane.address_conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.announcer import RETURN_DELAY
 from speaker.dataplane.effects import Announce, Effect, TellRecord
-from speaker.dataplane.vip import Sender
+from speaker.dataplane.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import (
     MAC,

@@ -27,8 +27,8 @@ from speaker.dataplane.handover import (
 )
 from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.owner_election import OwnerElection
-from speaker.dataplane.vip import Sender
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.sender import Sender
+from speaker.dataplane.vip_phases import Owned
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
@@ -168,7 +168,7 @@ def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_ha
     assert announcer.replied([VIP, "198.51.100.1"], "c", 1.1, answers=True) == []
     sees(announcer, set(), 1.2)
     assert announcer.replied([VIP], "b", 1.3, answers=True) == []
-    assert phase(announcer) is Phase.OWNED
+    assert phase(announcer) is Owned
     assert StopAnswering(VIP) in handing_over(OLDER).replied([VIP], "b", 1.1, answers=True)
 
 
@@ -340,7 +340,7 @@ def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
     announcer = Announcer("a", membership=False)
     apply(announcer, desired("a", "b"), 0.0)
     assert sees(announcer, set(), 1.0, {"a": {0}}) == []
-    assert phase(announcer) is Phase.OWNED
+    assert phase(announcer) is Owned
 
 
 @given(

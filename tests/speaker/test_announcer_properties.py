@@ -73,7 +73,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
         best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
         first = next(name for name in best if name in alive)
         owner = holder if holder in alive else first
-        assert [name for name in announcers if announcers[name].vip(vip.address).phase.answering] == [owner]
+        assert [name for name in announcers if announcers[name].vip(vip.address).answering] == [owner]
         stays = holder in best and vip.tiers
         assert {each.vip(vip.address).owner for each in announcers.values()} <= {
             owner,

@@ -12,7 +12,7 @@ from speaker.dataplane.effects import Announce, Effect, StartAnswering, StopAnno
 from speaker.dataplane.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.timers import TimerQueue, WorkQueue
 from speaker.dataplane.vip_decisions import OFFER_TIME
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_phases import Idle, Owned
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply, member, sees, take
@@ -155,8 +155,8 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
         mine, other = hurried.vip(each), patient.vip(each)
         assert mine is not None
         assert other is not None
-        assert (mine.owner, mine.phase) == (other.owner, other.phase)
-        assert mine.phase in (Phase.IDLE, Phase.OWNED)
+        assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))
+        assert type(mine.phase) in (Idle, Owned)
     assert hurried.answering is any(hurried.owns(each) for each in hurried.addresses())
 
 

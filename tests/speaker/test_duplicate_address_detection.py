@@ -9,8 +9,8 @@ import pytest
 from speaker.dataplane.announcer import Announcer
 from speaker.dataplane.duplicate_address_detection import RETRY_INTERVAL
 from speaker.dataplane.effects import Announce, Effect, SendProbe, StartAnswering, StopAnswering
-from speaker.dataplane.vip import Sender
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.sender import Sender
+from speaker.dataplane.vip_phases import Probing
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import (
@@ -158,7 +158,7 @@ def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_ans
 def test_two_speakers_that_probe_at_the_same_time_are_no_conflict(sender: Sender) -> None:
     announcer = probing()
     assert announcer.heard(VIP, sender, 1.1, probing=True) == []
-    assert phase(announcer) is Phase.PROBING
+    assert phase(announcer) is Probing
 
 
 def test_a_probe_of_another_host_for_an_owned_vip_is_no_conflict() -> None:

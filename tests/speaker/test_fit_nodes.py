@@ -9,8 +9,8 @@ import pytest
 from speaker.dataplane.announcer import Announcer
 from speaker.dataplane.effects import AskSuccessor, Effect, TellRecord
 from speaker.dataplane.member_metadata import ABILITIES, Ability
+from speaker.dataplane.sender import Sender
 from speaker.dataplane.unheard import DOUBT_TIME, UnheardOwner
-from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_monitor import ANSWER_TIME, Query, VipMonitor
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import DesiredState, Vip

@@ -11,7 +11,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.vip import Sender
+from speaker.dataplane.sender import Sender
 from speaker.dataplane.vip_checks import VipChecks
 from speaker.dataplane.vip_monitor import (
     ANSWER_TIME,

@@ -21,10 +21,10 @@ from speaker.dataplane.handover_messages import Records, decode, encode
 from speaker.dataplane.member_metadata import ABILITIES, Ability
 from speaker.dataplane.owner_election import SETTLED
 from speaker.dataplane.record_repeats import REMIND_INTERVAL, TELL_AGAIN
+from speaker.dataplane.sender import Sender
 from speaker.dataplane.spare_records import KEPT, SpareRecords
-from speaker.dataplane.vip import Sender
 from speaker.dataplane.vip_decisions import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_phases import Idle, StandingIn, Waiting
 from speaker.dataplane.vip_record import NOBODY, Record, group, ungroup
 from speaker.ipc.messages import DesiredState
 from tests.speaker.announcers import MAC, OLDER, VIP, acts, apply, desired, member, phase, record, sees, told
@@ -37,7 +37,7 @@ def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (
     """Return an announcer that knows from the record that another node has the VIP."""
     announcer = member(me, *candidates, others=OTHERS - {me}, tiers=tiers)
     announcer.learn([(VIP, Record(5, owner, owner))], 0.0)
-    assert phase(announcer) is Phase.IDLE
+    assert phase(announcer) is Idle
     return announcer
 
 
@@ -128,7 +128,7 @@ def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_befor
     announcer.asked([VIP], "a", 1.0, takes_over=False)
     announcer.learn([(VIP, Record(6, "a", "a"))], 1.001, "a")
     assert acts(announcer.tick(1.0 + OFFER_TIME)) == []
-    assert phase(announcer) is Phase.IDLE
+    assert phase(announcer) is Idle
 
 
 def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
@@ -192,7 +192,7 @@ def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
     sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
     sees(announcer, set(), 2.0, away={"a": {"eth0"}})
     apply(announcer, desired(*"cab", tiers=(3,), generation=2), 3.0)
-    assert phase(announcer) is Phase.STANDING_IN
+    assert phase(announcer) is StandingIn
     assert AskSuccessor(VIP, "c") in sees(announcer, {"c"}, 4.0, away={"a": {"eth0"}})
 
 
@@ -238,7 +238,7 @@ def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
             break
         sender, messages = receiver, messages + 1
     assert messages < 5
-    assert sorted(phase(node).name for node in nodes.values()) == ["IDLE", "OWNED"]
+    assert sorted(phase(node).__name__ for node in nodes.values()) == ["Idle", "Owned"]
 
 
 def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
@@ -378,7 +378,7 @@ def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over(
     announcer = starting(a=OLDER, c=OLDER)
     announcer.joined(0.0)
     assert acts(announcer.replied([VIP], "c", 0.1, answers=True)) == []
-    assert phase(announcer) is Phase.IDLE
+    assert phase(announcer) is Idle
     assert announcer.next_deadline() == float("inf")
     assert announcer.asked([VIP], "c", 3.0, takes_over=False) == ([], [])
     assert acts(announcer.tick(3.0 + OFFER_TIME)) == STARTS
@@ -412,7 +412,7 @@ def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
 def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
     for name, other in ("ab", "ba"):
         announcer = member(name, name, other, others={other}, abilities=OLDER)
-        if phase(announcer) is Phase.WAITING:
+        if phase(announcer) is Waiting:
             announcer.replied([VIP], other, 0.1, answers=False)
         assert acts(announcer.heard(VIP, Sender(MAC, other), 2.0)) == [AskPredecessor(VIP, other)]
         assert announcer.asked([VIP], other, 2.0, takes_over=True) == ([VIP], [])

@@ -25,9 +25,10 @@ from speaker.dataplane.effects import (
 from speaker.dataplane.handover import ASK_INTERVAL, HANDOVER_TIMEOUT, MAX_ASK_INTERVAL, MIN_ASK_INTERVAL
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.member_metadata import ABILITIES, Ability
-from speaker.dataplane.vip import Sender, VipState
+from speaker.dataplane.sender import Sender
+from speaker.dataplane.vip import VipState
 from speaker.dataplane.vip_decisions import NEXT_DELAY, OFFER_TIME
-from speaker.dataplane.vip_phases import Phase
+from speaker.dataplane.vip_phases import IDLE
 from speaker.dataplane.vip_record import Record
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
@@ -219,7 +220,7 @@ def test_the_status_follows_each_change_of_the_owner() -> None:
     second = node.announcer.decided
     assert node.vip.owner == "b"
     node.sees("cd")
-    assert (node.vip.owner, node.vip.why) == ("c", "no answer from a, b")
+    assert (node.vip.owner, node.vip.phase.why) == ("c", "no answer from a, b")
     third = node.announcer.decided
     node.announcer.apply_changes({VIP: ()}, node.now)
     assert first < second < third < node.announcer.decided
@@ -329,7 +330,7 @@ def test_a_stand_in_announces_nothing() -> None:
     assert acts(node.sees("bd", away="a")) == [STANDS_IN], "the speaker of a has failed again"
     node.sees("abd")
     node.learns("a", "a")
-    assert (node.vip.phase, node.vip.stand_in_for) == (Phase.IDLE, "")
+    assert (node.vip.phase, node.vip.stand_in_for) == (IDLE, "")
 
 
 def test_a_stand_in_that_takes_the_vip_during_a_hand_over_announces_it_only_once() -> None:

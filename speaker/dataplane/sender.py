@@ -1,0 +1,25 @@
+"""The sender of a message about a VIP."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """The sender of an ARP or neighbour message about a VIP.  Any host can forge these messages."""
+
+    mac: str = ""
+    speaker: str | None = None
+    """Name of the speaker that uses this hardware address; None if it is not known."""
+    certain: bool = True
+    """False if the sender may be a speaker without known hardware address, such as one of MetalLB's."""
+
+    @property
+    def is_other_host(self) -> bool:
+        """True if the sender is certainly not a speaker."""
+        return self.speaker is None and self.certain
+
+    @property
+    def name(self) -> str:
+        return self.speaker or self.mac
