@@ -2,7 +2,7 @@
 PY := .venv/bin/python
 # The programs of bench/ that need no arguments.
 BENCH := failover returning_node connection_events connection_cost balance routed_failover api_server_vip \
-	migration controller speaker_cost detection memberlist_peers bgp frr
+	migration controller speaker_cost scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
 .PHONY: help setup demo test quick test-system test-all test-long test-cluster lint bench release generate hashes clean

@@ -26,6 +26,7 @@ from lab.run_directory import Run
 
 BIN: Final = Path(sys.executable).parent
 """Directory with Crier's installed programs."""
+_INHERITED: Final = ("LANG", "LC_ALL", "TZ", "PYTHONPATH")
 _SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -116,7 +117,7 @@ class Processes:
         stdout: int | None = None,
         pass_fds: Sequence[int] = (),
     ) -> LabProcess:
-        """Start a program.  It inherits no environment variables except language and time zone.
+        """Start a program.  It inherits no environment variables except those of `_INHERITED`.
 
         Call it from the main thread, because the kernel kills the process when the calling *thread* ends.
         """
@@ -127,7 +128,7 @@ class Processes:
             command = ["nsenter", f"--net={netns.path(namespace)}", "--", *command]
         # The lab must not see the caller's proxy, kubeconfig or METALLB_* variables.
         clean = {"PATH": f"{BIN}:{_SYSTEM_PATH}", "HOME": "/nonexistent", "PYTHONUNBUFFERED": "1"}
-        clean.update((key, value) for key, value in os.environ.items() if key in ("LANG", "LC_ALL", "TZ"))
+        clean.update((key, value) for key, value in os.environ.items() if key in _INHERITED)
         log = self.logs / f"{name}.log"
         with log.open("ab") as output:
             log_start = output.tell()

@@ -71,19 +71,21 @@ def _list_objects(nodes: int, vips: int, *, on_loopback: bool) -> Iterator[tuple
     yield resources.IP_ADDRESS_POOLS, SYSTEM, pool
     yield resources.L2_ADVERTISEMENTS, SYSTEM, {"metadata": {"name": "all"}, "spec": {}}
     for number in range(nodes):
-        yield from list_node(number, on_loopback=on_loopback)
+        yield from list_node(number, name_node(number), "127.0.0.1" if on_loopback else address_node(number))
     for number in range(vips):
         yield from list_service(number, [name_node((number + 7 * step) % nodes) for step in range(3)])
 
 
-def list_node(number: int, *, on_loopback: bool = False) -> Iterator[tuple[Resource, str, Object]]:
+def list_node(
+    number: int, name: str, pod_address: str, subnet: str = SUBNET
+) -> Iterator[tuple[Resource, str, Object]]:
     """Yield a Node, and the objects of its speaker."""
-    name, address = name_node(number), address_node(number)
-    status = {"addresses": [{"type": "InternalIP", "address": address}]}
+    status = {"addresses": [{"type": "InternalIP", "address": address_node(number)}]}
     yield resources.NODES, "", {"metadata": {"name": name, "labels": {"host": name}}, "status": status}
-    pod = make_pod(f"speaker-{name}", "speaker", number, "127.0.0.1" if on_loopback else address)
+    pod = make_pod(f"speaker-{name}", "speaker", number, pod_address)
+    pod["spec"]["nodeName"] = name
     yield resources.PODS, SYSTEM, pod
-    facts = {NODE_SUBNETS_ANNOTATION: f"{SUBNET}=eth0"}
+    facts = {NODE_SUBNETS_ANNOTATION: f"{subnet}=eth0"}
     yield resources.LEASES, SYSTEM, record_document(name, name, facts, {}, ())
     state = {"metadata": {"name": f"speaker-{name}", "labels": {NODE_NAME_LABEL: name}}}
     yield resources.CONFIGURATION_STATES, SYSTEM, state

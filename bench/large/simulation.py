@@ -9,6 +9,7 @@ from __future__ import annotations
 import gc
 import socket
 import time
+from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import IPv4Address
@@ -51,6 +52,7 @@ class LargeCluster(SpeakerSimulation):
     def __init__(self, nodes: int, vips: int, *, packet_cost: float = 0.0, seed: int = 1) -> None:
         """`packet_cost` 0: no work takes time, and the same seed gives the same run."""
         self._is_ready, self._packet_cost, self._spent, self._depth = False, packet_cost, 0.0, 0
+        self._waiting: dict[str, deque[Any]] = defaultdict(deque)
         self.frames = 0
         """Announcements and queries to kernels."""
         self.announced: set[str] = set()
@@ -142,10 +144,18 @@ class LargeCluster(SpeakerSimulation):
 
     def _deliver(self, datagram: Any) -> None:
         host = self.hosts[self._by_address[datagram.to]]
-        if self.now < host.frozen_until:
-            self._at(host.frozen_until, datagram)
-        else:
-            self.charge(host, partial(super()._deliver, datagram), packets=1)
+        waiting = self._waiting[host.name]
+        waiting.append(datagram)
+        if len(waiting) == 1:
+            self._read(host.name)
+
+    def _read(self, name: str) -> None:
+        """Handle the oldest datagram as soon as the speaker has time."""
+        host, waiting = self.hosts[name], self._waiting[name]
+        if self.now >= host.frozen_until:
+            self.charge(host, partial(super()._deliver, waiting.popleft()), packets=1)
+        if waiting:
+            self._at(max(host.frozen_until, self.now), partial(self._read, name))
 
     def _wake(self, host: Host) -> None:
         if self.now < host.frozen_until:

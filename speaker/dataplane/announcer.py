@@ -83,6 +83,8 @@ class Announcer:
         """True after a call of `wait`."""
         self._complete = False
         """True after the first complete desired state has arrived."""
+        self._unsettled: dict[str, None] = {}
+        """The VIPs that each change of the members can affect: all but those that another speaker answers."""
         self._spare = SpareRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
@@ -130,15 +132,19 @@ class Announcer:
             return []
         if self._waits and change.lost:
             self._may_answer_at = now
-        worse = change.worse
-        concerned = [vip for vip in self._vips.values() if _is_concerned(vip, worse)]
-        concerned.sort(
-            key=lambda vip: isinstance(vip.phase, Owned)
-        )  # the others may have no node that answers
-        self._decide_later(
-            [vip.address for vip in concerned], Cause(Decide(change.why), frozenset(change.returned))
-        )
+        concerned = self._unsettled | (self._list_held_by(change.worse) if change.worse else {})
+        # Its own VIPs come last, because perhaps no node answers for the others.
+        addresses = sorted(concerned, key=lambda address: isinstance(self._vips[address].phase, Owned))
+        self._decide_later(addresses, Cause(Decide(change.why), frozenset(change.returned)))
         return self._work(now)
+
+    def _list_held_by(self, nodes: AbstractSet[str]) -> dict[str, None]:
+        """Return the VIPs whose record names one of these nodes.  It takes 0.3 ms for 5,000 VIPs."""
+        return {
+            vip.address: None
+            for vip in self._vips.values()
+            if (record := vip.record) is not None and (record.node in nodes or record.speaker in nodes)
+        }
 
     def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:
         """Handle records of other speakers.  `speaker`: the one that has sent them, if it needs a reply."""
@@ -183,7 +189,7 @@ class Announcer:
         if subnets == self._decisions.subnets:
             return []
         self._decisions.subnets = subnets
-        used = [vip.address for vip in self._vips.values() if vip.phase is not IDLE]
+        used = [address for address in self._unsettled if self._vips[address].phase is not IDLE]
         self._decide_later(used, Cause(Decide("subnets changed")))
         return self._work(now)
 
@@ -394,6 +400,10 @@ class Announcer:
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
         self._actions.now, self._actions.effects = now, effects
         self._decisions.handle(vip, event)
+        if vip.is_held and vip.phase is IDLE:
+            self._unsettled.pop(vip.address, None)
+        else:
+            self._unsettled[vip.address] = None
 
     def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
         was_owned = isinstance(vip.phase, Owned)
@@ -418,6 +428,7 @@ class Announcer:
                 self._actions.effects = effects
                 self._decisions.remove(vip)
                 self._undecided.pop(address)
+                self._unsettled.pop(address, None)
                 del self._vips[address]
                 if vip.record is not None:
                     self._spare.put(address, vip.record.release(), now)
@@ -429,11 +440,3 @@ class Announcer:
                 vip.replace(record)
         vip.entries = entries
         self._handle(vip, Decide("the API has other candidates", is_new), now, effects)
-
-
-def _is_concerned(vip: VipState, worse: AbstractSet[str]) -> bool:
-    """Return whether a change of the members can affect a VIP.  `worse`: the nodes that may have failed."""
-    record = vip.record
-    if vip.phase is not IDLE or not vip.is_held or record is None:
-        return True
-    return record.node in worse or record.speaker in worse

@@ -61,7 +61,8 @@ class VipChecks:
             self._check_moved(now)
             if self._announcer.may_answer:
                 speakers = len(self._announcer.peers.reachable or ()) or 1
-                for address in self._monitor.choose(self._announcer.addresses(), now, speakers):
+                addresses, is_mine = self._announcer.addresses(), self._announcer.is_witness
+                for address in self._monitor.choose(addresses, now, speakers, is_mine):
                     self._query(address, now)
 
     def check_stand_in(self, owner: str, now: float) -> None:

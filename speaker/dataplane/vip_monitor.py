@@ -34,6 +34,8 @@ MAX_ASKING: Final = 10
 """More speakers share the regular queries of this many."""
 MAX_QUERIES: Final = int(MAX_RATE * ROUND)
 """Largest number of queries in one round."""
+MAX_LOOKS: Final = 512
+"""Largest number of VIPs among which one round looks for those of which this speaker is a witness."""
 RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
 """Seconds until a VIP with a possible fault is queried again."""
 CONFIRMATIONS: Final = 2
@@ -120,8 +122,17 @@ class VipMonitor:
         seconds = SHORT_ROUND if self._open or self._recheck_at else self._round
         return seconds * self._rng.uniform(0.8, 1.2)
 
-    def choose(self, addresses: AbstractSet[str], now: float, speakers: int = 1) -> list[str]:
-        """Return the VIPs to query in this round, suspected faults first.  `speakers`: how many run."""
+    def choose(
+        self,
+        addresses: AbstractSet[str],
+        now: float,
+        speakers: int = 1,
+        is_mine: Callable[[str], bool] = bool,
+    ) -> list[str]:
+        """Return the VIPs to query in this round, suspected faults first.
+
+        `speakers`: how many run.  `is_mine` returns whether this one is a witness of a VIP.
+        """
         chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
         for address in chosen:
             del self._recheck_at[address]
@@ -131,15 +142,15 @@ class VipMonitor:
         self._credited_at = now
         rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_ASKING / speakers)
         self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
-        while self._credit >= 1 and len(chosen) < MAX_QUERIES:
-            self._credit -= 1
+        for _ in range(MAX_LOOKS):
+            if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
+                break
             if not self._waiting:
                 self._begin_interval(addresses)
-            if not self._waiting:
-                break
-            address = self._waiting.popleft()
-            if address not in self._open and address not in chosen:
-                chosen.append(address)
+            if is_mine(address := self._waiting.popleft()):
+                self._credit -= 1
+                if address not in self._open and address not in chosen:
+                    chosen.append(address)
         return chosen
 
     def _begin_interval(self, addresses: AbstractSet[str]) -> None:

@@ -265,3 +265,11 @@ def test_another_host_that_no_longer_answers_has_given_the_vip_up() -> None:
     assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no answer shows nothing"
     monitored.ask(A)
     assert monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at)
+
+
+def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
+    monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
+    mine = {str(number) for number in range(50)}
+    chosen = [vip for now in range(0, 1000, 5) for vip in monitor.choose(vips, now, 1000, mine.__contains__)]
+    assert 40 <= len(chosen) <= 51, "1,000 speakers send 50 queries a second"
+    assert len(set(chosen) & mine) == min(len(chosen), len(mine))

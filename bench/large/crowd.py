@@ -1,0 +1,119 @@
+"""Plays many speakers in one process, for real speakers that are members of the same cluster.
+
+All played members have one address.  They answer pings and push/pulls, and have the records of their VIPs.
+They send no votes, so their names are chosen such that the real speakers watch each other.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Sequence
+from itertools import count, islice
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from bench.large.objects import address_vip
+from memberlist import tcp
+from memberlist.config import Address
+from memberlist.watcher_assignment import rank
+from memberlist.wire import codec
+from memberlist.wire.keyring import NONCE_SIZE, Keyring
+from memberlist.wire.messages import (
+    VSN,
+    Ack,
+    PacketMessage,
+    Ping,
+    PushNodeState,
+    PushPull,
+    StreamMessage,
+    User,
+)
+from memberlist.wire.packet import MAX_PACKET, Wire
+from speaker.dataplane import handover_messages, member_metadata
+from speaker.dataplane.handover_messages import MAX_TOLD, Records
+from speaker.dataplane.l2.layer2 import pack
+from speaker.dataplane.member_metadata import ABILITIES, MemberMetadata
+from speaker.dataplane.vip_record import Record, group
+
+REAL: Final = ("node-1", "node-2", "node-3")
+PORT: Final = 7946
+REAL_VIPS: Final = range(9, 100, 10)
+"""The numbers of the VIPs that only the real nodes can have.  Their Services have the policy Local."""
+
+
+def name_members(number: int) -> list[str]:
+    """Return names that rank behind the other real speakers as watchers of the last one."""
+    lowest = min(rank(REAL[-1], name) for name in REAL[:-1])
+    names = (f"worker-{each:05}.rack.example" for each in count())
+    return list(islice((name for name in names if rank(REAL[-1], name) < lowest), number))
+
+
+def place(vip: int, names: Sequence[str]) -> str:
+    return REAL[vip % len(REAL)] if vip in REAL_VIPS else names[vip % len(names)]
+
+
+class Crowd:
+    def __init__(self, address: str, key: Path, members: int, vips: int) -> None:
+        self._wire = Wire(Keyring.metallb(key.read_bytes()), compress=False)
+        self._udp = socket.socket(type=socket.SOCK_DGRAM)
+        self._udp.bind((address, PORT))
+        self._udp.setblocking(False)
+        names, packed = name_members(members), pack(address)
+        self._records: dict[str, dict[bytes, Record]] = {name: {} for name in names}
+        for vip in set(range(vips)).difference(REAL_VIPS):
+            name = place(vip, names)
+            self._records[name][pack(address_vip(vip))] = Record(1, name, name)
+        self._members = tuple(
+            PushNodeState(
+                name=name, addr=packed, port=PORT, incarnation=1, state=0, meta=_describe(at), vsn=VSN
+            )
+            for at, name in enumerate(names)
+        )
+        everything = {vip: record for records in self._records.values() for vip, record in records.items()}
+        self._state = handover_messages.encode(Records("", group(everything)))
+
+    async def run(self) -> None:
+        listening = socket.create_server(self._udp.getsockname())
+        listening.setblocking(False)
+        print("playing", flush=True)
+        async with trio.open_nursery() as self._tasks:
+            self._tasks.start_soon(tcp.Listener(listening, self._wire, timeout=10, serve=self._serve).run)
+            while True:
+                await trio.lowlevel.wait_readable(self._udp)
+                datagram, sender = self._udp.recvfrom(MAX_PACKET)
+                for message in self._wire.open(datagram):
+                    if isinstance(message, Ping):
+                        self._send(Ack(message.seq_no), sender)
+
+    def _send(self, message: PacketMessage, to: Address) -> None:
+        self._udp.sendto(
+            self._wire.seal([codec.encode(message)], crc=False, nonce=os.urandom(NONCE_SIZE)), to
+        )
+
+    def _serve(self, message: StreamMessage) -> StreamMessage | None:
+        if not isinstance(message, PushPull):
+            return Ack(message.seq_no) if isinstance(message, Ping) else None
+        if message.join:
+            self._tasks.start_soon(self._greet, (socket.inet_ntoa(message.nodes[0].addr), PORT))
+        return PushPull(False, self._members, self._state if message.join else b"")
+
+    async def _greet(self, to: Address) -> None:
+        """Send the records of each member to a speaker that has joined, as real ones do."""
+        for name, records in self._records.items():
+            part = dict(islice(records.items(), MAX_TOLD))
+            self._send(User(handover_messages.encode(Records(name, group(part)))), to)
+            await trio.lowlevel.checkpoint()
+
+
+def _describe(number: int) -> bytes:
+    mac, address = b"\x02" + number.to_bytes(5), (10 << 24 | number).to_bytes(4)
+    metadata = MemberMetadata((mac,), (), (address,), follows_placement=True, abilities=int(ABILITIES))
+    return member_metadata.encode(metadata)
+
+
+if __name__ == "__main__":
+    trio.run(Crowd(sys.argv[1], Path(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4])).run)

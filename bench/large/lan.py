@@ -1,0 +1,222 @@
+"""Accidents of a real speaker on a LAN with two other real ones, among members that `crowd` plays.
+
+A client asks for the VIPs of the real nodes all the time.  A late answer shows that a speaker stood still.
+"""
+
+from __future__ import annotations
+
+import select
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from ipaddress import IPv4Address
+from itertools import cycle
+from typing import Final
+
+import trio
+
+from bench.large import crowd, objects
+from bench.large.figure import Figure
+from crier.kube import resources
+from crier.kube.resources import Resource
+from lab import frames, netns, run_directory
+from lab.cluster import Cluster, ClusterSettings
+from lab.errors import LabError
+from lab.lan import Host
+from lab.process import descendants
+from lab.realtime import Arrivals
+from lab.rest import Object, Rest
+
+VICTIM: Final = crowd.REAL[-1]
+ASK_INTERVAL: Final = 0.002
+"""Seconds between two queries.  Each node is asked every 6 ms."""
+PATIENCE: Final = 300.0
+
+
+class _Cluster(Cluster):
+    """It has no pods and no kube-proxy, which would only compete for the CPUs."""
+
+    async def start_node(self, name: str) -> None:
+        await trio.to_thread.run_sync(
+            self.kubelet.run_pod, f"speaker-{name}", "speaker", self.lan.nodes[name]
+        )
+        await trio.to_thread.run_sync(self.kubelet.mount_secret, name)
+
+
+@dataclass
+class _Client:
+    host: Host
+    vips: dict[IPv4Address, str]
+    """The VIPs to ask for, and the MAC address of each one's node."""
+    delay: float = 0.0
+    """The longest time until an answer of a node other than the victim."""
+    moved: dict[IPv4Address, float] = field(default_factory=dict)
+    """The time of the first answer with another MAC address."""
+    answered: set[IPv4Address] = field(default_factory=set)
+    announced: set[object] = field(default_factory=set)
+    is_running: bool = True
+
+    def ask(self, victim: str) -> None:
+        arrivals, asked, due = Arrivals(), dict[IPv4Address, float](), 0.0
+        numbers, vips = cycle(range(frames.ASKERS)), cycle(self.vips)
+        with netns.inside(self.host.netns, partial(frames.listen, frames.ETH_ARP, "eth0")) as sock:
+            arrivals.enable_timestamps(sock)
+            while self.is_running:
+                if time.monotonic() >= due:
+                    vip, number, due = next(vips), next(numbers), time.monotonic() + ASK_INTERVAL
+                    sock.send(frames.question(vip, number))
+                    asked.setdefault(vip, time.monotonic())
+                while select.select([sock], [], [], max(due - time.monotonic(), 0))[0]:
+                    frame, at, _ = arrivals.receive(sock)
+                    with suppress(frames.BadFrame):
+                        self._hear(frames.decode(frame), at, asked, victim)
+        late = [time.monotonic() - at for vip, at in asked.items() if self.vips[vip] != victim]
+        self.delay = max(self.delay, *late, 0.0)
+
+    def _hear(
+        self, claim: frames.Claim | None, at: float, asked: dict[IPv4Address, float], victim: str
+    ) -> None:
+        if claim is not None and claim.gratuitous:
+            self.announced.add(claim.address)
+        if claim is None or not isinstance(vip := claim.address, IPv4Address) or vip not in self.vips:
+            return
+        self.answered.add(vip)
+        if claim.mac != self.vips[vip]:
+            self.moved.setdefault(vip, at)
+        if claim.asker is not None and self.vips[vip] != victim:
+            self.delay = max(self.delay, at - asked.pop(vip, at))
+
+
+def measure(nodes: int, vips: int) -> list[Figure]:
+    with run_directory.create() as run:
+        return trio.run(
+            _measure, _Cluster(run, ClusterSettings(len(crowd.REAL), (), balance=True)), nodes, vips
+        )
+
+
+async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
+    await cluster.start(lambda _: None)
+    for name in ("endpoints", "controller"):  # the Services come with their addresses
+        cluster.processes.all[name].kill_tree()
+    names, client = crowd.name_members(nodes - len(crowd.REAL)), cluster.lan.client
+    await trio.to_thread.run_sync(_populate, cluster.kubelet.api, names, vips, str(client.ipv4))
+    key = cluster.kubelet.secret_directory(VICTIM) / "secretkey"
+    arguments = map(str, (client.ipv4, key, len(names), vips))
+    cluster.processes.start(
+        "crowd", [sys.executable, "-m", crowd.__name__, *arguments], namespace=client.netns
+    )
+    for name in crowd.REAL:
+        cluster.start_speaker(name)
+    numbers = [number for number in crowd.REAL_VIPS if number < vips]
+    places = {
+        IPv4Address(objects.address_vip(each)): cluster.lan.nodes[crowd.place(each, names)].mac
+        for each in numbers
+    }
+    victim = cluster.lan.nodes[VICTIM].mac
+    own = {vip for vip, mac in places.items() if mac == victim}
+
+    died_at = 0.0
+
+    async def watch(action: Callable[[], Awaitable[object]]) -> _Client:
+        asker = _Client(client, places)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.to_thread.run_sync, asker.ask, victim)
+            try:
+                await trio.sleep(0.5)
+                await action()
+                await trio.sleep(5.0)
+            finally:
+                asker.is_running = False
+        return asker
+
+    async def restart() -> None:
+        cluster.start_speaker(VICTIM)
+        await _wait_for_rest(cluster)
+
+    async def update() -> None:
+        await cluster.stop_speaker(VICTIM)
+        await restart()
+
+    async def crash() -> None:
+        cluster.kill_speaker(VICTIM)
+        await trio.sleep(1.0)
+        await restart()
+
+    async def power_off() -> None:
+        nonlocal died_at
+        died_at = time.monotonic()
+        await trio.to_thread.run_sync(cluster.power_off, VICTIM)
+
+    await _wait_for_rest(cluster)
+    with trio.move_on_after(PATIENCE) as patience:
+        while (
+            (seen := await watch(trio.lowlevel.checkpoint)).moved
+            or seen.announced
+            or seen.answered != places.keys()
+        ):
+            pass
+    if patience.cancelled_caught:
+        raise LabError(f"the VIPs did not come to rest:\n{cluster.speaker(VICTIM).tail()}")
+    figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms")]
+    for event, action in (("update", update), ("crash", crash), ("power-off", power_off)):
+        seen = await watch(action)
+        lost = own if action is power_off else set()
+        figures += [
+            Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", 50),
+            Figure(f"{event}: VIPs that move for no reason", len(seen.moved.keys() - lost), "", 0),
+            Figure(f"{event}: VIPs of other nodes that are announced", len(seen.announced - own), "", 0),
+        ]
+    last = max(seen.moved.get(vip, float("inf")) for vip in own)
+    pid = cluster.speaker(crowd.REAL[0]).pid
+    peaks = [objects.read_peak(each) for each in (pid, *descendants(pid))]
+    return [
+        *figures,
+        Figure("power-off: its VIPs answer after", 1e3 * (last - died_at), "ms", 300),
+        Figure("data plane, memory", peaks[0], "MiB"),
+        Figure("speaker with --balance, memory", sum(peaks), "MiB", objects.MEMORY_LIMIT),
+    ]
+
+
+async def _wait_for_rest(cluster: Cluster) -> None:
+    """Wait until the speakers have started, and use little CPU time."""
+
+    def read() -> float:
+        pids = [cluster.speaker(name).pid for name in crowd.REAL]
+        return sum(objects.read_cpu(each) for pid in pids for each in (pid, *descendants(pid)))
+
+    before = -1.0
+    with trio.move_on_after(PATIENCE):
+        while (used := read()) - before > 0.6:
+            before = used
+            await trio.sleep(3.0)
+
+
+def _populate(api: Rest, names: list[str], vips: int, address: str) -> None:
+    def create(kind: Resource, namespace: str, body: Object) -> None:
+        path = kind.path(namespace)
+        api.create(path, {"apiVersion": kind.api_version, "kind": kind.kind, **body})
+        if "status" in body:
+            api.merge(f"{path}/{body['metadata']['name']}/status", {"status": body["status"]})
+
+    create(
+        resources.IP_ADDRESS_POOLS,
+        objects.SYSTEM,
+        {"metadata": {"name": "all"}, "spec": {"addresses": ["10.200.0.0/16"]}},
+    )
+    create(
+        resources.L2_ADVERTISEMENTS,
+        objects.SYSTEM,
+        {"metadata": {"name": "all"}, "spec": {"ipAddressPools": ["all"]}},
+    )
+    for number, name in enumerate(names):
+        for each in objects.list_node(number, name, address, "10.100.0.0/16"):
+            create(*each)
+    for vip in range(vips):
+        first = crowd.place(vip, names)
+        for each in objects.list_service(
+            vip, [first, *(set(crowd.REAL) - {first})] if vip in crowd.REAL_VIPS else [first]
+        ):
+            create(*each)
