@@ -55,10 +55,10 @@ from crier.kube.model.annotations import NODE_ANNOTATION
 from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings, Programs, check_machine, machine
 from lab.comparison import keepalived, metallb
+from lab.demo.observe import Snapshot, decode_status, find_client_problem, find_problem
 from lab.errors import LabError
 from lab.kube import programs as kube_programs
 from lab.lan import Host, Lan
-from lab.observe import Snapshot, decode_status, find_client_problem, find_problem
 from lab.prober import ProbedVip, Prober
 from lab.probes import count_moves
 from lab.process import LabProcess, Processes

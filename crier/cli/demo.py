@@ -13,8 +13,8 @@ SUMMARY = "run the failover demo on a LAN of network namespaces; needs root"
 def main(argv: list[str]) -> int:
     """Run the demo.  Return 2 if the package `lab` is not installed, as in the production image."""
     try:
-        from lab.command_line import main as run_demo
-        from lab.command_line import parser
+        from lab.demo.command_line import main as run_demo
+        from lab.demo.command_line import parser
     except ModuleNotFoundError as error:
         if error.name != "lab":
             raise

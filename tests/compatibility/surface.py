@@ -225,7 +225,7 @@ def documents() -> Iterator[str]:
         module, _, name = place.partition(":")
         yield from fields(f"{document}:", getattr(importlib.import_module(module), name))
     for document, file, function in (
-        ("crier demo", "lab/report.py", "document"),
+        ("crier demo", "lab/demo/report.py", "document"),
         ("crier-speaker --vip /status", "speaker/standalone/control.py", "_status"),
     ):
         for node in ast.walk(ast.parse((ROOT / file).read_bytes())):

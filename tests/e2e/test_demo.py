@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 from lab import run_directory
-from lab.report import SCENARIOS
+from lab.demo.report import SCENARIOS
 from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
 
 pytestmark = pytest.mark.system

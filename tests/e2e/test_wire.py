@@ -27,12 +27,12 @@ from scapy.utils import rdpcap
 from lab import run_directory
 from lab.client import PROBE_DEADLINE
 from lab.cluster import Cluster, ClusterSettings
+from lab.demo.observe import Observer, Snapshot
+from lab.demo.scenarios import Director
 from lab.kubelet import SYSTEM
 from lab.lan import Host
-from lab.observe import Observer, Snapshot
 from lab.prober import MeasuringDelays, ProbedVip, Prober, VipRecord
 from lab.process import LabProcess
-from lab.scenarios import Director
 from lab.services import NAMESPACE, parse_services
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.lab import remove_cluster

@@ -15,16 +15,16 @@ from rich.console import Console
 
 from lab import lan, netns
 from lab.cluster import check_machine, hiding
+from lab.demo.observe import Member, Snapshot, SpeakerStatus, SpeakerVip
+from lab.demo.view import open_view
 from lab.errors import LabError, NotPossible
 from lab.kubelet import Kubelet
-from lab.observe import Member, Snapshot, SpeakerStatus, SpeakerVip
 from lab.prober import ProbedVip, VipSegments, VipView
 from lab.probes import Segment
 from lab.process import Processes, entry_point
 from lab.rest import Rest, RestError
 from lab.run_directory import Run
 from lab.services import CATALOGUE
-from lab.view import open_view
 from tests.lab.lans import open_lan
 from tests.waiting import PATIENCE, wait_until
 

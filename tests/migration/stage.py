@@ -13,8 +13,8 @@ import trio
 
 from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings
+from lab.demo.observe import Snapshot, decode_status, find_client_problem
 from lab.errors import LabError
-from lab.observe import Snapshot, decode_status, find_client_problem
 from lab.prober import ProbedVip, Prober, VipRecord
 from tests.waiting import PATIENCE, eventually
 

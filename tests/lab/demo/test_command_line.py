@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from crier.cli import main
-from lab import command_line as demo
 from lab import lan, router
+from lab.demo import command_line as demo
 from lab.errors import NotPossible
 
 

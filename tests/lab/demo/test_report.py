@@ -16,16 +16,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from lab import timeline
+from lab.demo import timeline
+from lab.demo.observe import GREEN, Member, Snapshot, SpeakerStatus, SpeakerVip, decode_status, find_problem
+from lab.demo.report import SCENARIOS, DemoReport, EventResult, ScenarioResult, VipResult, vip_result
+from lab.demo.scenarios import choose_victim, describe, parse_scenarios
+from lab.demo.timeline import Mark, Row
+from lab.demo.view import CELLS, node_styles, strip, summary_table
 from lab.errors import LabError
-from lab.observe import GREEN, Member, Snapshot, SpeakerStatus, SpeakerVip, decode_status, find_problem
 from lab.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
 from lab.probes import Segment, Summary
-from lab.report import SCENARIOS, DemoReport, EventResult, ScenarioResult, VipResult, vip_result
-from lab.scenarios import choose_victim, describe, parse_scenarios
 from lab.services import CATALOGUE, parse_services
-from lab.timeline import Mark, Row
-from lab.view import CELLS, node_styles, strip, summary_table
 
 VIP = ProbedVip(CATALOGUE["web"], "172.30.0.200")
 
@@ -86,7 +86,7 @@ def test_the_report_has_the_fields_that_are_documented(tmp_path: Path) -> None:
         }
     ]
     assert scenario["afterwards"]["vips"] == scenario["vips"]
-    documented = Path(__file__).parents[2].joinpath("docs/demo.md").read_text(encoding="utf-8")
+    documented = Path(__file__).parents[3].joinpath("docs/demo.md").read_text(encoding="utf-8")
     assert all(f"`{name}`" in documented for name in (*document, *scenario, *scenario["vips"][0]))
 
 

@@ -10,12 +10,12 @@ from typing import NoReturn, TypeVar
 
 from lab import router
 from lab.cluster import ClusterSettings, check_machine
-from lab.demo import USAGE_ERROR, Demo, Options, remove
+from lab.demo.report import SCENARIOS
+from lab.demo.run import USAGE_ERROR, Demo, Options, remove
+from lab.demo.scenarios import parse_scenarios
 from lab.errors import LabError, NotPossible
 from lab.kube import KubePrograms, programs
 from lab.lan import MAX_NODES, MIN_NODES
-from lab.report import SCENARIOS
-from lab.scenarios import parse_scenarios
 from lab.services import CATALOGUE, DEFAULT, parse_services
 
 SUMMARY = "the failover demo, on a LAN of network namespaces on this machine (root)"

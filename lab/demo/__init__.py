@@ -1,0 +1,1 @@
+"""The failover demo: its scenarios, its picture and its report."""
