@@ -38,7 +38,7 @@ def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
 
 
 def _link(findings: Sequence[Finding]) -> list[Finding]:
-    """Mark the effects.  Their cause gets their addresses and Services, and is an error if they are."""
+    """Give effects the remedy of their cause.  It gets their addresses and Services, and their errors."""
     explaining: dict[Subject, list[int]] = {}
     for place, finding in enumerate(findings):
         for subject in finding.subjects if finding.explains and not finding.is_effect else ():
@@ -56,7 +56,8 @@ def _link(findings: Sequence[Finding]) -> list[Finding]:
         if {each.kind for each in causes} - {each.kind for each in effect.subjects if each not in causes}:
             first = next(iter(causes.values()))
             cause, affected = linked[first], (each for each in linked[place].subjects if each.kind != "Node")
-            linked[place] = replace(linked[place], is_effect=True)
+            remedy, evidence = cause.narrow(causes).remedy, f"the cause: {cause}"
+            linked[place] = replace(linked[place], is_effect=True, remedy=remedy, evidence=evidence)
             linked[first] = replace(
                 cause,
                 severity="error" if linked[place].severity == "error" else cause.severity,

@@ -25,6 +25,7 @@ from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy
+from crier.ops.text import some
 
 MAX_MOVES: Final = 200
 
@@ -45,6 +46,8 @@ class Problem:
     def of(cls, finding: Finding) -> Problem:
         addresses, remedy = finding.names("Address"), finding.remedy
         effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
+        if finding.names("Program") and (waiting := some(finding.names("Service"))):
+            effect = f"; no address for {waiting}"
         return cls(
             "error" if finding.severity == "error" else "warning" if finding.is_problem else "info",
             finding.about or finding.check, finding.details + effect, str(remedy), addresses, finding.check,

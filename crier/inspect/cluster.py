@@ -426,7 +426,8 @@ class ClusterReader:
                 skew = clock_skew(asked_at, host.time, time.time())
                 host = await self._confirm(pod, host, {each.name for each in document.members if each.away})
             except Unreachable as problem:
-                host_error = str(problem)
+                newest = await self._read_again(pod)  # an update may just have ended it
+                host_error = str(problem) if newest and newest.ready and not newest.terminating else ""
         self._speakers[pod.name] = Speaker(pod, document, "", why, host, skew, host_error)
 
     async def _confirm(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:

@@ -78,10 +78,10 @@ def test_status_if_no_speaker_answers(stage: Stage) -> None:
     assert not any(node["responding"] for node in output["nodes"])
     assert [(vip["address"], vip["health"]) for vip in output["vips"]] == [("192.0.2.1", "unknown")]
     wrong = {problem["about"] for problem in output["problems"]}
-    assert {"default/waits", *NODES} <= wrong
+    assert {"controller", ", ".join(NODES)} <= wrong
     assert output["moves"][0]["node"] == "iris1"
     text = crier(stage.kubeconfig, "status", "--timeout", TIMEOUT).stdout
-    for word in ("iris1", "192.0.2.1", "default/waits", "has no address", "did not answer"):
+    for word in ("iris1", "192.0.2.1", "default/waits", "no address", "did not answer"):
         assert word in text
 
 
@@ -168,7 +168,8 @@ def test_doctor(stage: Stage) -> None:
     by_name = {check["name"]: check for check in output["checks"]}
     assert by_name["permissions"]["state"] == "ok"
     assert by_name["services"]["state"] == "fail"
-    assert by_name["services"]["text"] == "default/waits: has no address: there is no controller pod"
+    assert by_name["services"]["text"].startswith("default/waits: no address")
+    assert by_name["services"]["text"].endswith("there is no controller pod")
     assert by_name["nodes"]["state"] == "skipped"
     assert sum(output["counts"].values()) == len(output["checks"])
 

@@ -11,7 +11,7 @@ from crier.diagnosis.sentences import read_mistake, read_remedy
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument
 from crier.kube.model.bgppeer import BgpPeerObject
-from tests.cli.builders import cluster, pod
+from tests.cli.builders import cluster, examine, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
 PEER = (
@@ -60,7 +60,10 @@ def test_why_services_wait_for_an_address() -> None:
         (cluster().controllers, "the controller has not allocated one", "logs controller-c"),
     ):
         (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems
-        assert problem.text.endswith(words)
+        assert words in problem.text
+        assert "default/db" in str(problem)
+        checks = examine(cluster({"db": ()}, controllers=controllers))
+        assert {each.command for each in checks if each.state == "fail"} == {problem.command}
         assert command in problem.command
 
 

@@ -10,7 +10,8 @@ import pytest
 
 from crier.inspect.cluster import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.pod_client import Unreachable
-from tests.cli.builders import pod
+from crier.inspect.speaker_documents import SpeakerDocument
+from tests.cli.builders import host, pod
 
 
 @pytest.mark.parametrize(
@@ -40,3 +41,32 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
         reader = ClusterReader(api, "n", pods)
         await reader._read_speaker(old, ReadOptions(), "all")
         assert [speaker.pod.ready for speaker in reader._speakers.values()] == expected
+
+
+async def read_host(*answers: Any) -> Any:
+    """Read a speaker whose pod is deleted meanwhile.  `answers`: those to `/host`; None for an error."""
+    remaining = [SpeakerDocument("iris1"), *answers]
+
+    async def list_pages(*_: Any, **__: Any) -> Any:
+        yield SimpleNamespace(items=())
+
+    async def ask(*_: Any) -> Any:
+        if (answer := remaining.pop(0)) is None:
+            raise Unreachable("refused")
+        return answer
+
+    both: Any = SimpleNamespace(list_pages=list_pages, ask=ask)
+    reader = ClusterReader(both, "n", both)
+    await reader._read_speaker(pod("iris1"), ReadOptions(host=True), "all")
+    return reader._speakers["speaker-iris1"]
+
+
+async def test_a_pod_that_ends_between_two_questions_is_not_late() -> None:
+    assert (await read_host(None)).host_error == ""
+
+
+async def test_a_gossip_port_is_silent_only_after_two_tests() -> None:
+    """A busy node answers late."""
+    for second, silent in ((["iris2"], ["iris2"]), (["iris3"], [])):
+        speaker = await read_host(host("iris1", ["iris2"]), host("iris1", second))
+        assert [port.name for port in speaker.host.gossip if port.is_faulty] == silent

@@ -100,8 +100,10 @@ def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
                 remedy = Remedy("read in its last log why it ended", f"{logs} --previous")
             text = f"{pod.name} is not ready" + f", after {pod.restarts} restarts" * bool(pod.restarts)
             yield name, Finding("error", text, remedy, symptom=Symptom.SPLIT)
-        elif not node.responding and (node.away or is_starting):
+        elif node.away:
             yield name, Finding("note", "its speaker is away; the node serves its addresses")
+        elif not node.responding and is_starting and survey.documents:
+            yield name, Finding("note", "its speaker is starting or ending")
         elif not node.responding:
             remedy = Remedy("let the API server reach its port; if it does, read its log", logs)
             yield name, Finding("warning", f"its speaker did not answer: {node.error}", remedy)
