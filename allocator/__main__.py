@@ -6,8 +6,8 @@ import os
 import sys
 
 from allocator.settings import PROGRAM, parse
-from crier.ops import early_port
-from crier.ops.flags import SettingsError, exit_with_usage_error
+from crier.ops.http import early_port
+from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 
 
 def main() -> int:

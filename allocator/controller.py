@@ -13,16 +13,16 @@ from typing import Final
 import trio
 
 from allocator import events
+from allocator.addresses.former import RESERVED_FOR
+from allocator.addresses.former_lease import FormerAddressesLease
+from allocator.addresses.node_addresses import ReservedNodeAddresses
+from allocator.addresses.reconcile import Allocator, StatusWrite
+from allocator.addresses.table import Reservation
 from allocator.events import ServiceEvent
-from allocator.former_addresses import RESERVED_FOR
-from allocator.former_addresses_lease import FormerAddressesLease
-from allocator.ipam import Reservation
-from allocator.node_addresses import ReservedNodeAddresses
-from allocator.overwrites import OverwriteDetector, Pause, name_last_writer
 from allocator.placement import Placement
-from allocator.reconcile import Allocator, StatusWrite
-from allocator.service_writer import is_in_place
-from allocator.write_queue import WriteQueue
+from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
+from allocator.writes.queue import WriteQueue
+from allocator.writes.service_writer import is_in_place
 from crier.election.candidates import ServiceOptions
 from crier.election.own_addresses import find_own_addresses
 from crier.kube.client import Api

@@ -12,18 +12,19 @@ from typing import Final, NoReturn
 import trio
 
 from allocator import page
-from allocator.gossip_secret import keep_secret
-from allocator.pod_failover import PodFailover
+from allocator.pod_failover.driver import PodFailover
+from allocator.secrets.gossip_secret import keep_secret
 from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
 from crier import __version__
+from crier.kube import metrics_server
 from crier.kube.access import SHORT_PATIENCE, NoCluster
 from crier.kube.client import Api
-from crier.ops import logs, metrics_server
-from crier.ops.flags import SettingsError, exit_with_usage_error
-from crier.ops.http import Guard, Handler, Request, Response, serve
+from crier.ops import logs
+from crier.ops.http.server import Guard, Handler, Request, Response, serve
+from crier.ops.http.tls import Tls
 from crier.ops.lifecycle import watch_stop_signals
-from crier.ops.tls import Tls
+from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 
 log = logs.get(__name__)
 

@@ -23,9 +23,9 @@ from math import inf
 from typing import Final
 
 from allocator import events
+from allocator.addresses.former import ANNOTATION as FORMER_ADDRESSES
+from allocator.addresses.reconcile import StatusWrite, addresses_in
 from allocator.events import ServiceEvent
-from allocator.former_addresses import ANNOTATION as FORMER_ADDRESSES
-from allocator.reconcile import StatusWrite, addresses_in
 from crier.election.candidates import (
     NodeSelection,
     ServiceOptions,

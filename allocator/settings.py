@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from crier.ops import flags
-from crier.ops.common_settings import CommonSettings
+from crier.ops.settings import flags
+from crier.ops.settings.common import CommonSettings
 
 PROGRAM: Final = "crier-controller"
 

@@ -13,16 +13,16 @@ from collections.abc import Callable, Mapping
 
 import trio
 
-from allocator import status_document
-from allocator.bgp_password_role import keep_bgp_password_role
-from allocator.config_status_writer import ConfigStatusWriter
 from allocator.controller import Controller
 from allocator.events import COMPONENT
-from allocator.fence import Fence, FencedTransport
-from allocator.leader_election_driver import LeaderElector
-from allocator.metrics import registry
-from allocator.pod_failover import PodFailover
+from allocator.leader.driver import LeaderElector
+from allocator.leader.fence import Fence, FencedTransport
+from allocator.pod_failover.driver import PodFailover
+from allocator.secrets.bgp_password_role import keep_bgp_password_role
 from allocator.settings import Settings
+from allocator.status import document as status_document
+from allocator.status.metrics import registry
+from allocator.status.writer import ConfigStatusWriter
 from crier import __version__
 from crier.election.candidates import ServiceOptions
 from crier.kube.client import Api
@@ -30,7 +30,7 @@ from crier.kube.events import Recorder
 from crier.kube.model.service import Service
 from crier.ops import logs
 from crier.ops.clock import uptime
-from crier.ops.http import Response
+from crier.ops.http.server import Response
 from crier.ops.metrics import CONTENT_TYPE
 
 log = logs.get(__name__)

@@ -28,13 +28,13 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import netns, run_directory
 from lab.comparison import keepalived
+from lab.host import netns, run_directory
+from lab.host.process import Processes
+from lab.host.run_directory import Run
 from lab.kube import programs as kube_programs
 from lab.kube.members import PORT, ControlPlaneNodes
 from lab.lan import Lan
-from lab.process import Processes
-from lab.run_directory import Run
 from lab.standalone import VIP4, StandaloneSpeakers, accepts
 
 CHECK: Final = f"https://127.0.0.1:{PORT}/livez"

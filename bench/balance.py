@@ -28,9 +28,9 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import netns, run_directory
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
+from lab.host import netns, run_directory
 from lab.lan import Host
 from lab.services import parse_services
 

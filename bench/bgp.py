@@ -38,8 +38,8 @@ from tests.waiting import wait_until
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.bgp_peers.contenders import CONTENDERS, SOURCE, Contender
-from lab import run_directory
 from lab.errors import LabError
+from lab.host import run_directory
 from lab.router import Bird as LabBird
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, rig
 from tests.routed.stage import AllProcesses, Stage

@@ -29,10 +29,10 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench.open_connections import REQUEST
-from crier.ops.packets import SYN, Segment
-from lab import netns, run_directory
+from crier.net.packets import SYN, Segment
 from lab.cluster import Cluster, ClusterSettings, check_machine
-from lab.run_directory import Run
+from lab.host import netns, run_directory
+from lab.host.run_directory import Run
 from lab.services import NAMESPACE, LabService, ServicePort
 from speaker.connections.ruleset import Rules
 from speaker.connections.table import Table

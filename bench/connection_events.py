@@ -39,11 +39,12 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import kube, run_directory
+from lab import kube
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
-from lab.kubelet import backend_pod
-from lab.process import entry_point
+from lab.host import run_directory
+from lab.host.process import entry_point
+from lab.node.kubelet import backend_pod
 from lab.services import NAMESPACE, LabService, ServicePort
 
 EVENTS: Final = ("drain", "undrain", "rebalance", "update", "pod", "owner", "return", "other")

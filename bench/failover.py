@@ -5,7 +5,8 @@
 
 Needs root.  Each system gets a LAN of network namespaces with one VIP.  Each run waits until exactly one node
 answers and the client has lost nothing for a while.  Then it causes a fault of that node, waits until another
-node serves, and ends the fault.  All runs count.  `lab/client.py` is the client.  Some rows are special:
+node serves, and ends the fault.  All runs count.  `lab/client/queries.py` is the client.  Some rows are
+special:
 
 - power-off-flood: another host sends ARP queries for the VIP as fast as it can.
 - kill-30s, kill-4min: the owner's speaker is killed and stays away for this time.
@@ -52,20 +53,20 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 from bench import pauses
 from bench.tables.failover import HICCUPS, NOT_MEASURED, SYSTEMS, Book, Sample, table
 from crier.kube.model.annotations import NODE_ANNOTATION
-from lab import run_directory
+from crier.net import arp
+from crier.net.ethernet import BROADCAST, ETH_P_ARP
+from lab.client.prober import ProbedVip, Prober
+from lab.client.probes import count_moves
 from lab.cluster import Cluster, ClusterSettings, Programs, check_machine, machine
 from lab.comparison import keepalived, metallb
 from lab.demo.observe import Snapshot, decode_status, find_client_problem, find_problem
 from lab.errors import LabError
+from lab.host import run_directory
+from lab.host.process import LabProcess, Processes
+from lab.host.run_directory import Run
 from lab.kube import programs as kube_programs
 from lab.lan import Host, Lan
-from lab.prober import ProbedVip, Prober
-from lab.probes import count_moves
-from lab.process import LabProcess, Processes
-from lab.run_directory import Run
 from lab.services import CATALOGUE, NAMESPACE
-from speaker.dataplane.l2 import arp
-from speaker.dataplane.l2.ethernet import BROADCAST, ETH_P_ARP
 
 LOOK_INTERVAL: Final = 0.1
 HOLD: Final = 0.5

@@ -24,8 +24,8 @@ from pathlib import Path
 
 import trio
 
-from bgp_lite.attributes import Path as RoutePath
 from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import Path as RoutePath
 from speaker.controlplane.bgp.frr.backend import FrrBackend
 from speaker.controlplane.bgp.frr.vty import Vty
 from tests.bgp_lite.rig import Bird, Rig, rig

@@ -14,13 +14,13 @@ from typing import Final
 
 import trio
 
-from lab import netns
+from lab.host import netns
+from lab.host.process import LabProcess
 from lab.lan import Lan, render_faults
-from lab.process import LabProcess
 
 GAP: Final = (8.0, 10.0)
 """Shortest and longest time in seconds between two pauses of a node.  It is long enough for the node to count
-as reliable again after each of its first three pauses (`memberlist.host_monitor`)."""
+as reliable again after each of its first three pauses (`memberlist.watchers.host_monitor`)."""
 STALL: Final = (0.1, 0.5)
 """Shortest and longest time in seconds for which a speaker stands still."""
 STALL_GAP: Final = (1.0, 3.0)

@@ -23,13 +23,13 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import run_directory
+from lab.client.connections import SEND_INTERVAL
+from lab.client.prober import exchange
 from lab.cluster import Cluster, ClusterSettings, check_machine
-from lab.connections import SEND_INTERVAL
 from lab.errors import LabError
-from lab.kubelet import SYSTEM
-from lab.prober import exchange
-from lab.process import LabProcess
+from lab.host import run_directory
+from lab.host.process import LabProcess
+from lab.node.kubelet import SYSTEM
 from lab.services import LabService, ServicePort
 
 STATUSES: Final = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/servicel2statuses"
@@ -65,7 +65,7 @@ class Bench:
         vips = await cluster.addresses()
         await self._wait_for_owners(len(vips))
         targets = [f"--target={address}=80" for (address,) in vips.values()]
-        command = [sys.executable, "-m", "lab.connections", f"--count={self._per_vip}", *targets]
+        command = [sys.executable, "-m", "lab.client.connections", f"--count={self._per_vip}", *targets]
         command.append(f"--interval={max(SEND_INTERVAL, len(targets) * self._per_vip / MAX_MESSAGES)}")
         self._client = cluster.processes.start(
             "connections",

@@ -36,8 +36,8 @@ from tests.waiting import wait_until
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import run_directory
-from lab.prober import ProbedVip, Prober
+from lab.client.prober import ProbedVip, Prober
+from lab.host import run_directory
 from lab.services import LabService, ServicePort
 from tests.routed.stage import BACKEND, PORT, UDP_BACKEND, UDP_PORT, AllProcesses, Stage
 

@@ -20,15 +20,15 @@ import trio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
-from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings
 from lab.comparison import keepalived, metallb
 from lab.errors import LabError
+from lab.host import run_directory
+from lab.host.process import descendants
+from lab.host.run_directory import Run
 from lab.kube import programs as kube_programs
-from lab.kubelet import SYSTEM, slice_manifest
-from lab.process import descendants
+from lab.node.kubelet import SYSTEM, slice_manifest
 from lab.rest import Rest
-from lab.run_directory import Run
 from lab.services import CATALOGUE, NAMESPACE, LabService, ServicePort
 from lab.services import pool_manifests as lab_pools
 

@@ -14,36 +14,36 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from bgp_lite.attributes import Path as Path
-    from bgp_lite.attributes import parse_community as parse_community
-    from bgp_lite.blocking import open_blocking_session as open_blocking_session
     from bgp_lite.config import PeerConfig as PeerConfig
-    from bgp_lite.driver import Driver as Driver
+    from bgp_lite.driver.blocking import open_blocking_session as open_blocking_session
+    from bgp_lite.driver.listener import Listener as Listener
+    from bgp_lite.driver.opening import open_session as open_session
+    from bgp_lite.driver.peer import Driver as Driver
     from bgp_lite.errors import BgpError as BgpError
     from bgp_lite.errors import Cease as Cease
     from bgp_lite.errors import Timeout as Timeout
     from bgp_lite.errors import UsageError as UsageError
     from bgp_lite.fsm import State as State
-    from bgp_lite.listener import Listener as Listener
-    from bgp_lite.opening import open_session as open_session
     from bgp_lite.prefix import Family as Family
     from bgp_lite.prefix import Prefix as Prefix
     from bgp_lite.prefix import parse_prefix as parse_prefix
     from bgp_lite.session import Changed as Changed
     from bgp_lite.session import Session as Session
+    from bgp_lite.wire.attributes import Path as Path
+    from bgp_lite.wire.attributes import parse_community as parse_community
 
 __version__: Final = "0.2.0.dev0"
 """The next release of Crier, to which this library belongs (`crier/version.py`)."""
 
 _MODULES: Final = {
-    "attributes": ("Path", "parse_community"),
-    "blocking": ("open_blocking_session",),
+    "wire.attributes": ("Path", "parse_community"),
+    "driver.blocking": ("open_blocking_session",),
     "config": ("PeerConfig",),
-    "driver": ("Driver",),
+    "driver.peer": ("Driver",),
     "errors": ("BgpError", "Cease", "Timeout", "UsageError"),
     "fsm": ("State",),
-    "listener": ("Listener",),
-    "opening": ("open_session",),
+    "driver.listener": ("Listener",),
+    "driver.opening": ("open_session",),
     "prefix": ("Family", "Prefix", "parse_prefix"),
     "session": ("Changed", "Session"),
 }

@@ -13,7 +13,9 @@ from enum import Enum
 from itertools import repeat
 from typing import Final
 
-from bgp_lite.attributes import (
+from bgp_lite.errors import UsageError
+from bgp_lite.prefix import UNICAST, Family, Prefix
+from bgp_lite.wire.attributes import (
     AsNumbers,
     Path,
     encode_next_hop,
@@ -22,10 +24,8 @@ from bgp_lite.attributes import (
     fits_into_message,
     graceful_shutdown_path,
 )
-from bgp_lite.errors import UsageError
-from bgp_lite.messages import Capabilities, RouteRefresh, Update
-from bgp_lite.prefix import UNICAST, Family, Prefix
-from bgp_lite.wire import HEADER, MAX_MESSAGE, encode, frame_update, reach, unreach
+from bgp_lite.wire.codec import HEADER, MAX_MESSAGE, encode, frame_update, reach, unreach
+from bgp_lite.wire.messages import Capabilities, RouteRefresh, Update
 
 REFRESH_BEGINS, REFRESH_ENDS = 1, 2
 """Subtypes of the ROUTE-REFRESH messages that mark the start and the end of repeated routes (RFC 7313)."""

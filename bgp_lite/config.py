@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
 from bgp_lite.arguments import AddressLike, Field, default, store_as_text
-from bgp_lite.attributes import check_next_hop
 from bgp_lite.errors import UsageError
 from bgp_lite.prefix import Family
+from bgp_lite.wire.attributes import check_next_hop
 
 PeerAs: TypeAlias = int | Literal["internal", "external"]
 Check: TypeAlias = tuple[str, bool, str]

@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from bgp_lite.config import PeerConfig
-from bgp_lite.messages import Capabilities, Capability, Notification
 from bgp_lite.prefix import Family
+from bgp_lite.wire.messages import Capabilities, Capability, Notification
 
 _UNEXPECTED: Final = tuple(
     f"Unexpected Message in {state}" for state in ("OpenSent", "OpenConfirm", "Established")

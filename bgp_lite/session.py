@@ -16,9 +16,8 @@ from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, ip_address
 from typing import Final
 
-from bgp_lite import capabilities, diagnosis
+from bgp_lite import diagnosis
 from bgp_lite.adj_rib_out import REFRESH_BEGINS, AdjRibOut, SessionEncoding, session_next_hops
-from bgp_lite.attributes import AsNumbers
 from bgp_lite.config import PeerConfig
 from bgp_lite.effects import Adopt as Adopt
 from bgp_lite.effects import Changed as Changed
@@ -28,7 +27,11 @@ from bgp_lite.effects import Effect as Effect
 from bgp_lite.effects import Flush as Flush
 from bgp_lite.errors import Cease, Code, PeerError, UsageError, check_stop
 from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
-from bgp_lite.messages import (
+from bgp_lite.prefix import UNICAST, Family
+from bgp_lite.wire import capabilities
+from bgp_lite.wire.attributes import AsNumbers
+from bgp_lite.wire.codec import KEEPALIVE, MAX_EXTENDED, MAX_MESSAGE, Framer, decode, encode, split_update
+from bgp_lite.wire.messages import (
     AS_TRANS,
     Capabilities,
     GracefulRestart,
@@ -39,8 +42,6 @@ from bgp_lite.messages import (
     RouteRefresh,
     Type,
 )
-from bgp_lite.prefix import UNICAST, Family
-from bgp_lite.wire import KEEPALIVE, MAX_EXTENDED, MAX_MESSAGE, Framer, decode, encode, split_update
 
 OPEN_HOLD: Final = 30.0
 """Seconds in which the peer must send its OPEN, and again for its first KEEPALIVE.  RFC 4271 suggests 240 s,

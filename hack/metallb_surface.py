@@ -23,10 +23,10 @@ from typing import Any, Final
 import yaml
 
 from allocator.settings import Settings as ControllerSettings
-from crier.ops.flags import declared
-from lab import gobuild
+from crier.ops.settings.flags import declared
 from lab.comparison.metallb import MODULE, VERSION
 from lab.errors import LabError, NotPossible
+from lab.host import gobuild
 from speaker.settings import Settings as SpeakerSettings
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]

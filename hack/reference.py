@@ -20,8 +20,8 @@ from typing import Any, Final
 import yaml
 
 from allocator.settings import Settings as ControllerSettings
-from crier.ops.common_settings import CommonSettings
-from crier.ops.flags import declared
+from crier.ops.settings.common import CommonSettings
+from crier.ops.settings.flags import declared
 from speaker.settings import Settings as SpeakerSettings
 from speaker.standalone.settings import Settings as StandaloneSettings
 

@@ -19,7 +19,7 @@ from typing import Final
 
 import pytest
 
-from lab import run_directory
+from lab.host import run_directory
 
 CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {

@@ -22,19 +22,20 @@ from typing import Any, Final
 
 import trio
 
-from lab import lan, netns, router
-from lab.datapath import Backend, Front, render
+from lab import lan, router
 from lab.errors import LabError, NotPossible
+from lab.host import netns
+from lab.host.process import LabProcess, Processes, entry_point
+from lab.host.run_directory import Run
 from lab.kube import KubePrograms
 from lab.kube.control_plane import Plane, proxy_command, start_plane
 from lab.kubeconfig import write_kubeconfig
-from lab.kubelet import CONTROLLER_POD, SECRET, SYSTEM, Kubelet, speaker_pod
 from lab.lan import Host, Lan
-from lab.pods import Launch, PodPlacement, Workloads
-from lab.process import LabProcess, Processes, entry_point
+from lab.node.datapath import Backend, Front, render
+from lab.node.kubelet import CONTROLLER_POD, SECRET, SYSTEM, Kubelet, speaker_pod
+from lab.node.pods import Launch, PodPlacement, Workloads
 from lab.rest import Object, Rest
 from lab.router import Neighbour, Router
-from lab.run_directory import Run
 from lab.services import ROUTED_NETWORKS, LabService, routed_manifests
 
 PACKAGES: Final = ("pyroute2",)
@@ -73,7 +74,8 @@ class ClusterSettings:
     kube: KubePrograms | None = None
     """Programs of a real API server.  If None, the embedded API server runs."""
     kube_proxy: bool = False
-    """If True, a real kube-proxy runs on every node instead of `lab.datapath`.  Needs a real API server."""
+    """If True, a real kube-proxy runs on every node instead of `lab.node.datapath`.  Needs a real API
+    server."""
     fabric: bool = False
     """If True, nodes, pods, gossip and the embedded API server use a second network; see `lan`."""
     workloads: Workloads | None = None
@@ -137,7 +139,7 @@ class Cluster:
             pod_failover=self.settings.pod_failover,
         )
         await trio.to_thread.run_sync(self.kubelet.populate)
-        command = [sys.executable, "-m", "lab.endpoints", *self._api_flags()]
+        command = [sys.executable, "-m", "lab.node.endpoints", *self._api_flags()]
         self.processes.start("endpoints", command, namespace=self.lan.control_plane.netns)
         say("starting the controller")
         await self.start_controller()
@@ -231,7 +233,7 @@ class Cluster:
     def _datapath_command(self, name: str) -> list[str]:
         if self._plane is not None and self.settings.kube_proxy:
             return proxy_command(self._plane.kube.programs, name, self._plane.proxy)
-        return [sys.executable, "-m", "lab.datapath", "--node", name, *self._api_flags()]
+        return [sys.executable, "-m", "lab.node.datapath", "--node", name, *self._api_flags()]
 
     async def start_controller(self) -> None:
         host = self.lan.control_plane
@@ -323,7 +325,7 @@ class Cluster:
         )
 
     def _backend_command(self, host: Host) -> list[str]:
-        command = [sys.executable, "-m", "lab.backend", "--node", host.name]
+        command = [sys.executable, "-m", "lab.node.backend", "--node", host.name]
         command += ["--address", str(host.internal4), "--address", str(host.internal6)]
         for service in self.settings.services:
             for port in service.ports:

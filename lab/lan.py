@@ -31,10 +31,10 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 from typing import Final
 
-from lab import netns
 from lab.errors import LabError, NotPossible
 from lab.frames import ASKER_MAC, askers6
-from lab.run_directory import Run
+from lab.host import netns
+from lab.host.run_directory import Run
 
 NETWORK4: Final = IPv4Network("172.30.0.0/24")
 NETWORK6: Final = IPv6Network("fd00:c71e:7::/64")

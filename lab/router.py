@@ -19,11 +19,11 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Final
 
-from lab import netns
 from lab.errors import LabError, NotPossible
+from lab.host import netns
+from lab.host.process import LabProcess, Processes
+from lab.host.realtime import PRIORITY
 from lab.lan import Host, Lan
-from lab.process import LabProcess, Processes
-from lab.realtime import PRIORITY
 
 PATIENCE: Final = 15.0
 DAEMONS: Final = Path("/usr/lib/frr")

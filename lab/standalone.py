@@ -8,9 +8,9 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final
 
+from lab.host.process import LabProcess, Processes, entry_point
+from lab.host.run_directory import Run
 from lab.lan import NETWORK4, NETWORK6, Lan
-from lab.process import LabProcess, Processes, entry_point
-from lab.run_directory import Run
 
 VIP4: Final = NETWORK4[200]
 VIP6: Final = NETWORK6[0x200]

@@ -12,12 +12,13 @@ async with open_member(config) as member:
 
 from typing import TYPE_CHECKING, Final
 
-from .config import Address, Config
-from .delegate import Delegate
-from .driver import Member
-from .errors import ConfigError, DecodeError, JoinError, MemberlistError, Timeout, UsageError
-from .event_stream import Events
-from .events import (
+from memberlist.config import Address, Config
+from memberlist.delegate import Delegate
+from memberlist.driver.event_stream import Events
+from memberlist.driver.member import Member
+from memberlist.driver.opening import open_member
+from memberlist.errors import ConfigError, DecodeError, JoinError, MemberlistError, Timeout, UsageError
+from memberlist.events import (
     Conflict,
     Died,
     Event,
@@ -33,14 +34,13 @@ from .events import (
     Updated,
     UserMessage,
 )
-from .keyfile import load as load_keys
-from .opening import open_member
-from .statistics import Statistics
-from .wire.keyring import Keyring, metallb_key
-from .wire.messages import State
+from memberlist.keyfile import load as load_keys
+from memberlist.statistics import Statistics
+from memberlist.wire.keyring import Keyring, metallb_key
+from memberlist.wire.messages import State
 
 if TYPE_CHECKING:
-    from .blocking import BlockingMember, open_blocking_member
+    from memberlist.driver.blocking import BlockingMember, open_blocking_member
 
 __version__: Final = "0.2.0.dev0"
 """The next release of Crier, to which this library belongs (`crier/version.py`)."""
@@ -85,7 +85,7 @@ __all__ = [
 def __getattr__(name: str) -> object:
     """Import `blocking` on its first use, because it takes memory that asynchronous programs do not need."""
     if name in ("BlockingMember", "open_blocking_member"):
-        from . import blocking
+        from memberlist.driver import blocking
 
         return getattr(blocking, name)
     raise AttributeError(f"module 'memberlist' has no attribute {name!r}")

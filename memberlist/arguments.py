@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from .errors import UsageError
+from memberlist.errors import UsageError
 
 Host: TypeAlias = str | IPv4Address | IPv6Address
 Seed: TypeAlias = Host | tuple[Host, int]

@@ -6,7 +6,7 @@ from bisect import bisect_left, insort
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from .arguments import check_octets
+from memberlist.arguments import check_octets
 
 _Key: TypeAlias = tuple[int, int, int]
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
-from .arguments import Field, Host, default
-from .errors import ConfigError
-from .wire.keyring import Keyring
+from memberlist.arguments import Field, Host, default
+from memberlist.errors import ConfigError
+from memberlist.wire.keyring import Keyring
 
 Address: TypeAlias = tuple[str, int]
 """An IP address as text, and a port."""

@@ -11,11 +11,9 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from . import timing
-from .awareness import Awareness, LatenessBudget
-from .config import Address, Config
-from .delegate import Delegate, SafeDelegate
-from .effects import (
+from memberlist.config import Address, Config
+from memberlist.delegate import Delegate, SafeDelegate
+from memberlist.effects import (
     BroadcastFinished,
     Effect,
     Notify,
@@ -24,21 +22,30 @@ from .effects import (
     StartPushPull,
     StartStreamPing,
 )
-from .errors import JoinError
-from .events import Node, Suspected, UserMessage
-from .failure_detector import COALESCING, FailureDetector
-from .host_monitor import HostReport
-from .incarnation_reset import IncarnationReset
-from .indirect_ping import IndirectPings
-from .log_limit import LimitedLog
-from .member import MemberRecord, address_text, remote_node, return_address
-from .membership import Broadcast, MembershipEffect, MemberTable, NotifySuspect, Refutation, Unrefutable
-from .piggyback import Piggyback
-from .probe import Probe
-from .urgent_broadcast import UrgentBroadcast
-from .versions import incompatible
-from .wire import codec
-from .wire.messages import (
+from memberlist.errors import JoinError
+from memberlist.events import Node, Suspected, UserMessage
+from memberlist.log_limit import LimitedLog
+from memberlist.swim import timing
+from memberlist.swim.awareness import Awareness, LatenessBudget
+from memberlist.swim.entry import MemberRecord, address_text, remote_node, return_address
+from memberlist.swim.incarnation_reset import IncarnationReset
+from memberlist.swim.indirect_ping import IndirectPings
+from memberlist.swim.piggyback import Piggyback
+from memberlist.swim.probe import Probe
+from memberlist.swim.table import (
+    Broadcast,
+    MembershipEffect,
+    MemberTable,
+    NotifySuspect,
+    Refutation,
+    Unrefutable,
+)
+from memberlist.swim.urgent_broadcast import UrgentBroadcast
+from memberlist.swim.versions import incompatible
+from memberlist.watchers.detector import COALESCING, FailureDetector
+from memberlist.watchers.host_monitor import HostReport
+from memberlist.wire import codec
+from memberlist.wire.messages import (
     Ack,
     Alive,
     Dead,

@@ -7,12 +7,12 @@ import logging
 from collections.abc import Callable, Collection
 from typing import TypeVar
 
-from .arguments import check_callback, check_octets
-from .config import MAX_META
-from .errors import MemberlistError, UsageError
-from .events import Node
-from .wire.codec import MAX_USER_STATE
-from .wire.packet import MAX_PAYLOAD
+from memberlist.arguments import check_callback, check_octets
+from memberlist.config import MAX_META
+from memberlist.errors import MemberlistError, UsageError
+from memberlist.events import Node
+from memberlist.wire.codec import MAX_USER_STATE
+from memberlist.wire.packet import MAX_PAYLOAD
 
 log = logging.getLogger(__name__)
 

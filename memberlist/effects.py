@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from .config import Address
-from .events import MemberEvent, UserMessage
-from .wire.messages import PacketMessage, Ping
+from memberlist.config import Address
+from memberlist.events import MemberEvent, UserMessage
+from memberlist.wire.messages import PacketMessage, Ping
 
 
 @dataclass(frozen=True, slots=True)

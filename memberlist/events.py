@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from .wire.messages import State
+from memberlist.wire.messages import State
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,10 +20,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, Final, TypeAlias
 
-from .config import Address, Config
-from .core import Core
-from .delegate import Delegate
-from .effects import (
+from memberlist.config import Address, Config
+from memberlist.core import Core
+from memberlist.delegate import Delegate
+from memberlist.effects import (
     Effect,
     KeepConnections,
     MonitorHosts,
@@ -32,13 +32,13 @@ from .effects import (
     StartPushPull,
     StartStreamPing,
 )
-from .errors import JoinError
-from .events import Event, Node
-from .host_monitor import INTERVAL, HostMonitor
-from .wire import codec
-from .wire.keyring import Keyring
-from .wire.messages import PacketMessage, PushPull, StreamMessage
-from .wire.packet import Wire
+from memberlist.errors import JoinError
+from memberlist.events import Event, Node
+from memberlist.watchers.host_monitor import INTERVAL, HostMonitor
+from memberlist.wire import codec
+from memberlist.wire.keyring import Keyring
+from memberlist.wire.messages import PacketMessage, PushPull, StreamMessage
+from memberlist.wire.packet import Wire
 
 PORT: Final = 7946
 HANDSHAKE: Final = 3

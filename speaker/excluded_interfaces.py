@@ -10,8 +10,8 @@ from datetime import date
 from pathlib import Path
 from typing import Final
 
-from crier.ops import go_regexp
-from crier.ops.flags import SettingsError
+from crier.ops.settings import go_regexp
+from crier.ops.settings.flags import SettingsError
 
 KEY: Final = "announcedInterfacesToExclude"
 _MAX_FILE: Final = 1 << 20

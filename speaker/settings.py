@@ -19,9 +19,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 
-from crier.ops import flags
-from crier.ops.common_settings import CommonSettings
-from crier.ops.flags import SettingsError
+from crier.ops.settings import flags
+from crier.ops.settings.common import CommonSettings
+from crier.ops.settings.flags import SettingsError
 
 PROGRAM: Final = "crier-speaker"
 DEFAULT_GOSSIP_PORT: Final = 7946

@@ -15,7 +15,7 @@ from hypothesis.internal.conjecture import providers
 from lab import cluster
 from lab.comparison import metallb
 from lab.errors import LabError
-from lab.gobuild import Progress
+from lab.host.gobuild import Progress
 from lab.kube import Kube, KubePrograms, programs, start_kube
 from lab.kube.install import Accounts, install
 from tests.manifests import dashboard, helm

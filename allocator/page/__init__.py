@@ -8,7 +8,7 @@ from typing import Final
 
 from crier.kube.client import Api
 from crier.kube.model.service import Service
-from crier.ops.http import Handler, Response
+from crier.ops.http.server import Handler, Response
 
 TIMEOUT: Final = 30.0
 """Seconds that the server gives a request.  The page asks each speaker, and there can be a thousand."""

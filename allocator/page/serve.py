@@ -21,7 +21,7 @@ from crier.inspect.speaker_documents import SpeakerDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.service import Service
-from crier.ops.http import REQUEST_TIMEOUT, Handler, Response
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Response
 
 T = TypeVar("T")
 

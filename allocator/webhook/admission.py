@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from allocator.speaker_config_validation import find_peer_errors
+from allocator.config.validation import find_peer_errors
 from allocator.webhook.reviews import AdmissionRequest, AdmissionResponse
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.bfdprofile import BfdProfileObject, read_bfd_profiles

@@ -20,9 +20,9 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.resources import NODES, Resource
 from crier.ops import logs
 from crier.ops.backoff import backoff
-from crier.ops.http import Request, Response, Server
+from crier.ops.http.server import Request, Response, Server
+from crier.ops.http.tls import BadTls, Tls, load_pem
 from crier.ops.rate_limit import RateLimit
-from crier.ops.tls import BadTls, Tls, load_pem
 
 log = logs.get(__name__)
 

@@ -16,8 +16,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from lab import gobuild
 from lab.errors import LabError
+from lab.host import gobuild
 
 HERE: Final = Path(__file__).parent
 EXABGP: Final = "4.2.25"

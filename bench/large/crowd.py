@@ -17,9 +17,9 @@ from typing import Final
 import trio
 
 from bench.large.objects import address_vip
-from memberlist import tcp
 from memberlist.config import Address
-from memberlist.watcher_assignment import rank
+from memberlist.driver import tcp
+from memberlist.watchers.assignment import rank
 from memberlist.wire import codec
 from memberlist.wire.keyring import NONCE_SIZE, Keyring
 from memberlist.wire.messages import (
@@ -33,11 +33,12 @@ from memberlist.wire.messages import (
     User,
 )
 from memberlist.wire.packet import MAX_PACKET, Wire
-from speaker.dataplane import handover_messages, member_metadata
-from speaker.dataplane.handover_messages import MAX_TOLD, Records
-from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.member_metadata import ABILITIES, MemberMetadata
-from speaker.dataplane.vip_record import Record, group
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.ownership import messages as handover_messages
+from speaker.dataplane.ownership.messages import MAX_TOLD, Records
+from speaker.dataplane.ownership.record import Record, group
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
 
 REAL: Final = ("node-1", "node-2", "node-3")
 PORT: Final = 7946

@@ -22,12 +22,13 @@ from bench.large import crowd, objects
 from bench.large.figure import Figure
 from crier.kube import resources
 from crier.kube.resources import Resource
-from lab import frames, netns, run_directory
+from lab import frames
 from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
+from lab.host import netns, run_directory
+from lab.host.process import descendants
+from lab.host.realtime import Arrivals
 from lab.lan import Host
-from lab.process import descendants
-from lab.realtime import Arrivals
 from lab.rest import Object, Rest
 
 VICTIM: Final = crowd.REAL[-1]

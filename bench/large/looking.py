@@ -34,12 +34,12 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
 )
 from crier.kube.client import Api
-from crier.ops.http import OPTIONAL_QUERY, Request, Response, Server
-from crier.ops.tls import Tls
+from crier.ops.http.server import OPTIONAL_QUERY, Request, Response, Server
+from crier.ops.http.tls import Tls
 from speaker.connections.shares import weigh
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.http_documents import Snapshot
-from speaker.controlplane.l2_plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.pages.build import Snapshot
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 
 

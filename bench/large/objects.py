@@ -23,14 +23,14 @@ from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node_record import record_document
 from crier.kube.model.states import NODE_NAME_LABEL, NODE_SUBNETS_ANNOTATION
 from crier.kube.resources import Resource
-from lab import netns, run_directory
 from lab.api.cluster import new_cluster
 from lab.api.server import HttpServer
 from lab.errors import LabError
+from lab.host import netns, run_directory
 from lab.kubeconfig import write_kubeconfig
-from lab.kubelet import pod_manifest
+from lab.node.kubelet import pod_manifest
 from lab.rest import Object, Rest
-from speaker.controlplane.service_statuses import L2_STATUS, new_object, status_patch
+from speaker.controlplane.status.service_statuses import L2_STATUS, new_object, status_patch
 
 SYSTEM: Final = "metallb-system"
 SUBNET: Final = "10.0.0.0/8"

@@ -16,15 +16,15 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from bench.large.figure import Figure
-from memberlist.driver import MAX_BURST
+from memberlist.driver.member import MAX_BURST
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import SendPacket
 from memberlist.testing import Host, secure_wire
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
-from speaker.dataplane.effects import Effect, StartAnswering
 from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
-from speaker.dataplane.vip_record import Record
+from speaker.dataplane.ownership.effects import Effect, StartAnswering
+from speaker.dataplane.ownership.record import Record
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
@@ -113,7 +113,7 @@ class LargeCluster(SpeakerSimulation):
         return super()._kernel_answers(name)
 
     def _perform(self, host: Host, effects: Sequence[GossipEffect]) -> None:
-        """Send many packets in bursts, as `memberlist.driver` does."""
+        """Send many packets in bursts, as `memberlist.driver.member` does."""
         packets = [each for each in effects if isinstance(each, SendPacket)]
         if not self._is_ready:
             packets = [each for each in packets if not isinstance(each.parts[0], bytes)]

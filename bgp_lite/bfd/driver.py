@@ -20,11 +20,11 @@ import anyio
 import anyio.lowlevel
 from anyio.abc import TaskGroup, TaskStatus
 
-from bgp_lite.addresses import source_address
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.bfd.session import Changed, Effect, Profile, Send, Session
 from bgp_lite.bfd.sockets import MAX_DATAGRAM, MAX_READ, SO_TIMESTAMPNS, Guard, Peer, Sockets, is_shared
 from bgp_lite.errors import UsageError, check_callback
+from bgp_lite.host.addresses import source_address
 
 if TYPE_CHECKING:
     import trio

@@ -23,7 +23,7 @@ from typing import Any, Final
 from bgp_lite.arguments import AddressLike, Field, default, store_as_text
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.errors import UsageError
-from bgp_lite.socket_options import mark, open_socket, set_ttl
+from bgp_lite.host.socket_options import mark, open_socket, set_ttl
 
 SINGLE_HOP: Final = 3784
 """UDP port for sessions with a peer on the same network (RFC 5881)."""

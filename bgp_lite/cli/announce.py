@@ -23,9 +23,7 @@ from typing import Final
 import anyio
 import anyio.lowlevel
 
-from bgp_lite import addresses, realtime
 from bgp_lite.adj_rib_out import AdjRibOut
-from bgp_lite.attributes import Path
 from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.driver import Peer as BfdPeer
 from bgp_lite.bfd.driver import Running
@@ -36,12 +34,14 @@ from bgp_lite.cli.report import Report, report_change, report_problem
 from bgp_lite.cli.routes import Routes, Service, read_check, read_path
 from bgp_lite.cli.text import LINE_END, encoding, read_password
 from bgp_lite.config import PeerAs, PeerConfig
-from bgp_lite.driver import Driver, canonical
+from bgp_lite.driver.listener import Listener
+from bgp_lite.driver.peer import Driver, canonical
 from bgp_lite.errors import Cease, UsageError
-from bgp_lite.health_checks import TIMEOUT, hide_credentials
-from bgp_lite.listener import Listener
+from bgp_lite.host import addresses, realtime
+from bgp_lite.host.health_checks import TIMEOUT, hide_credentials
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import Changed, Session
+from bgp_lite.wire.attributes import Path
 
 MAX_LINE: Final = 4096
 READ: Final = 1 << 16

@@ -18,7 +18,7 @@ import anyio
 from bgp_lite.bfd.driver import Driver, Peer
 from bgp_lite.bfd.session import Profile
 from bgp_lite.cli.report import Report, report_change, report_problem
-from bgp_lite.realtime import prioritize
+from bgp_lite.host.realtime import prioritize
 
 
 def add_parser(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:

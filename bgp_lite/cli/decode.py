@@ -12,11 +12,13 @@ from datetime import UTC, datetime
 from ipaddress import ip_address
 from typing import Any, Final
 
-from bgp_lite.attributes import WELL_KNOWN, Attribute
 from bgp_lite.cli import hexdump, path_ids, pcap, streams
 from bgp_lite.diagnosis import describe
 from bgp_lite.errors import PeerError
-from bgp_lite.messages import (
+from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import WELL_KNOWN, Attribute
+from bgp_lite.wire.codec import MAX_EXTENDED, Framer, decode
+from bgp_lite.wire.messages import (
     Capabilities,
     Keepalive,
     Message,
@@ -26,8 +28,6 @@ from bgp_lite.messages import (
     RouteRefresh,
     Update,
 )
-from bgp_lite.prefix import Prefix
-from bgp_lite.wire import MAX_EXTENDED, Framer, decode
 
 BGP_PORT: Final = 179
 _MARKER: Final = b"\xff" * 16

@@ -10,7 +10,7 @@ import anyio
 
 from bgp_lite.cli.report import Report
 from bgp_lite.cli.routes import Service
-from bgp_lite.health_checks import TIMEOUT, repeat, run_once
+from bgp_lite.host.health_checks import TIMEOUT, repeat, run_once
 
 
 @dataclass(slots=True)

@@ -10,9 +10,9 @@ import struct
 from typing import Final
 
 from bgp_lite.errors import Code, PeerError
-from bgp_lite.messages import Capabilities
 from bgp_lite.prefix import Family, Prefix, decode_prefixes
-from bgp_lite.wire import PrefixDecoder
+from bgp_lite.wire.codec import PrefixDecoder
+from bgp_lite.wire.messages import Capabilities
 
 _SIZE: Final = 4
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from bgp_lite.adj_rib_out import AdjRibOut, Export
-from bgp_lite.attributes import LargeCommunity, Path, graceful_shutdown_path, parse_community
 from bgp_lite.errors import UsageError
-from bgp_lite.health_checks import Check, hide_credentials, parse_check
+from bgp_lite.host.health_checks import Check, hide_credentials, parse_check
 from bgp_lite.prefix import Prefix, parse_prefix
+from bgp_lite.wire.attributes import LargeCommunity, Path, graceful_shutdown_path, parse_community
 
 OPTIONS = ("community", "local-pref", "check", "disable-file")
 """The options of a route."""

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from bgp_lite.cli.pcap import Datagram
 from bgp_lite.errors import PeerError
-from bgp_lite.messages import Type
-from bgp_lite.wire import HEADER, MARKER, MAX_EXTENDED, Framer
+from bgp_lite.wire.codec import HEADER, MARKER, MAX_EXTENDED, Framer
+from bgp_lite.wire.messages import Type
 
 MAX_LATE: Final = 1 << 20
 """Octets of a stream that wait for a missing segment.  After that, the stream continues without it."""

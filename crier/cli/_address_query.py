@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from crier.cli._command import CliError, Exit
-from speaker.lan_client import AddressQuery, hardware_address
+from crier.net.lan_client import AddressQuery, hardware_address
 
 TIMEOUT: Final = 0.6
 """Seconds to wait for answers about one address.  Two queries are sent in this time."""

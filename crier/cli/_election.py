@@ -15,9 +15,9 @@ from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
-from speaker.controlplane.l2_plan import L2Plan, plan
+from speaker.controlplane.l2.plan import L2Plan, plan
+from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MemberStatus
-from speaker.vip_owner import Availability
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.lan_document import MAX_TARGETS, LanConnection, LanDocument
 from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
-from speaker.controlplane.lan_check import connect
-from speaker.controlplane.service_check import MAX_PORTS
+from speaker.controlplane.pages.lan_check import connect
+from speaker.controlplane.pages.service_check import MAX_PORTS
 
 MAX_ASKED: Final = 12
 """Largest number of speakers that test the Service.  Those that get its packets come first."""

@@ -15,11 +15,11 @@ from typing import Any, Final
 
 import msgspec
 
-from allocator.choose import Choice, RefusalReason, choose
-from allocator.external_addresses import resolve_external
-from allocator.ipam import AllocationTable, Assignment
-from allocator.request import AddressRequest, read_request
-from allocator.speaker_config_validation import LIKELY_MISTAKE, UNKNOWN_REFERENCE, ConfigObjects, validate
+from allocator.addresses.choose import Choice, RefusalReason, choose
+from allocator.addresses.external import resolve_external
+from allocator.addresses.request import AddressRequest, read_request
+from allocator.addresses.table import AllocationTable, Assignment
+from allocator.config.validation import LIKELY_MISTAKE, UNKNOWN_REFERENCE, ConfigObjects, validate
 from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
 from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete

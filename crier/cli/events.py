@@ -11,7 +11,7 @@ from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._output import Table
 from crier.inspect.cluster import ReadOptions
-from crier.inspect.records import Event
+from crier.inspect.objects import Event
 
 SUMMARY = "show the Events of controller and speakers, the newest last"
 OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)

@@ -16,7 +16,7 @@ from typing import Any, Final
 from crier import __version__
 from crier.cli._command import FLAGS_WITH_VALUE, Exit
 from crier.cli._output import CannotWrite, Output, replace_closed_streams
-from crier.ops.flags import restore_dashes
+from crier.ops.settings.flags import restore_dashes
 
 GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Start here": ("status", "why", "verify"),

@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import yaml
 
-from bgp_lite.health_checks import CommandCheck
+from bgp_lite.host.health_checks import CommandCheck
 from crier import __version__
 from crier.cli._command import Exit, Parser, complete
 from crier.cli._output import Output
-from crier.ops.flags import SettingsError, flag_names, restore_dashes
+from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
 from speaker.standalone.settings import Settings, VipSettings, parse
 
 SUMMARY: Final = "print a static pod or a systemd unit that gives a machine's service an address (VIP)"

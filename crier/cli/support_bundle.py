@@ -20,7 +20,7 @@ from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli.doctor import examine
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import POD_SELECTORS, SOURCES, ReadOptions
-from crier.inspect.records import ProgramPod
+from crier.inspect.objects import ProgramPod
 from crier.kube import resources
 from crier.kube.errors import ApiError
 from crier.kube.model.timestamps import format_time

@@ -7,7 +7,7 @@ from dataclasses import astuple, dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
-from crier.inspect.records import Event
+from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY, Announcement
 
 UNANSWERED: Final = frozenset({ENDED, "addressUnanswered"})

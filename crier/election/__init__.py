@@ -1,0 +1,1 @@
+"""Finds the nodes that may announce a Service, and their order."""

@@ -1,7 +1,7 @@
 """Finds the candidates for a Service: the nodes that may answer ARP and NDP requests for it, best first.
 
 Every speaker finds the same order, because all speakers read the same objects.  The candidates include nodes
-that are down.  `speaker/vip_owner.py` chooses the owner among the candidates.
+that are down.  `speaker/ipc/availability.py` chooses the owner among the candidates.
 
 - `NodeExclusion` names each rule that excludes a node.  `select_nodes` applies the rules that depend only on
   the node and the L2Advertisements.  `elect` applies the rules that also depend on the Service.

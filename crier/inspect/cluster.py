@@ -18,8 +18,8 @@ from urllib.parse import urlencode
 import msgspec
 import trio
 
+from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.pod_client import MAX_AT_ONCE, PodClient, Unreachable
-from crier.inspect.records import Event, ProgramPod
 from crier.inspect.short_documents import MAX_LISTED, WITNESSES, Completer
 from crier.inspect.speaker_documents import (
     ControllerDocument,

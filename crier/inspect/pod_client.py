@@ -22,14 +22,14 @@ import trio
 import urllib3
 
 from crier.inspect import speaker_documents
-from crier.inspect.records import ProgramPod
+from crier.inspect.objects import ProgramPod
 from crier.inspect.speaker_documents import MAX_DOCUMENT, BadAnswer
 from crier.kube.access import is_header_value
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Forbidden, NotFound
+from crier.kube.metrics_server import PROXIED_TOKEN
 from crier.kube.resources import PODS, SERVICE_ACCOUNTS
-from crier.ops.http import OPTIONAL_QUERY
-from crier.ops.metrics_server import PROXIED_TOKEN
+from crier.ops.http.server import OPTIONAL_QUERY
 
 VIEWER: Final = "crier-viewer"
 """Name of the service account; see manifests/chart/files/base/access.yaml."""

@@ -17,10 +17,10 @@ from typing import Final
 
 import trio
 
-from lab import netns
 from lab.api.cluster import new_cluster
 from lab.api.listen import ListenError, listen, parse_endpoint, url_of
 from lab.api.server import HttpServer
+from lab.host import netns
 from lab.kubeconfig import write_kubeconfig
 
 _PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h

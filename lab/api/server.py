@@ -17,7 +17,6 @@ import h11
 import trio
 
 from crier.ops.wakeup import Wakeup
-from lab import netns
 from lab.api import podproxy
 from lab.api.body import MAX_BODY, too_large
 from lab.api.calls import ApiRequest
@@ -26,6 +25,7 @@ from lab.api.faults import Faults
 from lab.api.handler import ApiResponse, Handler, WatchResponse, refusal
 from lab.api.podproxy import PodRequest
 from lab.api.watches import Watch
+from lab.host import netns
 
 MAX_HEAD: Final = 64 * 1024
 """Largest request line with headers, in octets."""

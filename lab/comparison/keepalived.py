@@ -13,11 +13,11 @@ from collections.abc import Callable
 from ipaddress import IPv4Address
 from typing import Final
 
-from lab import netns
 from lab.errors import NotPossible
+from lab.host import netns
+from lab.host.process import Processes
+from lab.host.run_directory import Run
 from lab.lan import NETWORK4, Host, Lan
-from lab.process import Processes
-from lab.run_directory import Run
 from lab.services import LabService, ServicePort
 
 VIP: Final = IPv4Address("172.30.0.200")
@@ -78,7 +78,7 @@ class Keepalived:
         ports = [f"--{port.protocol.lower()}={port.target}={SERVICE.key}" for port in SERVICE.ports]
         self.processes.start(
             f"backend-{name}",
-            [sys.executable, "-m", "lab.backend", "--node", name, "--address", str(VIP), *ports],
+            [sys.executable, "-m", "lab.node.backend", "--node", name, "--address", str(VIP), *ports],
             namespace=host.netns,
         )
         self.start_speaker(name)

@@ -11,8 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from lab import gobuild
 from lab.cluster import Programs
+from lab.host import gobuild
 
 VERSIONS: Final = ("0.16.1", "0.16.2")
 """Versions with differences that matter to Crier.  0.16.2 derives another gossip key from the same secret."""

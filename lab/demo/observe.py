@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import trio
 
+from lab.client.prober import ProbedVip, Prober, VipSegments, VipView
 from lab.cluster import Cluster
 from lab.errors import LabError
-from lab.prober import ProbedVip, Prober, VipSegments, VipView
 
 INTERVAL: Final = 0.25
 GREEN: Final = 1.0

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from crier import __version__
-from lab.prober import ProbedVip, VipRecord
+from lab.client.prober import ProbedVip, VipRecord
 
 SCHEMA: Final = 1
 SCENARIOS: Final = ("stop", "kill", "drain", "partition", "power-off", "return")

@@ -17,10 +17,16 @@ from typing import Final
 import trio
 from rich.console import Console
 
-from lab import run_directory
-from lab.client import ASK_INTERVAL, PROBE_DEADLINE, PROBE_INTERVAL, REQUEST_DEADLINE, REQUEST_INTERVAL
+from lab.client.connections import COUNT, SEND_INTERVAL
+from lab.client.prober import ProbedVip, Prober, RoutedProber
+from lab.client.queries import (
+    ASK_INTERVAL,
+    PROBE_DEADLINE,
+    PROBE_INTERVAL,
+    REQUEST_DEADLINE,
+    REQUEST_INTERVAL,
+)
 from lab.cluster import Cluster, ClusterSettings, machine
-from lab.connections import COUNT, SEND_INTERVAL
 from lab.demo import timeline
 from lab.demo.observe import Observer
 from lab.demo.report import DemoReport
@@ -28,9 +34,9 @@ from lab.demo.scenarios import Director
 from lab.demo.timeline import Mark, Row
 from lab.demo.view import View, open_view, summary_table
 from lab.errors import LabError
-from lab.kubelet import GRACE
-from lab.prober import ProbedVip, Prober, RoutedProber
-from lab.run_directory import Run
+from lab.host import run_directory
+from lab.host.run_directory import Run
+from lab.node.kubelet import GRACE
 
 WATCH_INTERVAL: Final = 0.2
 PLAIN_WIDTH: Final = 130

@@ -14,12 +14,12 @@ from typing import Final
 
 import trio
 
+from lab.client.prober import Prober, VipView
 from lab.cluster import Cluster
 from lab.demo.observe import Observer, Snapshot, find_problem
 from lab.demo.report import SCENARIOS, EventResult, ScenarioResult, VipResult, vip_result
 from lab.errors import LabError
-from lab.kubelet import GRACE
-from lab.prober import Prober, VipView
+from lab.node.kubelet import GRACE
 
 PATIENCE: Final = 60.0
 """Longest time in seconds to wait until the lab is steady.  It is long enough for a slow machine."""

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 from xml.sax.saxutils import escape
 
-from lab.probes import Segment
+from lab.client.probes import Segment
 
 COLOURS: Final = (
     "#4c8dd6", "#e08a2e", "#4fa65b", "#a371d6", "#c9a227", "#3aa6a6", "#d66ba0", "#9a7355",

@@ -15,9 +15,9 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
+from lab.client.probes import Segment
 from lab.demo.observe import Observer, Snapshot
 from lab.demo.report import DemoReport
-from lab.probes import Segment
 
 REFRESH: Final = 0.25
 CELLS: Final = 48

@@ -21,7 +21,7 @@ from lab.faults.steps import (
     restore,
     serve_on,
 )
-from lab.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
+from lab.node.kubelet import CONTROLLER_POD, backend_pod, node_status, speaker_pod
 from lab.rest import Object
 
 OTHER_PORT: Final = [{"name": "http", "port": 81, "targetPort": 8080}]

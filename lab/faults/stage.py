@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.diagnosis.sentences import read_remedy
-from lab import netns
 from lab.cluster import Cluster
 from lab.errors import LabError
-from lab.kubelet import SECRET_FILE, SYSTEM, speaker_pod
+from lab.host import netns
+from lab.host.process import LabProcess
 from lab.lan import Host
-from lab.process import LabProcess
+from lab.node.kubelet import SECRET_FILE, SYSTEM, speaker_pod
 from lab.rest import Object
 from lab.router import BFD, NODES_ASN, Neighbour, Router
 from lab.services import NAMESPACE

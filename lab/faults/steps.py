@@ -10,7 +10,7 @@ import trio
 
 from lab.faults.fault import Step
 from lab.faults.stage import KINDS, Stage
-from lab.kubelet import slice_manifest
+from lab.node.kubelet import slice_manifest
 from lab.rest import Object
 from lab.services import LabService, ServicePort
 

@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from lab import gobuild
 from lab.errors import LabError, NotPossible
-from lab.gobuild import run_go
+from lab.host import gobuild
+from lab.host.gobuild import run_go
 
 VERSION: Final = "1.34.4"
 """Version of Kubernetes to build."""

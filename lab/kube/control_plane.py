@@ -14,12 +14,12 @@ import trio
 
 from lab.api.listen import listen
 from lab.errors import LabError, NotPossible
+from lab.host.process import Processes
 from lab.kube.build import KubePrograms
 from lab.kube.install import install
 from lab.kube.pki import make_keys
 from lab.kube.server import Kube, ServerPlace, apiserver_command, etcd_command, wait_until_ready
 from lab.lan import Host
-from lab.process import Processes
 
 PORT: Final = 6443
 PROXY_ACCOUNT: Final = "kube-proxy"

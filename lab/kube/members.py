@@ -9,11 +9,11 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final
 
+from lab.host.process import LabProcess, Processes
 from lab.kube.build import KubePrograms
 from lab.kube.pki import Keys, make_keys
 from lab.kube.server import ServerPlace, apiserver_command
 from lab.lan import Host, Lan
-from lab.process import LabProcess, Processes
 
 PORT: Final = 6443
 _ETCD_PORT: Final = 2380

@@ -38,9 +38,9 @@ from memberlist import (
     UserMessage,
     open_member,
 )
-from memberlist.addresses import parse_join
 from memberlist.cli.options import add_secrets, keyring, parse_address, read_keys
 from memberlist.config import DEFAULT_PORT
+from memberlist.driver.addresses import parse_join
 
 PROFILES: Final[dict[str, Callable[..., Config]]] = {
     "lan": Config.lan,

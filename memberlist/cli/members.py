@@ -9,12 +9,12 @@ from typing import Any
 
 import anyio
 
-from memberlist.addresses import resolve
 from memberlist.cli.join import printable
 from memberlist.cli.options import add_secrets, keyring, parse_address
+from memberlist.driver.addresses import resolve
+from memberlist.driver.tcp import exchange
 from memberlist.errors import ConfigError, DecodeError, JoinError, MemberlistError, reason
-from memberlist.member import address_text
-from memberlist.tcp import exchange
+from memberlist.swim.entry import address_text
 from memberlist.wire.messages import Error, PushNodeState, PushPull, State
 from memberlist.wire.packet import Wire
 

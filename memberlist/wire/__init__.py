@@ -1,0 +1,1 @@
+"""Encodes, compresses and encrypts the messages of hashicorp/memberlist."""

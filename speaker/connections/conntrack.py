@@ -10,8 +10,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from bgp_lite import netlink
-from speaker.connections.nftables import NETLINK_NETFILTER, decode_attributes
+from bgp_lite.host import netlink
+from crier.net.nftables import NETLINK_NETFILTER, decode_attributes
 from speaker.connections.sets import IPV4, Family, port_key
 
 _GET: Final = 1 << 8 | 1

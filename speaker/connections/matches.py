@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.ops.packets import ACK, FIN, RST, SYN
-from speaker.connections.nftables import (
+from crier.net.nftables import (
     LINK,
     NETWORK,
     TRANSPORT,
@@ -20,6 +19,7 @@ from speaker.connections.nftables import (
     set_register,
     store,
 )
+from crier.net.packets import ACK, FIN, RST, SYN
 from speaker.connections.sets import IPV4, PROTOCOLS, Family
 
 VALUE: Final = 12

@@ -20,25 +20,7 @@ from dataclasses import dataclass
 from itertools import product
 from typing import Final, TypeAlias
 
-from crier.ops.packets import ACK, RST, SYN
-from speaker.connections.matches import (
-    BEGINNINGS,
-    ENDING,
-    INTERFACE,
-    NO_CONNECTION,
-    NO_UDP,
-    RECEIVER,
-    SCTP,
-    SENDER,
-    TCP,
-    UDP,
-    VALUE,
-    Flow,
-    Packet,
-    address_to,
-    has_flags,
-)
-from speaker.connections.nftables import (
+from crier.net.nftables import (
     EGRESS,
     FORWARD,
     INGRESS,
@@ -64,6 +46,24 @@ from speaker.connections.nftables import (
     send_through,
     store,
     update,
+)
+from crier.net.packets import ACK, RST, SYN
+from speaker.connections.matches import (
+    BEGINNINGS,
+    ENDING,
+    INTERFACE,
+    NO_CONNECTION,
+    NO_UDP,
+    RECEIVER,
+    SCTP,
+    SENDER,
+    TCP,
+    UDP,
+    VALUE,
+    Flow,
+    Packet,
+    address_to,
+    has_flags,
 )
 from speaker.connections.sets import FAMILIES, Family
 from speaker.connections.shares import first_row

@@ -10,7 +10,7 @@ import sys
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from speaker.connections.nftables import (
+from crier.net.nftables import (
     INTERFACE,
     IPV4_ADDRESS,
     IPV6_ADDRESS,

@@ -8,8 +8,8 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Final
 
+from crier.net.nftables import INET, Elements, Kernel, Transaction
 from speaker.connections import conntrack, ruleset
-from speaker.connections.nftables import INET, Elements, Kernel, Transaction
 from speaker.connections.ruleset import Rules
 from speaker.connections.sets import COUNTERS, FAMILIES, SETS, Contents, number
 

@@ -17,7 +17,7 @@ from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition, find_condition
 from crier.kube.resources import IP_ADDRESS_POOLS
-from speaker.controlplane import configstate
+from speaker.controlplane.status import configuration_state as configstate
 
 
 class ActiveConfig:

@@ -12,8 +12,8 @@ import trio
 from crier.diagnosis.health import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
 from crier.ops.clock import unix_time
-from speaker.controlplane import events
-from speaker.controlplane.events import Event
+from speaker.controlplane.status import events
+from speaker.controlplane.status.events import Event
 
 HEALTH: Final = ("127.0.0.1", 10256)
 """Address and port at which kube-proxy says whether it works."""

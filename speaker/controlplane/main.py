@@ -16,42 +16,44 @@ from typing import Final, cast
 import trio
 
 from crier.election.candidates import ServiceOptions
+from crier.kube import metrics_server
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.service import Service
 from crier.kube.model.states import Condition
 from crier.kube.transport import NoCluster
-from crier.ops import logs, metrics_server, process_metrics
-from crier.ops.flags import USAGE_STATUS
+from crier.ops import logs, process_metrics
 from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
-from crier.ops.http import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
+from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
 from crier.ops.lifecycle import stop_on_signal
 from crier.ops.metrics import CONTENT_TYPE
+from crier.ops.settings.flags import USAGE_STATUS
 from crier.ops.wakeup import Wakeup
 from speaker import settings as speaker_settings
-from speaker.controlplane import configstate, events, probes
 from speaker.controlplane.active_config import ActiveConfig
-from speaker.controlplane.announced_services import AnnouncedServices
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
+from speaker.controlplane.cluster.watches import Listeners, Watches
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.documents import Documents, Planned
 from speaker.controlplane.kube_proxy import KubeProxyWatch
-from speaker.controlplane.l2_plan import L2Plan, L2Planner
-from speaker.controlplane.lan_check import LanCheck
-from speaker.controlplane.metrics import Metrics
-from speaker.controlplane.missing_speakers import MissingSpeakers
-from speaker.controlplane.node_facts import NodeFacts
-from speaker.controlplane.node_record import NodeRecordWriter
-from speaker.controlplane.node_reports import NodeReportWriter
-from speaker.controlplane.probes import Probes
-from speaker.controlplane.service_changes import report_change
-from speaker.controlplane.service_statuses import BGP_STATUS, L2_STATUS
-from speaker.controlplane.status_writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
-from speaker.controlplane.watches import Listeners, Watches
+from speaker.controlplane.l2.announced_services import AnnouncedServices
+from speaker.controlplane.l2.plan import L2Plan, L2Planner
+from speaker.controlplane.node_facts.collect import NodeFacts
+from speaker.controlplane.node_facts.writer import NodeRecordWriter
+from speaker.controlplane.pages import health as probes
+from speaker.controlplane.pages.handlers import Documents, Planned
+from speaker.controlplane.pages.health import Probes
+from speaker.controlplane.pages.lan_check import LanCheck
+from speaker.controlplane.pod_failover.driver import NodeReportWriter
+from speaker.controlplane.status import configuration_state as configstate
+from speaker.controlplane.status import events
+from speaker.controlplane.status.service_changes import report_change
+from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS
+from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
     BfdStatuses,
     DataPlaneEvent,
@@ -68,6 +70,7 @@ from speaker.ipc.messages import (
     VipChanges,
     VipStatuses,
 )
+from speaker.metrics import Metrics
 from speaker.settings import PROBES_HOST, BgpType, Settings
 
 log = logs.get(__name__)

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from crier.ops import early_port
+from crier.ops.http import early_port
 
 FD_VARIABLE: Final = "CRIER_DATAPLANE_FD"
 

@@ -18,34 +18,35 @@ from typing import Final
 import msgspec
 import trio
 
+from crier.net.bpf import block
+from crier.net.ethernet import render_mac
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
 from memberlist import Config, Conflict, Event, Lagged, Node, UserMessage
-from speaker.dataplane import bfd, member_metadata
-from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.away_nodes import Target
-from speaker.dataplane.desired_state_decoder import DecodedState, DesiredStateDecoder
-from speaker.dataplane.dialogue import Dialogue
-from speaker.dataplane.effects import Effect
-from speaker.dataplane.event_log import MEMBER_EVENTS
-from speaker.dataplane.gossip import Gossip
-from speaker.dataplane.handover_messages import BadHandoverMessage
-from speaker.dataplane.l2.bpf import block
+from speaker.dataplane import bfd
+from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
+from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
-from speaker.dataplane.l2.ethernet import render_mac
-from speaker.dataplane.l2.layer2 import pack
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.sockets import AddressFilter
-from speaker.dataplane.mac_table import MacTable
-from speaker.dataplane.member_metadata import Ability, MemberMetadata
 from speaker.dataplane.own_metadata import describe_interfaces
-from speaker.dataplane.peers import Peers
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.dialogue import Dialogue
+from speaker.dataplane.ownership.effects import Effect
+from speaker.dataplane.ownership.messages import BadHandoverMessage
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.away_nodes import Target
+from speaker.dataplane.peers.gossip import Gossip
+from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.performer import Performer
-from speaker.dataplane.status_reports import OwnState, StatusReports
-from speaker.dataplane.unheard import ADVICE, UnheardOwner
-from speaker.dataplane.vip_checks import VipChecks
-from speaker.dataplane.vip_monitor import CheckResult, Finding, VipMonitor
+from speaker.dataplane.reports.event_log import MEMBER_EVENTS
+from speaker.dataplane.reports.snapshots import OwnState, StatusReports
+from speaker.dataplane.self_check.driver import VipChecks
+from speaker.dataplane.self_check.monitor import CheckResult, Finding, VipMonitor
+from speaker.dataplane.self_check.unheard import ADVICE, UnheardOwner
 from speaker.ipc.messages import (
     AskLan,
     ConnectionRules,

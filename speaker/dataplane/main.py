@@ -12,14 +12,15 @@ from typing import Final
 import trio
 
 from crier.ops import gc_tuning, logs
-from crier.ops.flags import USAGE_STATUS, SettingsError
 from crier.ops.lifecycle import watch_stop_signals
+from crier.ops.settings.flags import USAGE_STATUS, SettingsError
 from memberlist import Config, Keyring
-from speaker.dataplane import gossip_config, key_rotation, realtime
+from speaker.dataplane import realtime
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.dataplane import DataPlane
-from speaker.dataplane.gossip import Gossip
 from speaker.dataplane.l2.links import Excluded
+from speaker.dataplane.peers import gossip_config, key_rotation
+from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns
 from speaker.settings import PROGRAM, Settings

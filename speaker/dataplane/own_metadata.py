@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from speaker.dataplane import member_metadata
-from speaker.dataplane.desired_state_decoder import DecodedState
+from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
-from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.member_metadata import MemberMetadata
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import MemberMetadata
 
 
 def describe_interfaces(

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from speaker.dataplane.effects import (
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.ownership.effects import (
     Announce,
     CheckAnswers,
     Effect,
@@ -17,9 +19,7 @@ from speaker.dataplane.effects import (
     StopAnnouncing,
     StopAnswering,
 )
-from speaker.dataplane.l2.driver import Layer2Driver
-from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.peers import Peers
+from speaker.dataplane.peers.view import Peers
 
 _FLUSH_FIRST: Final = 16
 """Number of effects after which the first frames are sent, so that they do not wait for all effects."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from bgp_lite.realtime import use_priority
+from bgp_lite.host.realtime import use_priority
 from crier.ops import logs
 
 log = logs.get(__name__)

@@ -23,7 +23,7 @@ from crier.ops import fairness, logs
 from crier.ops.system_calls import pidfd_open
 from speaker.dataplane import child_process
 from speaker.dataplane.child_process import ChildProcess
-from speaker.dataplane.outbox import Outbox
+from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.frames import FrameReader
 from speaker.ipc.messages import (
     EncodedDataPlaneMessage,

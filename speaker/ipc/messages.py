@@ -95,7 +95,7 @@ class NodeGroup(msgspec.Struct, frozen=True):
 
 
 class GroupedVip(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A VIP whose candidates are in a `NodeGroup`.  `speaker/vip_candidates.py` sorts them."""
+    """A VIP whose candidates are in a `NodeGroup`.  `speaker/ipc/candidates.py` sorts them."""
 
     address: str
     services: tuple[str, ...]

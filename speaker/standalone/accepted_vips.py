@@ -7,9 +7,9 @@ from typing import Final
 
 import trio
 
+from crier.net.nftables import Kernel
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
-from speaker.connections.nftables import Kernel
 from speaker.standalone import kernel, old_connections
 from speaker.standalone.kernel import Address
 

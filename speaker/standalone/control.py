@@ -11,19 +11,18 @@ from typing import Any, Final
 import msgspec
 import trio
 
-from bgp_lite import health_checks
+from bgp_lite.host import health_checks
 from crier import __version__
 from crier.ops import logs, process_metrics
-from crier.ops.http import Handler, Response
+from crier.ops.http.server import Handler, Response
 from crier.ops.metrics import CONTENT_TYPE
 from crier.ops.wakeup import Wakeup
 from memberlist import Config, State
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.metrics import Metrics
-from speaker.dataplane import member_metadata
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
+from speaker.dataplane.peers import metadata as member_metadata
 from speaker.ipc import messages
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
     ControlPlaneMessage,
     DataPlaneEvent,
@@ -35,6 +34,7 @@ from speaker.ipc.messages import (
     Seeds,
     Vip,
 )
+from speaker.metrics import Metrics
 from speaker.settings import ConflictPolicy
 from speaker.standalone.accepted_vips import AcceptedVips
 from speaker.standalone.election import Election, Machine, name_machine

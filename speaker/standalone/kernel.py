@@ -20,8 +20,8 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from bgp_lite import netlink
-from bgp_lite.netlink import encode_attribute
+from bgp_lite.host import netlink
+from bgp_lite.host.netlink import encode_attribute
 
 Address: TypeAlias = IPv4Address | IPv6Address
 

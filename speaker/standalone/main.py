@@ -15,16 +15,17 @@ from typing import Final
 import trio
 
 from crier.ops import gc_tuning, logs
-from crier.ops.flags import SettingsError, exit_with_usage_error
-from crier.ops.http import serve_when_free
+from crier.ops.http.server import serve_when_free
 from crier.ops.lifecycle import watch_stop_signals
+from crier.ops.settings.flags import SettingsError, exit_with_usage_error
 from crier.ops.subnet_edge import subnet_edge
 from memberlist import Config, Keyring
 from memberlist.keyfile import text_lines
-from speaker.dataplane import gossip_config, key_rotation, realtime
+from speaker.dataplane import realtime
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.link_watch import read_addresses, read_links
 from speaker.dataplane.main import COLLECT_INTERVAL, start_tasks
+from speaker.dataplane.peers import gossip_config, key_rotation
 from speaker.settings import PROGRAM
 from speaker.standalone import kernel, key
 from speaker.standalone.control import Standalone

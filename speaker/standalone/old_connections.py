@@ -26,7 +26,7 @@ import socket
 import struct
 from typing import Final
 
-from speaker.connections.nftables import (
+from crier.net.nftables import (
     INGRESS,
     IPV4_ADDRESS,
     IPV6_ADDRESS,

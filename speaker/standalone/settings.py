@@ -11,9 +11,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from bgp_lite.health_checks import Check, CommandCheck, parse_check
-from crier.ops import flags, logs
-from crier.ops.flags import SettingsError
+from bgp_lite.host.health_checks import Check, CommandCheck, parse_check
+from crier.ops import logs
+from crier.ops.settings import flags
+from crier.ops.settings.flags import SettingsError
 from speaker.settings import PROGRAM
 from speaker.standalone.kernel import Address
 

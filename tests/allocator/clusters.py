@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 import msgspec
 import trio
 
-from allocator.config_status_writer import ConfigStatusWriter
 from allocator.controller import Controller
 from allocator.events import COMPONENT
-from allocator.write_queue import is_at_least
+from allocator.status.writer import ConfigStatusWriter
+from allocator.writes.queue import is_at_least
 from crier.election.candidates import ServiceOptions
 from crier.kube.access import SERVICE_HOST, SERVICE_PORT, Access, PodAccess
 from crier.kube.client import Api

@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import pytest
 
-from allocator import former_addresses
+from allocator.addresses import former as former_addresses
 from tests.allocator.clusters import Cluster, open_cluster, open_real
 from tests.virtual import SEEDS, use_virtual_clock, virtual_clock
 from tests.virtual.steady import steady_clock

@@ -9,10 +9,16 @@ from typing import Any, Self
 
 import msgspec
 
+from allocator.addresses.former import ANNOTATION
+from allocator.addresses.reconcile import (
+    AllocationPlan,
+    Allocator,
+    NamespaceLabels,
+    StatusWrite,
+    addresses_in,
+)
 from allocator.events import ServiceEvent
-from allocator.former_addresses import ANNOTATION
 from allocator.placement import Placement
-from allocator.reconcile import AllocationPlan, Allocator, NamespaceLabels, StatusWrite, addresses_in
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.addresses import Address
 from crier.kube.model.advertisement import L2Advertisement

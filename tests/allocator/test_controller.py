@@ -10,11 +10,12 @@ import msgspec
 import pytest
 import trio
 
-from allocator import config_status_writer as report_module
 from allocator import controller as controller_module
-from allocator import placement, write_queue
-from allocator.reconcile import StatusWrite
-from allocator.service_writer import Done, Stale, write_service, write_services
+from allocator import placement
+from allocator.addresses.reconcile import StatusWrite
+from allocator.status import writer as report_module
+from allocator.writes import queue as write_queue
+from allocator.writes.service_writer import Done, Stale, write_service, write_services
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, Forbidden, Unavailable
 from crier.kube.model.annotations import ALLOCATED_FROM, OLD_ALLOCATED_FROM

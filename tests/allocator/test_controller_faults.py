@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 import pytest
 import trio
 
-from allocator import former_addresses
+from allocator.addresses import former as former_addresses
 from allocator.controller import Controller
 from crier.kube.access import Access
 from crier.kube.client import Api

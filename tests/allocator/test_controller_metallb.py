@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from allocator import config_status_writer
+from allocator.status import writer as config_status_writer
 from crier.kube import resources
 from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 import yaml
 
-from allocator.speaker_config_validation import find_peer_errors
+from allocator.config.validation import find_peer_errors
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import (
     ADDRESS_POOL,

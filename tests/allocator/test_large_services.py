@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import pytest
 
-from allocator.choose import choose
+from allocator.addresses.choose import choose
+from allocator.addresses.request import read_request
 from allocator.controller import Controller
 from allocator.events import COMPONENT, allocation_failed
-from allocator.request import read_request
 from crier.election.candidates import ServiceOptions
 from crier.kube.client import Api
 from crier.kube.events import BURST, Recorder
@@ -54,8 +54,8 @@ def test_a_service_that_waits_is_not_read_again() -> None:
     cluster.put(*(service(f"tenant/{number}", ports=PORTS) for number in range(20))).settle()
     cluster.put(service("tenant/outside", load_balancer_ip="203.0.113.1")).settle()
     with (
-        patch("allocator.reconcile.read_request", wraps=read_request) as read,
-        patch("allocator.reconcile.choose", wraps=choose) as choosing,
+        patch("allocator.addresses.reconcile.read_request", wraps=read_request) as read,
+        patch("allocator.addresses.reconcile.choose", wraps=choose) as choosing,
     ):
         cluster.delete("a").settle()
     assert [call.args[0].key for call in read.call_args_list] == ["tenant/0"], "its status was written"

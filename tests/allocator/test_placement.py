@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from allocator.addresses.reconcile import StatusWrite
 from allocator.placement import ABSENCE_TIME, MINORITY_TIME, MOVE_TIME, SETTLE_TIME, Placement
-from allocator.reconcile import StatusWrite
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import rank
 from crier.kube.model.advertisement import read_l2_advertisements

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from allocator.settings import parse
-from crier.ops.flags import SettingsError
+from crier.ops.settings.flags import SettingsError
 
 ENVIRON = {"METALLB_NAMESPACE": "metallb-system", "METALLB_POD_NAME": "controller-0"}
 

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from allocator.leader_election_driver import LEASE_NAME
+from allocator.leader.driver import LEASE_NAME
 from allocator.settings import parse
 from allocator.term import Term, Terms
 from crier.kube.client import Api

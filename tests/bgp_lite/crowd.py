@@ -12,12 +12,12 @@ import sys
 
 import trio
 
-from bgp_lite.attributes import Path
 from bgp_lite.config import PeerConfig
-from bgp_lite.driver import Driver
+from bgp_lite.driver.peer import Driver
 from bgp_lite.fsm import State
 from bgp_lite.prefix import parse_prefix
 from bgp_lite.session import Changed, Session
+from bgp_lite.wire.attributes import Path
 
 COUNT = 20
 

@@ -13,17 +13,17 @@ from collections.abc import Hashable
 from pathlib import Path
 from typing import Final
 
-from bgp_lite import router_discovery
-from bgp_lite.attributes import Path as Route
 from bgp_lite.bfd.packet import BadPacket, ControlPacket
 from bgp_lite.cli.decode import messages
 from bgp_lite.config import PeerConfig
 from bgp_lite.errors import PeerError
 from bgp_lite.fsm import State
-from bgp_lite.messages import Keepalive, Notification, Open, Type, Update
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import Close, Session
-from bgp_lite.wire import MARKER, MAX_EXTENDED, Framer, decode, encode
+from bgp_lite.wire import router_discovery
+from bgp_lite.wire.attributes import Path as Route
+from bgp_lite.wire.codec import MARKER, MAX_EXTENDED, Framer, decode, encode
+from bgp_lite.wire.messages import Keepalive, Notification, Open, Type, Update
 from tests.fuzzing import Fuzzer, Target
 
 # The OPENs of FRR 8.4.4, BIRD 2.0.12 and GoBGP 3.10.

@@ -23,7 +23,7 @@ from typing import IO, Any
 
 import pytest
 
-from lab import run_directory
+from lab.host import run_directory
 from tests.waiting import wait_until
 
 _numbers = itertools.count()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from bgp_lite.attributes import Path
-from bgp_lite.messages import (
+from bgp_lite.prefix import Family, Prefix
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.messages import (
     Capabilities,
     GracefulRestart,
     Keepalive,
@@ -15,7 +16,6 @@ from bgp_lite.messages import (
     RouteRefresh,
     Update,
 )
-from bgp_lite.prefix import Family, Prefix
 
 
 @st.composite

@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
-from bgp_lite.attributes import AsNumbers, Path
-from bgp_lite.messages import RawAttribute, Type, Update
 from bgp_lite.prefix import Family, Prefix, parse_prefix
-from bgp_lite.wire import MAX_MESSAGE, Framer, decode
+from bgp_lite.wire.attributes import AsNumbers, Path
+from bgp_lite.wire.codec import MAX_MESSAGE, Framer, decode
+from bgp_lite.wire.messages import RawAttribute, Type, Update
 from tests.bgp_lite.strategies import paths, prefixes
 
 HOPS = {Family.IPV4: bytes((10, 0, 0, 1)), Family.IPV6: bytes(15) + b"\x01"}

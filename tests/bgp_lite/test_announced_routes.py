@@ -21,15 +21,15 @@ from trio.testing import MockClock
 
 from bgp_lite import Path, PeerConfig, UsageError, parse_community, parse_prefix
 from bgp_lite.adj_rib_out import AdjRibOut
-from bgp_lite.attributes import graceful_shutdown_path
 from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.session import Profile
 from bgp_lite.cli import announce, health
 from bgp_lite.cli.report import Report
 from bgp_lite.cli.routes import Routes, Service
 from bgp_lite.cli.text import read_password
-from bgp_lite.messages import Keepalive, Type
-from bgp_lite.wire import Framer, decode_update, encode
+from bgp_lite.wire.attributes import graceful_shutdown_path
+from bgp_lite.wire.codec import Framer, decode_update, encode
+from bgp_lite.wire.messages import Keepalive, Type
 from tests.bgp_lite.test_session import ROUTER_OPEN
 
 WEB, DNS = parse_prefix("192.0.2.80"), parse_prefix("192.0.2.53")

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from bgp_lite.attributes import Path
 from bgp_lite.errors import Cease, PeerError
 from bgp_lite.fsm import State
-from bgp_lite.messages import Keepalive, Message, Notification, Open, Update
 from bgp_lite.prefix import parse_prefix
 from bgp_lite.session import Adopt, Close, Session
-from bgp_lite.wire import Framer, decode, encode
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.codec import Framer, decode, encode
+from bgp_lite.wire.messages import Keepalive, Message, Notification, Open, Update
 from tests.bgp_lite.test_session import LOCAL, ROUTER_OPEN, US, Router
 
 LOW, HIGH = 0x0A000001, 0x0A000003

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from bgp_lite.messages import Open
+from bgp_lite.wire.messages import Open
 from tests.bgp_lite import fuzz
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from bgp_lite import diagnosis
 from bgp_lite.config import PeerConfig
-from bgp_lite.messages import Notification
+from bgp_lite.wire.messages import Notification
 
 CONFIG = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", source="10.0.0.9")
 KEYED = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", password=b"s3cret")

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from bgp_lite import socket_options as options
 from bgp_lite.config import PeerConfig
+from bgp_lite.host import socket_options as options
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, ip, rig
 from tests.bgp_lite.test_routers import FRR, bird_protocol, frr_neighbor
 from tests.waiting import PATIENCE, wait_until

@@ -27,10 +27,10 @@ from bgp_lite import (
     parse_prefix,
 )
 from bgp_lite.adj_rib_out import AdjRibOut, SessionEncoding
-from bgp_lite.attributes import AsNumbers
 from bgp_lite.bfd.driver import Driver as BfdDriver
 from bgp_lite.bfd.driver import Peer
 from bgp_lite.bfd.session import Profile
+from bgp_lite.wire.attributes import AsNumbers
 from tests.bgp_lite.test_session import ROUTER_OPEN, US, Router
 
 FOUR, SIX = parse_prefix("192.0.2.9"), parse_prefix("2001:db8::9")

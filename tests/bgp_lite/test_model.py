@@ -14,13 +14,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from bgp_lite import session as session_module
-from bgp_lite.attributes import Path
 from bgp_lite.config import PeerConfig
 from bgp_lite.fsm import State
-from bgp_lite.messages import Keepalive, Notification, Open, RawAttribute, RouteRefresh, Update
 from bgp_lite.prefix import Family, Prefix, parse_prefix
 from bgp_lite.session import Close, Effect, Session
-from bgp_lite.wire import Framer, decode, encode
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.codec import Framer, decode, encode
+from bgp_lite.wire.messages import Keepalive, Notification, Open, RawAttribute, RouteRefresh, Update
 
 US = PeerConfig(peer="10.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", hold_time=90)
 LOCAL = {Family.IPV4: bytes((10, 0, 0, 2)), Family.IPV6: bytes(15) + b"\x02"}

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from lab import run_directory
+from lab.host import run_directory
 from tests.bgp_lite.rig import ip, need
 from tests.docs.blocks import FENCE
 from tests.waiting import PATIENCE, wait_until

@@ -10,12 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bgp_lite.attributes import Path
 from bgp_lite.config import PeerAs, PeerConfig
 from bgp_lite.diagnosis import describe
 from bgp_lite.errors import Cease, UsageError
 from bgp_lite.fsm import State
-from bgp_lite.messages import Keepalive, Notification, Open, RouteRefresh, Type, Update
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import (
     BATCH,
@@ -28,7 +26,9 @@ from bgp_lite.session import (
     Effect,
     Session,
 )
-from bgp_lite.wire import Framer, decode, encode
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.codec import Framer, decode, encode
+from bgp_lite.wire.messages import Keepalive, Notification, Open, RouteRefresh, Type, Update
 
 US = PeerConfig(
     peer="10.0.0.1",

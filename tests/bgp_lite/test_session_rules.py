@@ -9,21 +9,9 @@ from typing import Any
 
 import pytest
 
-from bgp_lite import capabilities
-from bgp_lite.attributes import Path
 from bgp_lite.config import PeerConfig
 from bgp_lite.errors import Cease, Code, PeerError, UsageError
 from bgp_lite.fsm import State
-from bgp_lite.messages import (
-    AS_TRANS,
-    Capabilities,
-    GracefulRestart,
-    Keepalive,
-    Notification,
-    Open,
-    RouteRefresh,
-    Update,
-)
 from bgp_lite.prefix import Family, parse_prefix
 from bgp_lite.session import (
     BATCH,
@@ -37,7 +25,19 @@ from bgp_lite.session import (
     Counters,
     Flush,
 )
-from bgp_lite.wire import encode
+from bgp_lite.wire import capabilities
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.codec import encode
+from bgp_lite.wire.messages import (
+    AS_TRANS,
+    Capabilities,
+    GracefulRestart,
+    Keepalive,
+    Notification,
+    Open,
+    RouteRefresh,
+    Update,
+)
 from tests.bgp_lite.test_collision import HIGH, meet
 from tests.bgp_lite.test_session import LOCAL, ROUTER_OPEN, US, Router
 

@@ -12,7 +12,7 @@ from crier.cli._election import elect
 from crier.cli.doctor import Check
 from crier.diagnosis.diagnose import diagnose
 from crier.inspect.cluster import ClusterState, Controller, Speaker
-from crier.inspect.records import Event, ProgramPod
+from crier.inspect.objects import Event, ProgramPod
 from crier.inspect.speaker_documents import (
     ControllerDocument,
     HostDocument,

@@ -1,4 +1,4 @@
-"""Tests `speaker.lan_client`.  test_lan.py runs it on a LAN."""
+"""Tests `crier.net.lan_client`.  test_lan.py runs it on a LAN."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import socket
 
 import trio
 
-from speaker.lan_client import receive
+from crier.net.lan_client import receive
 
 
 async def test_a_timeout_ends_the_wait_while_frames_keep_arriving() -> None:

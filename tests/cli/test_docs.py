@@ -21,7 +21,7 @@ from crier.diagnosis.history import Move, Outage
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, SessionLine, VersionLine
 from crier.diagnosis.overview import Overview, Problem
 from crier.diagnosis.vips import Cause, VipLine
-from crier.inspect.records import Event
+from crier.inspect.objects import Event
 from tests.cli.conftest import Stage
 from tests.cli.test_verbs import TIMEOUT, crier
 

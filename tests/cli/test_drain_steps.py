@@ -11,8 +11,8 @@ import trio
 from crier.cli import _drain_steps as steps
 from crier.diagnosis.address_groups import AddressGroup
 from crier.inspect.cluster import Speaker
+from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.records import ProgramPod
 from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
 from tests.cli.builders import pod
 

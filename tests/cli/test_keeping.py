@@ -15,8 +15,8 @@ from crier.cli.drain import report_connections
 from crier.cli.why import explain
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
+from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.records import ProgramPod
 from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
 from tests.cli.builders import cluster, examine
 

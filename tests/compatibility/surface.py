@@ -40,7 +40,7 @@ LIBRARIES = (
 """The modules in the libraries' READMEs.  Without names: all that they export."""
 DOCUMENTS = {
     "crier doctor": "crier.cli.doctor:Report", "crier drain": "crier.cli.drain:Drained",
-    "crier events": "crier.inspect.records:Event", "crier pools": "crier.diagnosis.overview:PoolLine",
+    "crier events": "crier.inspect.objects:Event", "crier pools": "crier.diagnosis.overview:PoolLine",
     "crier rebalance": "crier.cli.rebalance:Rebalanced", "crier simulate": "crier.cli.simulate:Simulation",
     "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier.cli.undrain:Undrained",
     "crier verify": "crier.cli.verify:Verification", "crier why": "crier.cli.why:Explanation",
@@ -87,7 +87,7 @@ def parser_of(start: Callable[[], object]) -> argparse.ArgumentParser:
 def commands() -> Iterator[str]:
     from allocator.__main__ import main as controller
     from crier.cli.main import main, verbs
-    from speaker.dataplane.__main__ import main as speaker
+    from speaker.__main__ import main as speaker
     from speaker.standalone.settings import parse
 
     for verb in verbs():
@@ -135,7 +135,7 @@ def verify_modules() -> Iterator[str]:
 def settings() -> Iterator[str]:
     """Yield the environment variables."""
     from allocator.settings import Settings as Controller
-    from crier.ops.flags import declared
+    from crier.ops.settings.flags import declared
     from speaker.settings import Settings as Speaker
 
     for program, declaration in (("crier-controller", Controller), ("crier-speaker", Speaker)):
@@ -152,10 +152,10 @@ def routes() -> Iterator[str]:
 
 
 def metrics() -> Iterator[str]:
-    from allocator.metrics import registry
+    from allocator.status.metrics import registry
     from crier.ops import process_metrics
     from speaker.controlplane.bgp import metrics as bgp
-    from speaker.controlplane.metrics import Metrics
+    from speaker.metrics import Metrics
 
     processes = (*process_metrics.families(), *process_metrics.families("crier_speaker_dataplane"))
     own = Metrics("node", MagicMock(), more=(*bgp.families(list, native=True), *processes))

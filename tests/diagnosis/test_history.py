@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.diagnosis.history import Move, Outage, moves, outages
-from speaker.controlplane.events import assigned, not_announced
+from speaker.controlplane.status.events import assigned, not_announced
 from tests.cli.builders import event, taken
 from tests.speaker.controlplane.builders import service
 

@@ -13,8 +13,8 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HinderedServices
 from speaker.controlplane.bgp.reasons import find_unrouted
 from tests.cli.builders import NODES, change_documents, cluster
+from tests.speaker.controlplane.bgp.test_bgp_routes import WEB4, ad, bgp, look, peer, routes
 from tests.speaker.controlplane.builders import endpoint, node, service, slice_of
-from tests.speaker.controlplane.test_bgp_routes import WEB4, ad, bgp, look, peer, routes
 
 NOT_THIRD = {
     "matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["iris3"]}]

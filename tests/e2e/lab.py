@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from lab import run_directory
 from lab.cluster import Cluster
-from lab.run_directory import Run, start_time
+from lab.host import run_directory
+from lab.host.run_directory import Run, start_time
 from tests.waiting import PATIENCE, eventually
 
 CRIER = Path(sys.executable).parent / "crier"

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from lab import netns, run_directory
 from lab.cluster import Cluster, ClusterSettings
+from lab.host import netns, run_directory
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
 from tests.waiting import PATIENCE, eventually

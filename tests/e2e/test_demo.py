@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 
 import pytest
 
-from lab import run_directory
 from lab.demo.report import SCENARIOS
+from lab.host import run_directory
 from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
 
 pytestmark = pytest.mark.system

@@ -7,7 +7,7 @@ import signal
 import pytest
 import trio
 
-from lab import netns
+from lab.host import netns
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.test_wire import Lab, open_lab, until_moved
 from tests.waiting import eventually

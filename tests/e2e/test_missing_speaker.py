@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from lab.kubelet import SYSTEM, speaker_pod
+from lab.node.kubelet import SYSTEM, speaker_pod
 from lab.services import NAMESPACE
 from tests.e2e.test_placement import STATUSES, open_cluster
 from tests.waiting import until

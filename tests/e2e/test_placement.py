@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings
-from lab.kubelet import SYSTEM
+from lab.host import run_directory
+from lab.node.kubelet import SYSTEM
 from lab.services import NAMESPACE, parse_services
 from tests.e2e.lab import remove_cluster
 from tests.waiting import until

@@ -8,9 +8,9 @@ import signal
 import pytest
 import trio
 
-from lab import netns
 from lab.cluster import API_PORT
-from lab.process import descendants
+from lab.host import netns
+from lab.host.process import descendants
 from tests.e2e.test_wire import Lab, open_lab
 from tests.waiting import PATIENCE, until
 

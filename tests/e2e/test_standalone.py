@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 import trio
 
-from lab import netns, run_directory
+from lab.host import netns, run_directory
+from lab.host.process import Processes
 from lab.lan import Lan
-from lab.process import Processes
 from lab.standalone import VIP4, VIP6, StandaloneSpeakers, accepts
 from tests.waiting import PATIENCE, eventually
 

@@ -17,10 +17,10 @@ from scapy.layers.inet6 import ICMPv6ND_NA
 from scapy.layers.l2 import ARP
 from scapy.utils import rdpcap
 
-from lab import netns, run_directory
 from lab.cluster import Cluster, ClusterSettings
-from lab.kubelet import SYSTEM
+from lab.host import netns, run_directory
 from lab.lan import Lan
+from lab.node.kubelet import SYSTEM
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
 from tests.waiting import eventually

@@ -24,15 +24,15 @@ from scapy.layers.l2 import ARP, Ether
 from scapy.packet import Packet
 from scapy.utils import rdpcap
 
-from lab import run_directory
-from lab.client import PROBE_DEADLINE
+from lab.client.prober import MeasuringDelays, ProbedVip, Prober, VipRecord
+from lab.client.queries import PROBE_DEADLINE
 from lab.cluster import Cluster, ClusterSettings
 from lab.demo.observe import Observer, Snapshot
 from lab.demo.scenarios import Director
-from lab.kubelet import SYSTEM
+from lab.host import run_directory
+from lab.host.process import LabProcess
 from lab.lan import Host
-from lab.prober import MeasuringDelays, ProbedVip, Prober, VipRecord
-from lab.process import LabProcess
+from lab.node.kubelet import SYSTEM
 from lab.services import NAMESPACE, parse_services
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.lab import remove_cluster

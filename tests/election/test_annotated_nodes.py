@@ -14,7 +14,7 @@ from crier.election.candidates import ServiceDecision, ServiceOptions
 from crier.election.node_order import rank
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.model.service import Service
-from speaker.controlplane.l2_plan import plan
+from speaker.controlplane.l2.plan import plan
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,

@@ -17,7 +17,7 @@ from crier.election.reasons import NotAnnounceable
 from crier.kube.model.endpoints import Endpoint
 from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, Node
 from crier.kube.model.service import Service
-from speaker.controlplane.l2_plan import L2Plan, plan
+from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.messages import Vip
 from tests.speaker.controlplane.builders import (
     ad_object,

@@ -12,7 +12,7 @@ import pytest
 from crier.election.candidates import ServiceDecision, ServiceOptions
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import parse_annotation
-from speaker.controlplane.l2_plan import L2Plan, plan
+from speaker.controlplane.l2.plan import L2Plan, plan
 from tests.speaker.controlplane.builders import (
     ad_object,
     configuration,

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from bgp_lite.attributes import Path as RoutePath
 from bgp_lite.prefix import Prefix, parse_prefix
+from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from speaker.controlplane.bgp.backend import SessionView

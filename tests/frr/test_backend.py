@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from bgp_lite.attributes import WELL_KNOWN, parse_community
-from bgp_lite.attributes import Path as RoutePath
+from bgp_lite.wire.attributes import WELL_KNOWN, parse_community
+from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube.model.bfdprofile import BfdProfile
 from speaker.controlplane.bgp.frr.backend import FrrBackend, FrrPaths
 from tests.bgp_lite.rig import Bird, Frr, Rig, ip, rig

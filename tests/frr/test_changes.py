@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix, parse_prefix
+from bgp_lite.wire.attributes import Path
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node

@@ -16,7 +16,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bgp_lite.attributes import Path as RoutePath
+from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from lab import gobuild
 from lab.errors import LabError
+from lab.host import gobuild
 from tests.places import alone_in
 
 CHECKOUT = Path(__file__).parents[2]

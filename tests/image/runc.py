@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from lab import gobuild
-from lab.pods import Launch, PodPlacement, Workloads
+from lab.host import gobuild
+from lab.node.pods import Launch, PodPlacement, Workloads
 
 PROFILE: Final = "github.com/moby/profiles/seccomp@v0.3.0"
 CGROUPS: Final = Path("/sys/fs/cgroup")

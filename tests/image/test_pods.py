@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 import trio
 
-from lab import netns
 from lab.cluster import ClusterSettings
+from lab.host import netns
+from lab.host.process import LabProcess, descendants
 from lab.kube import KubePrograms
-from lab.pods import Workloads
-from lab.process import LabProcess, descendants
+from lab.node.pods import Workloads
 from lab.services import CATALOGUE
 from tests.image.prometheus import answers
 from tests.image.runc import RuncWorkloads, download_profile, remove_cgroups

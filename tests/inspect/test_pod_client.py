@@ -20,7 +20,7 @@ from crier.inspect.pod_client import TOKEN_RETRY, TOKEN_SECONDS, PodClient, Unre
 from crier.inspect.speaker_documents import MAX_DOCUMENT, SpeakerDocument
 from crier.kube.client import MAX_CONCURRENT, Api
 from crier.kube.errors import ApiError, unavailable
-from crier.ops import selfsigned
+from crier.ops.http import selfsigned
 from tests.cli.builders import pod
 
 

@@ -1,4 +1,4 @@
-"""Tests `crier.inspect.records`: Events and pods."""
+"""Tests `crier.inspect.objects`: Events and pods."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.inspect.records import Event, ProgramPod, flag_of
+from crier.inspect.objects import Event, ProgramPod, flag_of
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.states import ServiceBgpStatus
 

@@ -15,16 +15,16 @@ from crier.cli._election import elect, read_availability
 from crier.diagnosis.overview import overview
 from crier.inspect import speaker_documents
 from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
+from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
-from crier.inspect.records import ProgramPod
 from crier.inspect.short_documents import WITNESSES
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
 from crier.kube.model.node_record import NodeRecord
 from crier.ops.clock import unix_time
 from speaker.connections.shares import weigh
 from speaker.controlplane.bgp.routes import Routes
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.http_documents import Snapshot
+from speaker.controlplane.pages.build import Snapshot
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.cli.builders import cluster, pod
 from tests.speaker.controlplane.builders import endpoint, node, slice_of

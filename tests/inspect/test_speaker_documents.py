@@ -20,11 +20,11 @@ from crier.inspect.speaker_documents import (
     SpeakerInterface,
     WhyDocument,
 )
-from speaker.controlplane import host
 from speaker.controlplane.bgp.routes import Routes
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.http_documents import Snapshot
+from speaker.controlplane.pages import host
+from speaker.controlplane.pages.build import Snapshot
 from speaker.ipc import messages
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.cli.builders import NODES, cluster
 from tests.speaker.controlplane.lab import settings

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from lab import gobuild
+from lab.host import gobuild
 
 SOURCES: Final = Path(__file__).parents[1] / "peers" / "memberlist"
 MODULE_FILES: Final = {"0.5.1": "go.mod", "0.6.0": "v0.6.0.mod"}

@@ -20,7 +20,7 @@ from crier.kube.model.community import CommunityObject, CommunityValue, parse_va
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.secret import Secret
-from crier.ops.duration import parse_duration
+from crier.ops.settings.duration import parse_duration
 from tests.strict import ConfigError, read_attached, strict
 
 GOOD_PEER = {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"}

@@ -42,8 +42,8 @@ from crier.kube.errors import (
 )
 from crier.kube.resources import NAMESPACES, NODES, SERVICES, Resource
 from crier.kube.transport import NoCluster, Transport, find_access
-from crier.ops.http import Handler, serve
-from crier.ops.http import Response as HttpResponse
+from crier.ops.http.server import Handler, serve
+from crier.ops.http.server import Response as HttpResponse
 from lab.api import FaultRule, open_api
 from lab.kubeconfig import render_kubeconfig
 from tests.virtual.steady import on_steady_clock

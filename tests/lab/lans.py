@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from lab import netns, run_directory
+from lab.host import netns, run_directory
+from lab.host.process import Processes
+from lab.host.run_directory import Run
 from lab.lan import Host, Lan
-from lab.process import Processes
-from lab.run_directory import Run
 from tests.waiting import PATIENCE, wait_until
 
 ECHO_PATIENCE = "30"
@@ -48,7 +48,7 @@ def start_backend(processes: Processes, host: Host, ports: Sequence[str]) -> Non
     addresses = ["--address", str(host.ipv4), "--address", str(host.ipv6)]
     processes.start(
         f"backend-{host.name}",
-        [sys.executable, "-m", "lab.backend", "--node", host.name, *addresses, *ports],
+        [sys.executable, "-m", "lab.node.backend", "--node", host.name, *addresses, *ports],
         namespace=host.netns,
     )
     backend = processes.all[f"backend-{host.name}"]

@@ -13,17 +13,18 @@ import pytest
 import trio
 from rich.console import Console
 
-from lab import lan, netns
+from lab import lan
+from lab.client.prober import ProbedVip, VipSegments, VipView
+from lab.client.probes import Segment
 from lab.cluster import check_machine, hiding
 from lab.demo.observe import Member, Snapshot, SpeakerStatus, SpeakerVip
 from lab.demo.view import open_view
 from lab.errors import LabError, NotPossible
-from lab.kubelet import Kubelet
-from lab.prober import ProbedVip, VipSegments, VipView
-from lab.probes import Segment
-from lab.process import Processes, entry_point
+from lab.host import netns
+from lab.host.process import Processes, entry_point
+from lab.host.run_directory import Run
+from lab.node.kubelet import Kubelet
 from lab.rest import Rest, RestError
-from lab.run_directory import Run
 from lab.services import CATALOGUE
 from tests.lab.lans import open_lan
 from tests.waiting import PATIENCE, wait_until

@@ -15,8 +15,8 @@ from lab.faults import configuration, network, nodes, routes
 from lab.faults.fault import Step
 from lab.faults.stage import KINDS, Stage
 from lab.faults.tools import Report, Statement
-from lab.kubelet import Kubelet
 from lab.lan import plan_hosts
+from lab.node.kubelet import Kubelet
 from lab.rest import Rest
 from lab.services import parse_services
 

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lab import netns
 from lab.errors import LabError
+from lab.host import netns
+from lab.host.run_directory import Run
 from lab.lan import FABRIC4, FABRIC6, MAX_NODES, MIN_NODES, NETWORK4, NETWORK6, plan_hosts, render_faults
-from lab.run_directory import Run
 from tests.lab.lans import inside, open_lan, pings, reaches
 from tests.waiting import PATIENCE, wait_until
 

@@ -27,7 +27,6 @@ from typing import Final
 import trio
 
 from crier.diagnosis.sentences import read_remedy
-from lab import run_directory
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.faults import configuration, network, nodes, routes
@@ -35,6 +34,7 @@ from lab.faults.fault import Fault, Step
 from lab.faults.stage import Stage
 from lab.faults.steps import on
 from lab.faults.tools import NAMING, VERBS, Report, Statement, Tools
+from lab.host import run_directory
 from lab.services import parse_services
 
 LIMIT: Final = 30.0

@@ -24,14 +24,14 @@ from typing import Any, Final
 
 import trio
 
-from lab import netns, run_directory
+from crier.net import arp, ndp
+from crier.net.lan_client import decode_owner
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
-from lab.kubelet import SYSTEM
+from lab.host import netns, run_directory
+from lab.node.kubelet import SYSTEM
 from lab.services import LabService, ServicePort
-from speaker.dataplane.l2 import arp, ndp
 from speaker.dataplane.l2.carrier import SETTLE_TIME
-from speaker.lan_client import decode_owner
 
 NODES: Final = 3
 ETH_P_ALL: Final = 3

@@ -26,15 +26,15 @@ from typing import Final
 import trio
 
 from crier.kube.model.node import EXCLUDE_LABEL
-from lab import run_directory
+from lab.client.prober import ProbedVip, Prober
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.demo.observe import Observer
 from lab.demo.report import SCENARIOS
 from lab.demo.scenarios import Director, NotSteady
 from lab.errors import LabError
+from lab.host import run_directory
+from lab.host.process import LabProcess, descendants
 from lab.kube import programs
-from lab.prober import ProbedVip, Prober
-from lab.process import LabProcess, descendants
 from lab.services import CATALOGUE, LabService, ServicePort
 
 SERVICES: Final = 20

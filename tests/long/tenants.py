@@ -29,12 +29,13 @@ from typing import Any, Final
 
 import trio
 
-from lab import frames, netns, run_directory
+from lab import frames
 from lab.cluster import STATUS_PORT, Cluster, ClusterSettings
 from lab.errors import LabError
+from lab.host import netns, run_directory
+from lab.host.process import descendants
 from lab.kube import programs
-from lab.kubelet import slice_manifest
-from lab.process import descendants
+from lab.node.kubelet import slice_manifest
 from lab.rest import Rest, RestError
 from lab.services import CATALOGUE, LabService, ServicePort
 

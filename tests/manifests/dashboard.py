@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable
 from pathlib import Path
 
-from lab import gobuild
+from lab.host import gobuild
 
 SOURCES = Path(__file__).parent / "grafana"
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from lab import gobuild
+from lab.host import gobuild
 from lab.kube.install import MANIFESTS
 from tests.manifests.render import Document
 

@@ -13,14 +13,14 @@ from typing import Any
 import pytest
 import yaml
 
-from allocator.metrics import registry
+from allocator.status.metrics import registry
 from crier.ops.metrics import Registry
 from lab.kube.install import MANIFESTS
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.connections.report import Report
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.metrics import Metrics
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, Hello
+from speaker.metrics import Metrics
 from tests.speaker.controlplane.lab import settings
 
 BOTH = {

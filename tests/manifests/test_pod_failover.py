@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import trio
 
-from allocator.pod_failover import PodFailover
-from allocator.pod_readiness import REASON, Written, list_conditions, write_conditions
+from allocator.pod_failover.driver import PodFailover
+from allocator.pod_failover.pod_readiness import REASON, Written, list_conditions, write_conditions
 from allocator.settings import parse
 from crier.kube.client import Api, PatchType
 from crier.kube.errors import Forbidden
@@ -25,7 +25,7 @@ from crier.kube.transport import Transport
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import Object
-from tests.allocator.test_pod_failover import Leads
+from tests.allocator.pod_failover.test_pod_failover import Leads
 from tests.waiting import wait_until
 
 NODE = "node-1"

@@ -16,11 +16,11 @@ import yaml
 
 from allocator import settings as controller_settings
 from crier.inspect.cluster import POD_SELECTORS
-from crier.inspect.records import ProgramPod
+from crier.inspect.objects import ProgramPod
 from lab.api.selectors import label_predicate
 from lab.kube import Kube
 from lab.kube.install import MANIFESTS, Accounts
-from lab.pods import Workloads
+from lab.node.pods import Workloads
 from speaker import settings as speaker_settings
 from tests.manifests import helm
 from tests.manifests.render import COMPONENTS, Document, kustomize

@@ -28,7 +28,8 @@ from crier.kube.resources import (
 from crier.kube.transport import Transport
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
-from speaker.controlplane import configstate, service_statuses
+from speaker.controlplane.status import configuration_state as configstate
+from speaker.controlplane.status import service_statuses
 from tests.waiting import wait_until
 
 OWN, OTHER = "node-1", "node-2"

@@ -10,12 +10,8 @@ import anyio
 import anyio.lowlevel
 import pytest
 
-from memberlist import (
-    DecodeError,
-    Keyring,
-    UserMessage,
-    tcp,
-)
+from memberlist import DecodeError, Keyring, UserMessage
+from memberlist.driver import tcp
 from memberlist.wire import stream
 from memberlist.wire.messages import Ack, Ping, PushPull
 from memberlist.wire.packet import Wire

@@ -17,9 +17,9 @@ from memberlist import (
     UsageError,
     metallb_key,
 )
-from memberlist.addresses import parse_join
 from memberlist.broadcasts import Broadcasts
 from memberlist.delegate import SafeDelegate
+from memberlist.driver.addresses import parse_join
 from memberlist.events import State
 from tests.memberlist.drivers import open_member, with_drivers
 from tests.memberlist.local_members import config, names

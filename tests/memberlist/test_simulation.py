@@ -21,9 +21,9 @@ from memberlist import (
     Refuted,
     Suspected,
     Unreachable,
-    watcher_assignment,
 )
 from memberlist.testing import Simulation, secure_wire
+from memberlist.watchers import assignment as watcher_assignment
 from tests.memberlist.churn import agree, bounded, story
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "3"))

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 import trio
 
-from lab import run_directory
+from lab.client.prober import ProbedVip, Prober, VipRecord
 from lab.cluster import Cluster, ClusterSettings
 from lab.demo.observe import Snapshot, decode_status, find_client_problem
 from lab.errors import LabError
-from lab.prober import ProbedVip, Prober, VipRecord
+from lab.host import run_directory
 from tests.waiting import PATIENCE, eventually
 
 HOLD = 0.5

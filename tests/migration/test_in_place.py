@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
-from lab import gobuild
 from lab.comparison import metallb
+from lab.host import gobuild
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import MANIFESTS
 from tests.manifests import helm

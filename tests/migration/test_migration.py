@@ -16,7 +16,7 @@ import trio
 from crier.kube.model.node import EXCLUDE_LABEL
 from lab.cluster import ClusterSettings, Programs, our_programs
 from lab.kube import KubePrograms
-from lab.kubelet import Kubelet
+from lab.node.kubelet import Kubelet
 from lab.rest import Rest
 from lab.services import CATALOGUE, NAMESPACE
 from tests.migration.stage import Stage, open_stage

@@ -15,14 +15,16 @@ from typing import Any
 import pytest
 import trio
 
+from crier.kube import metrics_server
 from crier.kube.client import Api
 from crier.kube.errors import unavailable
+from crier.kube.metrics_server import Reviewer
 from crier.kube.resources import TOKEN_REVIEWS, Resource
-from crier.ops import flags, metrics_server, selfsigned
-from crier.ops.common_settings import CommonSettings
-from crier.ops.http import Request, Response
-from crier.ops.metrics_server import Reviewer
-from crier.ops.tls import _SUITES, BadTls, Tls
+from crier.ops.http import selfsigned
+from crier.ops.http.server import Request, Response
+from crier.ops.http.tls import _SUITES, BadTls, Tls
+from crier.ops.settings import flags
+from crier.ops.settings.common import CommonSettings
 from tests.places import free_port
 from tests.virtual.steady import on_steady_clock
 from tests.waiting import eventually, until
@@ -240,7 +242,7 @@ def test_gos_cipher_suites_are_known_to_openssl() -> None:
 @pytest.mark.parametrize(
     ("program", "task"),
     [
-        (["crier.ops.selfsigned", "a"], b""),
+        (["crier.ops.http.selfsigned", "a"], b""),
         (["allocator.webhook.certificates"], b'{"names": ["a"], "data": {}}'),
     ],
 )

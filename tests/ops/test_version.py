@@ -17,7 +17,7 @@ import bgp_lite
 import crier
 import crier.cli.main
 import memberlist
-import speaker.dataplane.__main__
+import speaker.__main__
 from crier import version
 
 CHECKOUT = Path(__file__).parents[2]
@@ -60,8 +60,8 @@ def test_an_archive_knows_its_commit(tmp_path: Path) -> None:
     [
         (crier.cli.main.main, ["--version"]),
         (allocator.__main__.main, ["--version"]),
-        (speaker.dataplane.__main__.main, ["--version"]),
-        (speaker.dataplane.__main__.main, ["--vip=192.0.2.1", "--version"]),
+        (speaker.__main__.main, ["--version"]),
+        (speaker.__main__.main, ["--vip=192.0.2.1", "--version"]),
     ],
 )
 def test_every_program_prints_it(

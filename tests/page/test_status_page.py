@@ -27,7 +27,7 @@ from crier.inspect.cluster import ClusterReader
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube import resources
 from crier.kube.client import Api
-from crier.ops.http import REQUEST_TIMEOUT
+from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.cli.builders import cluster, taken
 from tests.speaker.controlplane.builders import service
 from tests.speaker.controlplane.lab import open_cluster

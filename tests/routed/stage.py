@@ -17,12 +17,12 @@ from contextlib import contextmanager
 from typing import Any
 
 from crier.inspect.pod_client import VIEWER
-from lab import netns, run_directory
 from lab.cluster import API_PORT, STATUS_PORT, _read_line
+from lab.host import netns, run_directory
+from lab.host.process import LabProcess, Processes, entry_point
 from lab.kubeconfig import write_kubeconfig
-from lab.kubelet import node_manifest, pod_manifest, speaker_pod
 from lab.lan import Lan
-from lab.process import LabProcess, Processes, entry_point
+from lab.node.kubelet import node_manifest, pod_manifest, speaker_pod
 from lab.rest import Rest
 from lab.router import BFD, KINDS, NODES_ASN, NUMBER, Bird, Frr, Neighbour, Router
 from tests.waiting import PATIENCE, wait_until
@@ -139,11 +139,11 @@ class Stage:
     def start_node(self, node: str) -> None:
         host = self.lan.nodes[node]
         python = [sys.executable, "-m"]
-        backend = [*python, "lab.backend", "--node", node, "--address", str(host.ipv4)]
+        backend = [*python, "lab.node.backend", "--node", node, "--address", str(host.ipv4)]
         backend += ["--address", str(host.ipv6), "--tcp", f"{BACKEND}=default/web"]
         backend += ["--udp", f"{UDP_BACKEND}=default/web"]
         self.processes.start(f"backend-{node}", backend, namespace=host.netns)
-        datapath = [*python, "lab.datapath", "--node", node, "--server", self.server]
+        datapath = [*python, "lab.node.datapath", "--node", node, "--server", self.server]
         self.processes.start(f"datapath-{node}", datapath, namespace=host.netns)
         self.start_speaker(node)
 

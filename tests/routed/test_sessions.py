@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from lab import netns
+from lab.host import netns
 from lab.rest import RestError
 from lab.router import Neighbour
 from tests.routed.stage import NODES_AS, Stage

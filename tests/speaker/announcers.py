@@ -4,17 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.effects import (
-    Effect,
-    QueryVip,
-    ReportEvent,
-    TellRecord,
-)
-from speaker.dataplane.member_metadata import ABILITIES, Ability
-from speaker.dataplane.peers import PeerView
-from speaker.dataplane.sender import Sender
-from speaker.dataplane.vip_record import NOBODY, Record
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.effects import Effect, QueryVip, ReportEvent, TellRecord
+from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
 

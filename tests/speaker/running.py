@@ -57,7 +57,7 @@ class DataPlane:
         self.process: subprocess.Popen[bytes]
 
     def start(self, *, stdout: int | None = None) -> None:
-        command = self.station.command(sys.executable, "-m", "speaker.dataplane")
+        command = self.station.command(sys.executable, "-m", "speaker")
         root = Path(__file__).parent.parent.parent
         with self.log.open("ab") as log:
             # `ip netns exec` becomes the program, so the pid is the data plane's own

@@ -13,23 +13,31 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from memberlist import Delegate, reconnect
+from memberlist import Delegate
 from memberlist.config import Address
+from memberlist.driver import reconnect
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import Notify
 from memberlist.testing import Host, Simulation
 from memberlist.wire.messages import PushPull, StreamMessage
-from speaker.dataplane import member_metadata
-from speaker.dataplane.announcer import Announcer
-from speaker.dataplane.away_nodes import Target
-from speaker.dataplane.dialogue import Dialogue
-from speaker.dataplane.effects import Announce, Effect, Send, StartAnswering, StopAnnouncing, StopAnswering
-from speaker.dataplane.gossip import LIST_TIMEOUT
+from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
-from speaker.dataplane.l2.layer2 import pack
-from speaker.dataplane.member_metadata import ABILITIES, MemberMetadata
-from speaker.dataplane.peers import Peers
-from speaker.dataplane.sender import Sender
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.dialogue import Dialogue
+from speaker.dataplane.ownership.effects import (
+    Announce,
+    Effect,
+    Send,
+    StartAnswering,
+    StopAnnouncing,
+    StopAnswering,
+)
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.away_nodes import Target
+from speaker.dataplane.peers.gossip import LIST_TIMEOUT
+from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import Peers
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply, sees
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from crier.ops.flags import SettingsError
+from crier.ops.settings.flags import SettingsError
 from speaker.dataplane.main import read_excluded
 from speaker.excluded_interfaces import read_patterns
 

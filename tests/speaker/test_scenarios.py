@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from speaker.dataplane.effects import (
+from speaker.dataplane.ownership.effects import (
     AskSuccessor,
     Effect,
     ReportEvent,
@@ -26,7 +26,7 @@ from speaker.dataplane.effects import (
     StopAnswering,
     TellRecord,
 )
-from speaker.dataplane.vip_record import Record
+from speaker.dataplane.ownership.record import Record
 from speaker.ipc.messages import DesiredState
 from tests.speaker.announcers import apply
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation

@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crier.ops import common_settings
-from crier.ops.flags import SettingsError
+from crier.ops.settings import common as common_settings
+from crier.ops.settings.flags import SettingsError
 from speaker.settings import BgpType, parse
 from tests.waiting import PATIENCE
 

@@ -23,7 +23,9 @@ import pytest
 import trio
 import trio.testing
 
-from crier.ops import clock, http, selfsigned, tls
+from crier.ops import clock
+from crier.ops.http import selfsigned, tls
+from crier.ops.http import server as http
 from tests.virtual import threads
 from tests.virtual.network import Network
 

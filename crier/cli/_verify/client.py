@@ -17,8 +17,8 @@ import trio
 
 from crier.cli._verify.backend import GREETING, exit_on_sigterm
 from crier.cli._verify.reports import Report, VipReport
-from speaker.controlplane.kernel_routes import find_route, parse_routes, read_routes
-from speaker.lan_client import LanAnswer, LanClient
+from crier.net.lan_client import LanAnswer, LanClient
+from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
 
 PORT: Final = 80
 REPORT_INTERVAL: Final = 1.0

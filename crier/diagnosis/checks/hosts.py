@@ -15,8 +15,8 @@ from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine, try_parse
 from crier.inspect.speaker_documents import KernelRoute
 from crier.kube.model.addresses import Network
-from crier.ops import go_regexp
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
+from crier.ops.settings import go_regexp
 from crier.ops.subnet_edge import subnet_edge
 from crier.ops.text import some
 

@@ -16,7 +16,7 @@ from crier.kube.model.errors import quote, read_each
 from crier.kube.model.secret import Secret
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, parse_selectors
 from crier.kube.model.wire import SpecObject
-from crier.ops.duration import parse_duration
+from crier.ops.settings.duration import parse_duration
 
 PeerAsn: TypeAlias = int | Literal["internal", "external"]
 

@@ -74,7 +74,7 @@ class Node:
     """Its conditions `DiskPressure`, `MemoryPressure` and `PIDPressure`, in which its kubelet ends pods."""
     without_speaker: bool = False
     """True if no speaker is meant to run there any more.  The API does not say this; see
-    `speaker/controlplane/missing_speakers.py`."""
+    `speaker/controlplane/cluster/missing_speakers.py`."""
 
     def drains(self, address: str) -> bool:
         """Return True if the node must hand over this VIP. `address` is the text of `str(ip_address())`."""

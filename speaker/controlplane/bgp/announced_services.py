@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 from crier.election.cluster_state import addresses
 from crier.kube.model.service import Service
-from speaker.controlplane.announced_services import Assigned, Withdrawn
 from speaker.controlplane.bgp.routes import RouteDecision, Routes
+from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 
 
 class AnnouncedByBgp:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol, TypeAlias
 
-from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import Path
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node

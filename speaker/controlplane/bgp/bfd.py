@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from bgp_lite.addresses import addresses, on_link
+from bgp_lite.host.addresses import addresses, on_link
 from crier.kube.model.bgppeer import BgpPeer
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses
 

@@ -21,8 +21,6 @@ from crier.kube.resources import Resource
 from crier.kube.watch import Mirror
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
-from speaker.controlplane import events
-from speaker.controlplane.announced_services import Assigned, Withdrawn
 from speaker.controlplane.bgp import config
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import BgpBackend, SessionView
@@ -31,8 +29,10 @@ from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.turns import RECHECK, Turns, format_annotation, parse
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.watches import Watches
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
+from speaker.controlplane.status import events
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import BfdPeer, BfdStatuses
 from speaker.settings import BgpType, Settings
 

@@ -10,13 +10,13 @@ from typing import Final
 
 import trio
 
-from bgp_lite.attributes import Path
 from bgp_lite.config import PeerConfig
-from bgp_lite.driver import Driver
+from bgp_lite.driver.peer import Driver
 from bgp_lite.errors import Cease, UsageError
 from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.session import Changed, Counters, Session
+from bgp_lite.wire.attributes import Path
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs

@@ -10,7 +10,7 @@ import socket
 import zlib
 from collections.abc import Iterable
 
-from bgp_lite.addresses import Address, addresses, source_address
+from bgp_lite.host.addresses import Address, addresses, source_address
 from crier.kube.model.bgppeer import BgpPeer
 
 

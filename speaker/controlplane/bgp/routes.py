@@ -12,8 +12,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from bgp_lite.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from bgp_lite.prefix import Family, Prefix
+from bgp_lite.wire.attributes import DEFAULT_LOCAL_PREF, Path, fits_into_message, graceful_shutdown_path
 from crier.election.candidates import ServiceOptions, find_only_nodes
 from crier.election.cluster_state import ClusterView, Configuration
 from crier.election.reasons import NotAnnounceable, Obstacle, Reason, locate_pool

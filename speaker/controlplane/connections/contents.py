@@ -10,8 +10,8 @@ from speaker.connections import shares
 from speaker.connections.sets import Contents
 from speaker.controlplane.connections import vips
 from speaker.controlplane.connections.paths import Paths
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.l2_plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatuses
 
 FEW_NODES: Final = 8

@@ -13,21 +13,21 @@ from typing import Final
 
 import trio
 
+from crier.net.frame_counters import count_received
 from crier.ops import logs
 from crier.ops.wakeup import Wakeup
 from speaker.connections import conntrack
 from speaker.connections.ruleset import Rules
 from speaker.connections.sets import node_id
 from speaker.connections.table import Table, count_connections
-from speaker.controlplane import events
 from speaker.controlplane.connections.contents import WantedContents
 from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.probes import ProbeSocket
 from speaker.controlplane.connections.spreading import Spreading
-from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
-from speaker.controlplane.l2_plan import L2Plan
-from speaker.frame_counters import count_received
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ConnectionRules, LanLink, Members
 from speaker.settings import Settings
 

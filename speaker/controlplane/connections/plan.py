@@ -14,7 +14,7 @@ from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint
 from speaker.connections.sets import PROTOCOLS
 from speaker.connections.shares import Port, Share, Shares, Weights, weigh
-from speaker.controlplane.l2_plan import L2Plan, PlannedService
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
 from speaker.ipc.messages import GroupedVips
 
 MAX_TEST_PORTS: Final = 8

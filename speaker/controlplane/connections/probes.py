@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from crier.ops.packets import RST, SYN, Segment
+from crier.net.packets import RST, SYN, Segment
 from speaker.connections.ruleset import TEST_PORTS, Signal
 from speaker.connections.sets import IPV4, pack
 from speaker.controlplane.connections.paths import Probe

@@ -14,8 +14,8 @@ from crier.ops.text import some
 from speaker.connections.sets import LIMITS, node_id
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.keeper import Keeper
-from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
 

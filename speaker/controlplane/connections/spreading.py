@@ -13,8 +13,8 @@ from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.new_places import NewPlaces
 from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.plan import Place, SharePlanner
-from speaker.controlplane.dataplane_state import DataPlaneState
-from speaker.controlplane.l2_plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatuses
 
 PLACE_INTERVAL: Final = 0.1

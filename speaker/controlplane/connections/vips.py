@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from crier.election.candidates import L2Objection
 from speaker.connections.sets import FAMILIES, Contents, node_id, pack
 from speaker.controlplane.connections import probes
-from speaker.controlplane.l2_plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan
 from speaker.ipc.messages import VipStatus
 
 

@@ -14,12 +14,12 @@ from typing import Final
 
 import trio
 
-from bgp_lite.addresses import source_address
+from bgp_lite.host.addresses import source_address
+from crier.net.ethernet import BROADCAST, MAX_FRAME
+from crier.net.frame_counters import count_received
 from crier.ops import fairness, logs
 from crier.ops.wakeup import Wakeup
-from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
-from speaker.dataplane.l2.ethernet import BROADCAST, MAX_FRAME
-from speaker.dataplane.l2.layer2 import (
+from speaker.dataplane.l2.answers import (
     CloseLink,
     JoinGroup,
     Layer2,
@@ -29,6 +29,7 @@ from speaker.dataplane.l2.layer2 import (
     Transmission,
     pack,
 )
+from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
 from speaker.dataplane.l2.link_watch import watch_links
 from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
 from speaker.dataplane.l2.respond import (
@@ -44,7 +45,6 @@ from speaker.dataplane.l2.respond import (
 from speaker.dataplane.l2.routes import read_routes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
 from speaker.dataplane.l2.subnets import Subnets, find_lost, parse_subnets
-from speaker.frame_counters import count_received
 from speaker.ipc.messages import Vip
 
 log = logs.get(__name__)

@@ -12,7 +12,7 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-from speaker.dataplane.l2.ethernet import multicast_mac
+from crier.net.ethernet import multicast_mac
 
 PER_SOCKET: Final = 200
 """Largest number of memberships of one socket.  The kernel limits their memory (net.core.optmem_max, 20

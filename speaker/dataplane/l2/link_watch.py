@@ -9,11 +9,13 @@ from typing import Final
 
 import trio
 
-from bgp_lite.netlink import MAX_DATAGRAM, BadNetlink
+from bgp_lite.host.netlink import MAX_DATAGRAM, BadNetlink
+from crier.net import bpf
+from crier.net import rtnetlink as netlink
+from crier.net.rtnetlink import DumpDone, DumpInterrupted
 from crier.ops import fairness, logs
-from speaker.dataplane.l2 import bpf, netlink, routes
+from speaker.dataplane.l2 import routes
 from speaker.dataplane.l2.links import Excluded, LinkTable
-from speaker.dataplane.l2.netlink import DumpDone, DumpInterrupted
 
 log = logs.get(__name__)
 

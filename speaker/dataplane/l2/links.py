@@ -18,15 +18,8 @@ from fnmatch import fnmatchcase
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple, TypeAlias
 
-from crier.ops import go_regexp
-from speaker.dataplane.l2.netlink import (
-    AddressGone,
-    AddressSeen,
-    LinkGone,
-    LinkSeen,
-    NetlinkMessage,
-    RouteChanged,
-)
+from crier.net.rtnetlink import AddressGone, AddressSeen, LinkGone, LinkSeen, NetlinkMessage, RouteChanged
+from crier.ops.settings import go_regexp
 
 _IFF_UP, _IFF_BROADCAST, _IFF_LOOPBACK, _IFF_NOARP, _IFF_LOWER_UP = 0x1, 0x2, 0x8, 0x80, 0x10000
 _ARPHRD_ETHER: Final = 1

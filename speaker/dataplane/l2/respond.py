@@ -16,8 +16,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
-from speaker.dataplane.l2 import arp, ndp
-from speaker.dataplane.l2.ethernet import BROADCAST, BadFrame, is_group
+from crier.net import arp, ndp
+from crier.net.ethernet import BROADCAST, BadFrame, is_group
 
 
 class Drop(Enum):

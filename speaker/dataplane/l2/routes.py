@@ -13,10 +13,10 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Final
 
-from bgp_lite.netlink import BadNetlink, Message, attributes, dump
-from speaker.dataplane.l2 import bpf
+from bgp_lite.host.netlink import BadNetlink, Message, attributes, dump
+from crier.net import bpf
+from crier.net.rtnetlink import DELROUTE, GETROUTE, NEWROUTE
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.l2.netlink import DELROUTE, GETROUTE, NEWROUTE
 
 _PROTOCOLS: Final = (2, 3, 4, 9, 16)
 """The origins of routes that can be on-link: the kernel, `ip route`, static routes, router advertisements and

@@ -13,8 +13,8 @@ from typing import Final
 
 import trio
 
-from speaker.dataplane.l2 import arp, bpf
-from speaker.dataplane.l2.ethernet import ETH_P_ARP, ETH_P_IPV6
+from crier.net import arp, bpf
+from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
 from speaker.dataplane.l2.groups import MulticastGroups
 from speaker.dataplane.l2.links import Link
 

@@ -16,6 +16,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
+from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
+from lab.client.probes import Segment, Summary
 from lab.demo import timeline
 from lab.demo.observe import GREEN, Member, Snapshot, SpeakerStatus, SpeakerVip, decode_status, find_problem
 from lab.demo.report import SCENARIOS, DemoReport, EventResult, ScenarioResult, VipResult, vip_result
@@ -23,8 +25,6 @@ from lab.demo.scenarios import choose_victim, describe, parse_scenarios
 from lab.demo.timeline import Mark, Row
 from lab.demo.view import CELLS, node_styles, strip, summary_table
 from lab.errors import LabError
-from lab.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
-from lab.probes import Segment, Summary
 from lab.services import CATALOGUE, parse_services
 
 VIP = ProbedVip(CATALOGUE["web"], "172.30.0.200")

@@ -8,7 +8,7 @@ import socket
 import struct
 from contextlib import ExitStack, closing, contextmanager, suppress
 
-from lab import netns
+from lab.host import netns
 from speaker.connections import shares
 from speaker.connections.ruleset import Rules
 from speaker.connections.sets import FAMILIES, pack

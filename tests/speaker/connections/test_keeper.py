@@ -11,15 +11,16 @@ import pytest
 import trio
 import trio.testing
 
-from lab import netns
+from crier.net import nftables
+from lab.host import netns
 from speaker import settings
-from speaker.connections import conntrack, nftables
+from speaker.connections import conntrack
 from speaker.controlplane.connections import keeper, vips
 from speaker.controlplane.connections.keeper import NEEDED_TIME, RENEW_INTERVAL, Keeper
 from speaker.controlplane.connections.report import Report
-from speaker.controlplane.dataplane_state import DataPlaneState
 from speaker.controlplane.kube_proxy import KubeProxyWatch
-from speaker.controlplane.l2_plan import L2Plan
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ConnectionRules, Hello, LanLink, Members, MemberStatus, NodeAddresses
 from tests.waiting import until
 

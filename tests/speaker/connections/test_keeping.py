@@ -12,8 +12,9 @@ from scapy.layers.inet import ICMP, IP, TCP, UDP
 from scapy.layers.inet6 import ICMPv6EchoReply, ICMPv6EchoRequest, ICMPv6PacketTooBig, IPv6
 from scapy.layers.sctp import SCTP, SCTPChunkCookieEcho, SCTPChunkHeartbeatReq, SCTPChunkInit
 
-from lab import netns
-from speaker.connections import nftables, ruleset, table
+from crier.net import nftables
+from lab.host import netns
+from speaker.connections import ruleset, table
 from speaker.connections.ruleset import Signal
 from speaker.connections.sets import node_id, pack
 from tests.speaker.connections.nodes import IDLE_VIPS, NODES, PORT, VIPS, wait_for_one

@@ -14,7 +14,7 @@ from speaker.connections.shares import Port, Share
 from speaker.controlplane.connections import vips
 from speaker.controlplane.connections.new_places import PATIENCE, NewPlaces
 from speaker.controlplane.connections.plan import Place, SharePlanner
-from speaker.controlplane.l2_plan import plan
+from speaker.controlplane.l2.plan import plan
 from speaker.ipc.messages import VipStatus
 from tests.speaker.controlplane.builders import (
     ad_object,

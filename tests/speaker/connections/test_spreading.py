@@ -10,8 +10,9 @@ from contextlib import closing
 import pytest
 from scapy.layers.inet import IP, UDP, fragment
 
-from lab import netns
-from speaker.connections import nftables, ruleset, shares
+from crier.net import nftables
+from lab.host import netns
+from speaker.connections import ruleset, shares
 from speaker.connections.ruleset import Signal
 from speaker.connections.shares import Port
 from speaker.controlplane.connections.paths import Probe

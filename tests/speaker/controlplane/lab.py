@@ -24,6 +24,7 @@ from lab.kube import Kube
 from speaker import settings as speaker_settings
 from speaker.controlplane.main import ControlPlane
 from speaker.ipc import messages
+from speaker.ipc.candidates import list_vips
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.messages import (
     ControlPlaneMessage,
@@ -39,7 +40,6 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.settings import Settings
-from speaker.vip_candidates import list_vips
 from tests.places import free_port
 from tests.shared_api import at_rest, delete_all
 from tests.virtual import SEEDS

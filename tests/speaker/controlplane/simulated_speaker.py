@@ -13,8 +13,8 @@ from crier.kube.model.service import Service
 from crier.kube.watch_events import Change
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner
-from speaker.controlplane.l2_plan import L2Plan, L2Planner
-from speaker.controlplane.watches import Watches
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from tests.speaker.controlplane.builders import endpoint, node, slice_of
 from tests.speaker.controlplane.lab import settings
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from crier.kube.model.states import CONFIGURATION_ERROR, RECONCILED, UNKNOWN_ERROR, find_condition
 from speaker.controlplane.active_config import ActiveConfig
-from speaker.controlplane.configstate import CONDITION
+from speaker.controlplane.status.configuration_state import CONDITION
 from tests.speaker.controlplane.builders import ad_object, pool_object, service
 
 VALID = find_condition(CONDITION, "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from speaker.controlplane.dataplane_state import DataPlaneState
+from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, Vip, VipChanges, VipStatus, VipStatuses
 
 ADDRESS = "192.0.2.1"

@@ -28,7 +28,7 @@ from crier.kube.watch_events import Change
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, make_fault
 from speaker.controlplane.bgp.routes import RoutePlanner
-from speaker.controlplane.l2_plan import plan
+from speaker.controlplane.l2.plan import plan
 from tests.allocator import simulated_cluster
 from tests.speaker.controlplane.builders import SPACE, endpoint, nodes, slice_of, view
 

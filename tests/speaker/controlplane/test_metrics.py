@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from crier.ops.metrics import Registry
-from speaker.controlplane.metrics import MAX_HOSTS, Metrics
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, GossipStatus
+from speaker.metrics import MAX_HOSTS, Metrics
 from tests.speaker.controlplane.test_dataplane_state import ADDRESS, dataplane, state
 
 

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from speaker.dataplane.l2 import arp
-from speaker.dataplane.l2.ethernet import ETH_P_ARP
+from crier.net import arp
+from crier.net.ethernet import ETH_P_ARP
 from tests.speaker.lan import Station, lan
 from tests.waiting import PATIENCE
 

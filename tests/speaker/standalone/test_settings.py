@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from bgp_lite.health_checks import TcpCheck
-from crier.ops.flags import SettingsError
+from bgp_lite.host.health_checks import TcpCheck
+from crier.ops.settings.flags import SettingsError
 from speaker.standalone.settings import VipSettings, parse
 
 PEERS = "--peers=192.0.2.11,192.0.2.12"

@@ -17,9 +17,9 @@ from typing import Final
 import msgspec
 import trio
 
-from bgp_lite.attributes import Path as RoutePath
 from bgp_lite.diagnosis import bfd_awaited, routes_withheld
 from bgp_lite.prefix import Family, Prefix
+from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs

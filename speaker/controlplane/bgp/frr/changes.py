@@ -22,8 +22,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from bgp_lite.attributes import Path
 from bgp_lite.prefix import Family, Prefix
+from bgp_lite.wire.attributes import Path
 from speaker.controlplane.bgp.frr.render import GLOBALS, IN_MAP, Base, Neighbor, Router
 from speaker.controlplane.bgp.frr.running import RunningConfig, RunningRouter
 from speaker.controlplane.bgp.turns import needs_new_session

@@ -14,7 +14,7 @@ from speaker.controlplane.bgp.frr.changes import BGPD, Block, render_lines
 from speaker.controlplane.bgp.frr.extras import Line, attached_route_maps, parse, sections, undo_lines
 from speaker.controlplane.bgp.frr.render import Base, without_password
 from speaker.controlplane.bgp.frr.vty import MAX_REFUSALS, Answer, Vty, VtyError
-from speaker.controlplane.watches import EXTRAS
+from speaker.controlplane.cluster.watches import EXTRAS
 
 log = logs.get(__name__)
 

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import trio
 
-from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import Path
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.bgppeer import BgpPeer

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 import msgspec
 
-from bgp_lite.attributes import Path
 from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import Path
 from crier.kube.model import wire
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer

@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from bgp_lite.diagnosis import notification_received
-from bgp_lite.messages import Notification
+from bgp_lite.wire.messages import Notification
 
 SHOW_NEIGHBORS: Final = "show bgp vrf all neighbors json"
 SHOW_BFD: Final = "show bfd vrf {} peers json"

@@ -1,0 +1,1 @@
+"""Chooses the addresses of Services from the pools."""

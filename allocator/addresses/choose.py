@@ -1,0 +1,295 @@
+"""Chooses the addresses for a Service from its request, the pools and the existing assignments.
+
+Does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum
+
+from allocator.addresses.request import MAX_SHOWN, AddressRequest
+from allocator.addresses.table import AllocationTable
+from allocator.events import NO_POOL
+from crier.kube.model.addresses import Address, Family, family_of_all, quoted
+from crier.kube.model.pool import Pool
+from crier.ops.remedies import Remedy, edit, edit_service
+from crier.ops.text import printable
+
+
+class RefusalReason(Enum):
+    """Reasons why a Service gets no address, each with its usual remedy."""
+
+    EXHAUSTED = "add addresses to the pool"
+    UNKNOWN_POOL = "name an existing pool in its annotation metallb.io/address-pool"
+    NOT_ALLOWED = "request an address of an IPAddressPool, or add this one to a pool"
+    NOT_COMPATIBLE = "correct spec.serviceAllocation of the pool"
+    IN_USE = "request another address, or let both Services share it (docs/configuration.md)"
+    WRONG_FAMILY = "request addresses of its ipFamilies"
+    INVALID = "correct the request in its annotations or in spec.loadBalancerIP"
+    WRONG_POOL = "request an address of the pool that the annotation names"
+
+
+@dataclass(frozen=True, slots=True)
+class Choice:
+    pool: str
+    addresses: tuple[Address, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Refusal:
+    reason: RefusalReason
+    text: str
+    pools: tuple[tuple[str, str], ...] = ()
+    """Each pool that was considered, and why it was not used."""
+    hint: str = ""
+    """The remedy if it is another one than usual for the reason."""
+    faulty_pool: str = ""
+    """The pool that must change; "" if the Service must."""
+
+    def find_remedy(self, service: str, namespace: str) -> Remedy:
+        """Return what ends the refusal, with the command.
+
+        `service`: the Service, as `namespace/name`.  `namespace`: that of the pools.
+        """
+        what = self.hint or self.reason.value
+        if self.hint == NO_POOL:
+            return Remedy(what)
+        pool = self.faulty_pool
+        return Remedy(what, edit("ipaddresspool", namespace, pool) if pool else edit_service(service))
+
+    def __str__(self) -> str:
+        return self.explain()
+
+    def explain(self, more: str = "") -> str:
+        """Return the whole message: the reason for the refusal, then `more`, then the pools.
+
+        The pools are last, because an Event cuts off the end of a long message.
+        """
+        pools = "; ".join(f"{pool}: {reason}" for pool, reason in self.pools)
+        return f"{self.text}{more}{f' ({pools})' if pools else ''}"
+
+
+def find_exclusion(pool: Pool, request: AddressRequest) -> str:
+    """Return why the pool's serviceAllocation excludes the Service, or "" if it does not."""
+    if pool.allocation is None:
+        return ""
+    return pool.allocation.objection(request.namespace, request.namespace_labels, request.labels)
+
+
+def _check_pool(pool: Pool, request: AddressRequest) -> Refusal | None:
+    exclusion = find_exclusion(pool, request)
+    if not exclusion:
+        return None
+    text = f"pool {pool.name} not compatible for ip assignment: {exclusion}"
+    return Refusal(RefusalReason.NOT_COMPATIBLE, text, faulty_pool=pool.name)
+
+
+def asks_for_other_pool(request: AddressRequest, pool: str, table: AllocationTable) -> bool:
+    """Return whether the Service asks for another pool than this one.
+
+    A pool that does not exist does not count, because a pool can get another name.
+    """
+    return request.pool != pool and request.pool in table.pools.pools
+
+
+def choose(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    """Choose addresses for a Service that has none, or explain why it gets none."""
+    if request.invalid:
+        return Refusal(RefusalReason.INVALID, request.invalid)
+    if former := choose_former(request, table):
+        return former
+    if request.addresses:
+        return _choose_named(request, table)
+    if request.pool:
+        return _choose_from_named_pool(request, table)
+    return _choose_any(request, table)
+
+
+def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | None:
+    """Return the addresses that the Service lost when their pool was removed, if it can have them again."""
+    reservation = table.reservation(request.service)
+    if reservation is None or not reservation.exclusive or request.addresses or request.invalid:
+        return None
+    if not request.accepts(family_of_all(reservation.addresses)):
+        return None
+    pool = _check_new(reservation.addresses, request, table)
+    if isinstance(pool, Refusal) or asks_for_other_pool(request, pool.name, table):
+        return None
+    return Choice(pool.name, reservation.addresses)
+
+
+def check_held(
+    addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
+) -> Refusal | Pool:
+    """Check the addresses that a Service has.  Return their pool, or why the Service may not keep them."""
+    pool = table.pools.locate_all(addresses)
+    if pool is None:
+        text = f"{quoted(addresses)} is not allowed in config"
+        return Refusal(RefusalReason.NOT_ALLOWED, text, tuple(_missing_in_pools(addresses, table)))
+    is_invalid = pool.allocation is not None and pool.allocation.invalid
+    if not is_invalid and (refusal := _check_pool(pool, request)):
+        return refusal
+    for address in addresses:
+        if conflict := table.find_conflict(address, request.service, request.ports, request.key):
+            return Refusal(RefusalReason.IN_USE, conflict)
+    return pool
+
+
+def _check_new(
+    addresses: Sequence[Address], request: AddressRequest, table: AllocationTable
+) -> Refusal | Pool:
+    """Check addresses that a Service does not have yet.  Return their pool, or why it may not get them.
+
+    Unlike `check_held`, refuse addresses that belong to a node or are reserved for another Service.
+    """
+    pool = check_held(addresses, request, table)
+    if isinstance(pool, Pool) and (refusal := _check_pool(pool, request)):
+        return refusal
+    for address in addresses if isinstance(pool, Pool) else ():
+        if obstacle := table.find_obstacle(address, request.service):
+            return Refusal(RefusalReason.IN_USE, obstacle)
+    return pool
+
+
+def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> Iterable[tuple[str, str]]:
+    """Yield the name of each pool, and why the Service cannot get all the addresses from it."""
+    owners = [(address, table.pools.containing(address)) for address in addresses]
+    for name in sorted(table.pools.pools):
+        missing = [str(address) for address, pool in owners if pool is None or pool.name != name]
+        yield name, f"does not have {', '.join(missing)}" if missing else "avoidBuggyIPs keeps it back"
+
+
+def _choose_named(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    if family_of_all(request.addresses) is not request.family:
+        return Refusal(
+            RefusalReason.WRONG_FAMILY,
+            f"requested loadBalancer IP(s) {quoted(request.addresses)} "
+            f"does not match the ipFamily of the service, which is {request.family.value}",
+        )
+    pool = _check_new(request.addresses, request, table)
+    if isinstance(pool, Refusal):
+        return pool
+    if request.pool and request.pool != pool.name:
+        return Refusal(
+            RefusalReason.WRONG_POOL,
+            f"requested loadBalancer IP(s) {quoted(request.addresses)} is not compatible with "
+            f"requested address pool {printable(request.pool, MAX_SHOWN)}",
+            ((pool.name, "has what is requested"),),
+        )
+    return Choice(pool.name, request.addresses)
+
+
+def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    pool = table.pools.pools.get(request.pool)
+    if pool is None:
+        others = tuple((name, "not requested") for name in sorted(table.pools.pools))
+        shown = printable(request.pool, MAX_SHOWN)
+        return Refusal(RefusalReason.UNKNOWN_POOL, f'unknown pool "{shown}"', others)
+    if refusal := _check_pool(pool, request):
+        return refusal
+    return _choose_among([pool], request, table) or exhausted(pool, request.family)
+
+
+def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    """Try pools with a matching serviceAllocation by priority, then pools without serviceAllocation."""
+    pools = [table.pools.pools[name] for name in sorted(table.pools.pools)]
+    considered: list[tuple[str, str]] = []
+    matching: list[tuple[tuple[bool, int], Pool]] = []
+    common: list[Pool] = []
+    for pool in pools:
+        if exclusion := find_exclusion(pool, request):
+            considered.append((pool.name, exclusion))
+        elif not pool.auto_assign:
+            considered.append((pool.name, "autoAssign is false"))
+        elif pool.allocation is None:
+            common.append(pool)
+        else:
+            # Priority 0 means that none is set: such pools come last.
+            matching.append(((pool.allocation.priority == 0, pool.allocation.priority), pool))
+    matching.sort(key=lambda pair: pair[0])  # stable: pools of one priority stay in the order of their names
+    for stage in ([pool for _, pool in matching], common):
+        if choice := _choose_among(stage, request, table):
+            return choice
+        considered.extend((pool.name, _explain_shortage(pool, request.family)) for pool in stage)
+    hint, faulty = _find_change(pools, [*(pool for _, pool in matching), *common], request)
+    return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
+
+
+def _find_change(pools: Sequence[Pool], usable: Sequence[Pool], request: AddressRequest) -> tuple[str, str]:
+    """Return the change that gives the Service an address, and the name of the pool to change.
+
+    `usable`: the pools that may serve it.
+    """
+    if full := next((pool for pool in usable if _has_versions(pool, request.family)), None):
+        return "", full.name
+    if usable:
+        what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
+        return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name
+    if kept := next((p for p in pools if not p.auto_assign and not find_exclusion(p, request)), None):
+        hint = (
+            "set autoAssign: true on the pool, or name it in the Service's annotation metallb.io/address-pool"
+        )
+        return hint, kept.name
+    return (RefusalReason.NOT_COMPATIBLE.value, pools[0].name) if pools else (NO_POOL, "")
+
+
+def _choose_among(pools: Sequence[Pool], request: AddressRequest, table: AllocationTable) -> Choice | None:
+    """Choose from the first pool that has an address of each wanted family.
+
+    If there is none and one address is enough, choose from the first pool that has one address.
+    """
+    for pool in pools:
+        if choice := _choose_from(pool, request.family, request, table):
+            return choice
+    if request.family is Family.DUAL and request.prefer_dual:
+        secondary = Family.IPV4 if request.primary is Family.IPV6 else Family.IPV6
+        for family in (request.primary, secondary):
+            for pool in pools:
+                if choice := _choose_from(pool, family, request, table):
+                    return choice
+    return None
+
+
+def _choose_from(
+    pool: Pool, family: Family, request: AddressRequest, table: AllocationTable
+) -> Choice | None:
+    addresses: list[Address] = []
+    for version in versions_of(family):
+        address = table.lowest(pool.name, version, request.service, request.ports, request.key)
+        if address is None:
+            return None
+        addresses.append(address)
+    return Choice(pool.name, tuple(addresses))
+
+
+def versions_of(family: Family) -> Iterable[int]:
+    match family:
+        case Family.IPV4:
+            return (4,)
+        case Family.IPV6:
+            return (6,)
+        case Family.DUAL:
+            return (4, 6)
+
+
+def exhausted(pool: Pool, family: Family) -> Refusal:
+    """Return the refusal for a Service that can only use this pool, which has no free address."""
+    text, shortage = _none_available(pool, family), _explain_shortage(pool, family)
+    considered = ((pool.name, shortage),) if shortage != text else ()
+    return Refusal(RefusalReason.EXHAUSTED, text, considered, faulty_pool=pool.name)
+
+
+def _none_available(pool: Pool, family: Family) -> str:
+    return f"no available IPs in pool {pool.name} for {family.value} IPFamily"
+
+
+def _has_versions(pool: Pool, family: Family) -> bool:
+    return all(any(each.version == version for each in pool.networks) for version in versions_of(family))
+
+
+def _explain_shortage(pool: Pool, family: Family) -> str:
+    if not _has_versions(pool, family):
+        return f"has no {family.value} addresses" if family is not Family.DUAL else "is not dual-stack"
+    return _none_available(pool, family)

@@ -1,0 +1,173 @@
+"""Keeps addresses for the Services that lost them, so that these Services can get them again.
+
+Clients still use such an address, and `kubectl replace --force` removes a pool only for a moment.  If the
+pool of an address is removed, the address stays in the Service's status for a short time.  Then it is
+reserved for the Service.  An annotation of the Service contains the reservation, so that it survives a
+restart of the controller.  A Lease contains those of deleted Services (`former_addresses_lease.py`).
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from datetime import UTC, datetime
+from math import inf
+from typing import Final
+
+from allocator.addresses.table import AllocationTable, Reservation
+from crier.kube.model.addresses import Address, family_of_all, parse_address
+from crier.kube.model.annotations import ADDRESS_POOL, ALLOCATED_FROM, FORMER_ADDRESSES
+from crier.kube.model.service import Service
+from crier.kube.model.timestamps import parse_time
+
+ANNOTATION: Final = FORMER_ADDRESSES
+KEEP_WITHOUT_POOL: Final = 15.0
+"""Seconds for which a Service keeps addresses after their pool was removed.  MetalLB's end-to-end tests
+expect that it has addresses of another pool within 30 s."""
+RESERVED_FOR: Final = 600.0
+"""Seconds for which an address stays reserved for the Service that lost it."""
+
+_CLOCK_ERROR: Final = 60.0
+"""Seconds by which the clocks of two controllers may differ."""
+_UNTIL: Final = " until "
+
+
+class FormerAddresses:
+    """Reserves addresses for the Services that lost them.  Set `now` (Unix time) before other calls."""
+
+    def __init__(self, table: AllocationTable) -> None:
+        self.now = 0.0
+        self._table = table
+        self._keep_until: dict[str, float] = {}
+        """For each Service that keeps addresses without a pool, the time at which it loses them."""
+        self._timers: list[tuple[float, str]] = []
+        """Heap of the times at which a Service loses addresses, or its reservation ends."""
+        self.faulty_pools: Collection[str] = ()
+        """Pools that exist and have errors.  Services keep the addresses that they have from them."""
+
+    @property
+    def next_at(self) -> float:
+        """Time of the next timer; infinity if there is none."""
+        return self._timers[0][0] if self._timers else inf
+
+    @property
+    def kept(self) -> Collection[str]:
+        """The Services that keep addresses although no pool contains them."""
+        return self._keep_until.keys()
+
+    def end_timers(self) -> tuple[set[str], bool]:
+        """Remove the timers that have ended.
+
+        Returns their Services, and whether an address may have become free.
+        """
+        due, freed = set(), False
+        while self._timers and self._timers[0][0] <= self.now:
+            _, key = heapq.heappop(self._timers)
+            due.add(key)
+            reservation = self._table.reservation(key)
+            if reservation is not None and reservation.until <= self.now:
+                freed |= self._table.cancel_reservation(key)
+        return due, freed
+
+    def handle_pool_removal(self, key: str, addresses: tuple[Address, ...]) -> None:
+        """Let the Service keep its addresses for now, if no pool contains them any more."""
+        if self._lacks_pool(addresses):
+            self._keep_until[key] = self.now + KEEP_WITHOUT_POOL
+            heapq.heappush(self._timers, (self._keep_until[key], key))
+            self._reserve(key, addresses, KEEP_WITHOUT_POOL + RESERVED_FOR, exclusive=True)
+
+    def keeps_without_pool(self, service: Service, recorded: tuple[Address, ...]) -> bool:
+        """Return whether the Service keeps its addresses for now, although no pool contains them."""
+        if not self._lacks_pool(recorded):
+            self._keep_until.pop(service.key, None)
+            return False
+        pool = service.annotations.get(ALLOCATED_FROM, "")
+        if pool in self.faulty_pools and service.annotation(ADDRESS_POOL) in ("", pool):
+            return True
+        is_new = service.key not in self._keep_until
+        if is_new and pool and pool not in self._table.pools.pools and is_assignable(recorded):
+            self.handle_pool_removal(service.key, recorded)  # removed before this controller started
+        return self.now < self._keep_until.get(service.key, 0.0)
+
+    def reserve_released(self, key: str, addresses: tuple[Address, ...]) -> None:
+        """Reserve addresses that the Service releases, unless a reservation exists."""
+        if self._table.reservation(key) is None:
+            self._reserve(key, addresses, RESERVED_FOR, exclusive=False)
+
+    def restore_stored(self, reservations: Iterable[Reservation]) -> None:
+        """Use reservations again that a previous controller process stored."""
+        for each in reservations:
+            seconds = min(each.until - self.now, RESERVED_FOR)
+            if seconds > 0:
+                self._reserve(each.service, each.addresses, seconds, exclusive=False)
+
+    def restore(self, service: Service) -> None:
+        """Use the reservation again that a previous controller process wrote to the Service's annotation."""
+        text, known = service.annotations.get(ANNOTATION, ""), self._table.reservation(service.key)
+        if not text or (known is not None and known.exclusive):
+            return
+        try:
+            addresses, until = parse_former(text)
+        except ValueError:
+            return  # a user has edited the annotation
+        # A user who writes a later time could keep addresses from others after each restart.
+        if 0 < until - self.now <= KEEP_WITHOUT_POOL + RESERVED_FOR + _CLOCK_ERROR:
+            seconds = min(until - self.now, RESERVED_FOR)
+            self._reserve(service.key, addresses, seconds, exclusive=True)
+
+    def annotation(self, key: str) -> str:
+        """Return the value of the Service's annotation; "" removes it."""
+        reservation = self._table.reservation(key)
+        if reservation is None or not reservation.exclusive or reservation.until <= self.now:
+            return ""
+        return format_former(reservation.addresses, reservation.until)
+
+    def forget(self, key: str) -> bool:
+        """Let other Services use the former addresses of a Service that needs none any more.
+
+        Returns whether there were such addresses.
+        """
+        self._keep_until.pop(key, None)
+        reservation = self._table.reservation(key)
+        if reservation is None or not reservation.exclusive:
+            return False
+        self._table.reserve(replace(reservation, exclusive=False))
+        return True
+
+    def _lacks_pool(self, addresses: Collection[Address]) -> bool:
+        return any(self._table.pools.containing(address) is None for address in addresses)
+
+    def _reserve(self, key: str, addresses: tuple[Address, ...], seconds: float, *, exclusive: bool) -> None:
+        self._table.reserve(Reservation(key, addresses, self.now + seconds, exclusive))
+        heapq.heappush(self._timers, (self.now + seconds, key))
+
+
+def is_assignable(addresses: tuple[Address, ...]) -> bool:
+    """Return whether these are one address, or one of each family.
+
+    The status of a Service can have any addresses, because other load balancers write there, too.
+    """
+    try:
+        family_of_all(addresses)
+    except ValueError:
+        return False
+    return True
+
+
+def format_former(addresses: Iterable[Address], until: float) -> str:
+    """Return a value such as `192.0.2.7,2001:db8::7 until 2026-12-24T18:00:00+00:00`."""
+    time = datetime.fromtimestamp(until, UTC).isoformat(timespec="seconds")
+    return f"{','.join(map(str, addresses))}{_UNTIL}{time}"
+
+
+def parse_former(text: str) -> tuple[tuple[Address, ...], float]:
+    """Return the addresses, and the Unix time until which they are reserved.
+
+    Raises:
+        ValueError: the text is not one address, or one address of each family, followed by a time.
+    """
+    addresses_text, _, time = text.partition(_UNTIL)
+    addresses = tuple(parse_address(part) for part in addresses_text.split(",", 2))
+    family_of_all(addresses)
+    return addresses, parse_time(time)

@@ -1,0 +1,116 @@
+"""Stores the reservations of former addresses in a Lease, for the next controller.
+
+A Service that was deleted has no annotation for its reservation.  The status of a Service does not have its
+addresses, either, while another load balancer overwrites it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from heapq import nlargest
+from typing import Any, Final
+
+import trio
+
+from allocator.addresses.former import ANNOTATION, format_former, parse_former
+from allocator.addresses.table import Reservation
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists, ApiError, Conflict, Forbidden, NotFound
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.wire import decode_meta
+from crier.kube.resources import LEASES
+from crier.ops import logs
+from crier.ops.backoff import backoff
+from crier.ops.wakeup import Wakeup
+
+log = logs.get(__name__)
+
+NAME: Final = "crier-former-addresses"
+MAX_STORED: Final = 1000
+"""Largest number of reservations in the Lease.  Its annotations may have 256 KiB."""
+INTERVAL: Final = 1.0
+"""Seconds between two writes, so that many deletions cause few writes."""
+
+
+class FormerAddressesLease:
+    def __init__(self, api: Api, namespace: str) -> None:
+        self._api = api
+        self._namespace = namespace
+        self._version = ""
+        """The Lease's resourceVersion; "" if there is no Lease."""
+        self._stored = ""
+
+    async def read(self) -> tuple[Reservation, ...]:
+        """Return the reservations that the last controller has stored.  Wait until the API answers."""
+        failures = 0
+        while True:
+            try:
+                await self._read()
+                return tuple(decode(self._stored))
+            except (Forbidden, DecodeError) as problem:
+                log.warning("former_addresses_not_read", error=problem)
+                return ()
+            except ApiError as problem:
+                failures += 1
+                log.warning("former_addresses_not_read", error=problem, attempt=failures)
+                await trio.sleep(backoff(failures))
+
+    async def run(self, changed: Wakeup, find: Callable[[], Iterable[Reservation]]) -> None:
+        """Store the result of `find` after each change.  Never returns."""
+        failures = 0
+        while True:
+            await changed.wait()
+            text = encode(find())
+            if text == self._stored:
+                continue
+            try:
+                await self._write(text)
+                failures = 0
+            except Forbidden as problem:
+                log.warning("former_addresses_not_stored", error=problem)
+                await trio.sleep_forever()  # an older Role does not allow it
+            except ApiError as problem:
+                failures += 1
+                log.warning("former_addresses_not_stored", error=problem, attempt=failures)
+                changed.set()
+            await trio.sleep(INTERVAL + backoff(failures))
+
+    async def _read(self) -> None:
+        try:
+            meta = decode_meta(await self._api.get(LEASES, NAME, namespace=self._namespace))
+        except NotFound:
+            self._version = self._stored = ""
+        else:
+            self._version = meta.resource_version or ""
+            self._stored = (meta.annotations or {}).get(ANNOTATION, "")
+
+    async def _write(self, text: str) -> None:
+        metadata = {"name": NAME, "namespace": self._namespace, "annotations": {ANNOTATION: text}}
+        body: dict[str, Any] = {"metadata": metadata, "spec": {}}
+        try:
+            if self._version:
+                body["metadata"] = {**metadata, "resourceVersion": self._version}
+                answer = await self._api.replace(LEASES, NAME, body, namespace=self._namespace)
+            else:
+                answer = await self._api.create(LEASES, body, namespace=self._namespace)
+            self._version, self._stored = decode_meta(answer).resource_version or "", text
+        except (AlreadyExists, Conflict, NotFound):
+            await self._read()
+            raise
+
+
+def encode(reservations: Iterable[Reservation]) -> str:
+    """Return a text such as `default/web=192.0.2.7 until 2026-12-24T18:00:00+00:00;default/db=...`."""
+    newest = nlargest(MAX_STORED, reservations, key=lambda each: (each.until, each.service))
+    return ";".join(f"{each.service}={format_former(each.addresses, each.until)}" for each in newest)
+
+
+def decode(text: str) -> Iterator[Reservation]:
+    """Yield the reservations in a text, without those that are invalid."""
+    for entry in text.split(";", MAX_STORED)[:MAX_STORED]:
+        service, _, former = entry.partition("=")
+        try:
+            addresses, until = parse_former(former)
+        except ValueError:
+            continue
+        yield Reservation(service, addresses, until, exclusive=False)

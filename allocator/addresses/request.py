@@ -1,0 +1,148 @@
+"""Reads from a Service which addresses and which pool it asks for, and how it shares addresses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from allocator.addresses.table import NO_KEY, SharingKey
+from crier.kube.model import annotations as names
+from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
+from crier.kube.model.common_mistakes import unknown_annotations
+from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
+from crier.ops.text import printable
+
+_ONE: Final = "must be an IP address"
+_ONE_OF_EACH: Final = (
+    "metallb.io/loadBalancerIPs must be an IP address, or one of each family with a comma between"
+)
+MAX_LENGTH: Final = 200
+"""Limit for the length of the annotation loadBalancerIPs, in characters."""
+MAX_EXTERNAL: Final = 256
+"""Number of entries of spec.externalIPs that are read."""
+MAX_SHOWN: Final = 100
+"""Number of characters of a user's text that a message shows."""
+
+
+class RequestError(ValueError):
+    """The Service has an invalid address request."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AddressRequest:
+    service: str
+    """The Service, as `namespace/name`."""
+    namespace: str
+    labels: Mapping[str, str]
+    namespace_labels: Mapping[str, str]
+    """The labels of the Service's namespace."""
+    family: Family
+    primary: Family = Family.IPV4
+    """The preferred family if a dual-stack Service can get only one address."""
+    prefer_dual: bool = False
+    """True for ipFamilyPolicy PreferDualStack: one address is enough if there are not two."""
+    addresses: tuple[Address, ...] = ()
+    """The addresses that the Service names, in its order; empty if it names none."""
+    invalid: str = ""
+    """Why the named addresses are invalid; `addresses` is empty then."""
+    external: tuple[Address, ...] = ()
+    """The addresses in spec.externalIPs.  Those in one of the Service's pools are a request, too."""
+    pool: str = ""
+    """The pool that the Service names, or ""."""
+    ports: frozenset[ServicePort] = frozenset()
+    key: SharingKey = NO_KEY
+    warnings: tuple[str, ...] = ()
+    """Explains annotations that are probably mistakes."""
+
+    def accepts(self, family: Family) -> bool:
+        """Return whether the Service may have addresses of this family."""
+        return family is self.family or (self.prefer_dual and family is not Family.DUAL)
+
+
+def service_family(service: Service) -> Family:
+    """Return the IP family of the Service's cluster addresses.  Raises ValueError if one is invalid."""
+    return family_of_all([parse_address(text) for text in service.cluster_ips])
+
+
+def requested_addresses(service: Service) -> tuple[Address, ...]:
+    """Return the addresses that the Service asks for; () if it does not ask for certain addresses.
+
+    Raises:
+        RequestError: the request is invalid.  The text is MetalLB's.
+    """
+    annotation = service.annotation(names.LOAD_BALANCER_IPS)
+    if annotation and service.load_balancer_ip:
+        raise RequestError("service can not have both metallb.io/loadBalancerIPs and svc.Spec.LoadBalancerIP")
+    if service.load_balancer_ip:
+        try:
+            return (parse_address(service.load_balancer_ip),)
+        except ValueError:
+            shown = printable(service.load_balancer_ip, MAX_SHOWN)
+            raise RequestError(f'invalid spec.loadBalancerIP "{shown}": {_ONE}') from None
+    if not annotation:
+        return ()
+    invalid = f'invalid metallb.io/loadBalancerIPs: "{printable(annotation, MAX_SHOWN)}": {_ONE_OF_EACH}'
+    if len(annotation) > MAX_LENGTH:
+        raise RequestError(invalid)
+    try:
+        addresses = tuple(parse_address(text.strip()) for text in annotation.split(","))
+    except ValueError:
+        raise RequestError(invalid) from None
+    check_requested(addresses)
+    return addresses
+
+
+def check_requested(addresses: tuple[Address, ...]) -> None:
+    """Raise RequestError if a Service asks for more than one address of a family."""
+    if len(addresses) > 2:
+        raise RequestError(f"more than two addresses {quoted(addresses)}: {_ONE_OF_EACH}")
+    if len(addresses) == 2 and addresses[0].version == addresses[1].version:
+        raise RequestError(f'"{addresses[0]}" "{addresses[1]}" has the same family: {_ONE_OF_EACH}')
+
+
+def sharing_key(service: Service) -> SharingKey:
+    """Return the key that two Services must have in common to share an address.
+
+    With externalTrafficPolicy Local, only nodes with a selected pod answer for the address.  So all Services
+    that share it must select the same pods, and the key contains the namespace and the pod selector.
+    """
+    backend = ""
+    if service.is_local:
+        selector = ",".join(f"{name}={service.selector[name]}" for name in sorted(service.selector))
+        backend = f"{service.namespace}/{selector}"
+    return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend)
+
+
+def ports_of(service: Service) -> frozenset[ServicePort]:
+    return frozenset(share_port(port.protocol, port.port) for port in service.ports)
+
+
+def read_request(service: Service, namespace_labels: Mapping[str, str]) -> AddressRequest:
+    """Read the whole request.  Raises ValueError if the Service's cluster addresses are invalid."""
+    family = service_family(service)
+    addresses: tuple[Address, ...] = ()
+    invalid = ""
+    try:
+        addresses = requested_addresses(service)
+    except RequestError as problem:
+        invalid = str(problem)
+    if len(service.ports) > MAX_SHARED_PORTS:
+        invalid = f"a Service with metallb.io/allow-shared-ip can have at most {MAX_SHARED_PORTS} ports"
+    return AddressRequest(
+        service=service.key,
+        namespace=service.namespace,
+        labels=service.labels,
+        namespace_labels=namespace_labels,
+        family=family,
+        primary=Family.IPV6 if service.ip_families[:1] == ("IPv6",) else Family.IPV4,
+        prefer_dual=family is Family.DUAL and service.ip_family_policy == "PreferDualStack",
+        addresses=addresses,
+        invalid=invalid,
+        external=tuple(valid_addresses(islice(service.external_ips, MAX_EXTERNAL))),
+        pool=service.annotation(names.ADDRESS_POOL),
+        ports=ports_of(service),
+        key=sharing_key(service),
+        warnings=unknown_annotations(service.annotations),
+    )

@@ -1,0 +1,1 @@
+"""Watches and checks the speakers' configuration."""

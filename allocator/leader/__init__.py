@@ -1,0 +1,1 @@
+"""Elects the one controller that may write."""

@@ -1,0 +1,1 @@
+"""Takes the pods of a dead node out of the Services."""

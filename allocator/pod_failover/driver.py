@@ -1,0 +1,329 @@
+"""Takes the pods of a failed node out of all Services, long before Kubernetes does it.
+
+The speakers report nodes that are down, and `node_failures.decide` compares the reports.  Then the pods of
+the node get the condition Ready=False, and Kubernetes' EndpointSlice controller and kube-proxy do the rest.
+
+This runs in every controller and not only in the leader, because the leader may run on the failed node.  The
+others wait a moment, and find nothing left to do.  Nothing needs to be stored: a kubelet that works corrects
+the condition itself, and a pod whose kubelet does not work is rightly unready.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from typing import Final, Protocol
+
+import trio
+
+from allocator.events import COMPONENT
+from allocator.pod_failover.node_failures import Decision, Evidence, count_majority, decide
+from allocator.pod_failover.pod_policies import PolicyCheck
+from allocator.pod_failover.pod_readiness import (
+    ReadyCondition,
+    Written,
+    list_conditions,
+    load_balanced_first,
+    write_conditions,
+)
+from allocator.settings import Settings
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Unavailable
+from crier.kube.events import EventType, Recorder, Reference
+from crier.kube.model.daemonset import DaemonSet
+from crier.kube.model.node import Node
+from crier.kube.model.node_report import SELECTOR, NodeReport
+from crier.kube.model.service import Service
+from crier.kube.transport import Transport, WrappedTransport
+from crier.kube.watch import Mirror, watch
+from crier.ops import logs
+from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
+from crier.ops.metrics import Counter, Reported
+from crier.ops.wakeup import Wakeup
+
+log = logs.get(__name__)
+
+WRITERS: Final = 8
+"""Number of pods that are changed at the same time."""
+STANDBY_DELAY: Final = 0.3
+"""Seconds that a controller leaves to the leader."""
+SHORT_FAILURE: Final = 1.0
+"""Seconds without an answer from any API server that are no outage."""
+MAX_ROUNDS: Final = 5
+"""Largest number of times that the pods of a node are listed, because some changed in the meantime."""
+REPORT_PATIENCE: Final = 60.0
+"""Seconds for which most speakers may lack a report, because they start at the same time."""
+
+
+class Leadership(Protocol):
+    """The state of the leader election."""
+
+    def is_leading(self) -> bool: ...
+
+    @property
+    def leader(self) -> str:
+        """Name of the leader's pod; "" if it is unknown."""
+
+    @property
+    def services(self) -> Mapping[str, Service]:
+        """The Services, if this controller leads."""
+
+
+class ObservedTransport(WrappedTransport):
+    """Sends requests over another transport, and records when the API did not answer.
+
+    If another request is answered at once, only one of several API servers has failed.  It may have been on
+    the dead node, so this does not count.
+    """
+
+    def __init__(self, inner: Transport, clock: Callable[[], float]) -> None:
+        super().__init__(inner)
+        self.failed_at = -math.inf
+        """Unix time of the last request without an answer."""
+        self._clock = clock
+        self._first_failure: float | None = None
+        """Time of the first failure since the last answer."""
+        self._failed_before = -math.inf
+        """The value of `failed_at` before that failure."""
+
+    @contextmanager
+    def around(self, _method: str, /) -> Iterator[None]:
+        try:
+            yield
+        except Unavailable:
+            now = self._clock()
+            if self._first_failure is None:
+                self._first_failure, self._failed_before = now, self.failed_at
+            self.failed_at = now
+            raise
+        first, self._first_failure = self._first_failure, None
+        if first is not None and 0 <= self._clock() - first <= SHORT_FAILURE:
+            self.failed_at = self._failed_before
+
+
+class PodFailover:
+    """Watches the speakers' reports, and changes the readiness of pods."""
+
+    def __init__(self, api: Api, settings: Settings, *, clock: Callable[[], float] = unix_time) -> None:
+        self.handled: dict[str, int] = {}
+        """Nodes whose pods are unready because of their reported failure, and the number of pods that this
+        controller has changed."""
+        self.refused: Mapping[str, str] = {}
+        """Failed nodes whose pods stay ready, with the reason."""
+        self._started_at = math.inf
+        """Time at which the policies and the reports were known."""
+        self.pods_changed = Counter(
+            "crier_controller_pods_changed_total",
+            "Pods that the controller made unready because their node failed, or ready again.",
+            ("ready",),
+        )
+        self._transport = ObservedTransport(api.transport, clock)
+        self._api = Api(self._transport)
+        self._settings = settings
+        self._clock = clock
+        self._recorder = Recorder(self._api, COMPONENT)
+        self._reports = Mirror(NodeReport.decode)
+        self._nodes = Mirror(Node.decode)
+        self._speakers = Mirror(DaemonSet.decode)
+        self._wakeup = Wakeup()
+        self._policies = PolicyCheck(self._api, settings, self._wakeup.set)
+
+    def metrics(self) -> tuple[Counter | Reported, ...]:
+        def nodes() -> Iterable[tuple[tuple[str, ...], float]]:
+            return [(("handled",), len(self.handled)), (("refused",), len(self.refused))]
+
+        text = "Nodes that most speakers report as down, by the controller's reaction."
+        return self.pods_changed, Reported("crier_controller_nodes_down", text, "gauge", nodes, ("reaction",))
+
+    def document(self) -> dict[str, str]:
+        """Return the failed nodes and the reaction to each, for the `/status` document."""
+        handled = (
+            "most speakers report that it is down, so its pods are out of all Services until its kubelet "
+            "reports them as ready"
+        )
+        refused = {node: f"its pods stay in all Services: {why}" for node, why in self.refused.items()}
+        return dict.fromkeys(self.handled, handled) | refused
+
+    @property
+    def problem(self) -> str:
+        """The reason if this cannot work at all; "" if it can."""
+        why = self._policies.problem or self._check_speakers()
+        return f"does not work: {why}" if why else ""
+
+    def _check_speakers(self) -> str:
+        """Return why the speakers' reports are not enough; "" if they are."""
+        if trio.current_time() < self._started_at + REPORT_PATIENCE:
+            return ""
+        evidence = self._evidence()
+        if not evidence.speakers:
+            return f"there is no DaemonSet {self._settings.speaker_daemonset}"
+        if evidence.speakers <= count_majority(evidence.speakers):
+            return "more than half of all speakers must report a node, so three are needed"
+        reporting = len(evidence.reports.keys() & evidence.nodes.keys())
+        if reporting >= count_majority(evidence.speakers):
+            return ""
+        return (
+            f"only {reporting} of {evidence.speakers} speakers write reports about failed nodes (Leases); "
+            "start all speakers with --pod-failover, and look for errors in their logs"
+        )
+
+    async def run(self, leadership: Leadership) -> None:
+        """Run until cancelled.  Change no pod while the admission policies do not limit that."""
+        changed = self._wakeup.set
+        ours = partial(watch, self._api, namespace=self._settings.namespace)
+        reports = partial(ours, label_selector=SELECTOR)
+        speakers = partial(ours, field_selector=f"metadata.name={self._settings.speaker_daemonset}")
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._policies.run)
+            nursery.start_soon(self._recorder.run)
+            async with trio.open_nursery() as first_lists:
+                for task in (
+                    partial(watch, self._api, resources.NODES, self._nodes, changed),
+                    partial(reports, resources.LEASES, self._reports, changed),
+                    partial(speakers, resources.DAEMON_SETS, self._speakers, changed),
+                ):
+                    first_lists.start_soon(nursery.start, task)
+            self._started_at = trio.current_time()
+            log.info("pod_failover_started", speakers=self._evidence().speakers)
+            await self._act(leadership)
+
+    # ------------------------------------------------------------------------------- deciding
+
+    def _evidence(self) -> Evidence:
+        return Evidence(
+            reports={report.speaker: report.down for report in self._reports.objects.values()},
+            chosen={report.speaker for report in self._reports.objects.values() if report.is_chosen},
+            speakers=sum(speakers.desired for speakers in self._speakers.objects.values()),
+            nodes={name: node.ready for name, node in self._nodes.objects.items()},
+            handled=self.handled.keys(),
+            api_failed_at=self._transport.failed_at,
+        )
+
+    def _decide(self) -> Decision:
+        return decide(self._evidence(), self._settings.max_nodes_down, self._clock())
+
+    async def _act(self, leadership: Leadership) -> None:
+        failures = 0
+        while True:
+            if self._policies.problem:
+                await self._wakeup.wait()
+                continue
+            for node in self.handled.keys() - self._nodes.objects.keys():
+                del self.handled[node]  # deleted, so the speakers withdraw their reports although it is dead
+            decision = self._decide()
+            self._report_refused(decision.refused)
+            try:
+                if decision.make_unready:
+                    await self._make_unready(min(decision.make_unready), leadership)
+                elif decision.make_ready:
+                    await self._make_ready(decision.make_ready[0])
+                else:
+                    await self._wakeup.wait(trio.current_time() + decision.again_at - self._clock())
+                failures = 0
+            except ApiError as problem:
+                failures += 1
+                log.warning("pods_not_changed", error=problem, failures=failures)
+                await trio.sleep(backoff(failures))
+
+    def _report_refused(self, refused: Mapping[str, str]) -> None:
+        for node in refused.keys() - self.refused.keys():
+            self._record(
+                node, "Warning", "NodeDownIgnored", f"its pods stay in all Services: {refused[node]}"
+            )
+        self.refused = refused
+
+    # -------------------------------------------------------------------------------- writing
+
+    async def _make_unready(self, node: str, leadership: Leadership) -> None:
+        """Make the pods of a node unready.  Raises ApiError."""
+        started = self._clock()
+        self._transport.close()  # an idle connection may lead to an API server on the dead node
+        pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
+        names = {pod.pod for pod in pods if pod.namespace == self._settings.namespace}
+        if not leadership.is_leading() and leadership.leader not in names:
+            await trio.sleep(STANDBY_DELAY)
+            pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=True))
+        failed_at = self._decide().make_unready.get(node)
+        if failed_at is None:
+            return  # the evidence has changed during the requests
+        pods = load_balanced_first(pods, leadership.services.values())
+        changed, refused = await self._change(node, pods, failed_at)
+        self.handled[node] = changed
+        if changed or refused:
+            text = f"most speakers report that the node is down: took {changed} pods out of all Services"
+            self._record(node, "Warning", "NodeDown", text + _describe(refused))
+        seconds = round(self._clock() - started, 3)
+        log.info("pods_unready", node=node, pods=changed, refused=refused, seconds=seconds)
+
+    async def _make_ready(self, node: str) -> None:
+        """Make the pods of a node ready again, unless its kubelet has decided otherwise.  Raises ApiError."""
+        pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))
+        changed, refused = await self._change(node, pods, None)
+        del self.handled[node]
+        if changed or refused:
+            text = f"speakers reach the node again: put {changed} pods back into their Services"
+            self._record(node, "Normal", "NodeReturned", text + _describe(refused))
+        log.info("pods_restored", node=node, pods=changed, refused=refused)
+
+    async def _change(
+        self, node: str, pods: Iterable[ReadyCondition], failed_at: float | None
+    ) -> tuple[int, dict[str, str]]:
+        """Change the readiness of these pods, then of all others on the node.
+
+        Args:
+            failed_at: make the pods unready that were ready at this Unix time.  None: make those ready again.
+
+        Returns the number of changed pods, and those that the API refused to change, with the reason.
+        """
+        total = 0
+        written = Written()
+        for _ in range(MAX_ROUNDS):
+            wanted = [
+                pod for pod in pods if (pod.is_ours if failed_at is None else pod.was_ready_at(failed_at))
+            ]
+            if not wanted:
+                return total, {}
+            written = await self._write(wanted, ready=failed_at is None)
+            total += written.changed
+            if not (written.changed or written.invalid) and (written.refused or written.problem):
+                break
+            pods = await self._api.in_thread(partial(list_conditions, self._api, node, cached=False))
+        if written.problem is not None:
+            raise written.problem
+        return total, written.refused | written.invalid
+
+    async def _write(self, pods: list[ReadyCondition], *, ready: bool) -> Written:
+        """Write in several threads."""
+        total = Written()
+        queue = deque(pods)
+
+        async def write() -> None:
+            work = partial(write_conditions, self._api, queue, ready=ready, now=self._clock())
+            written = await self._api.in_thread(work)
+            total.changed += written.changed
+            total.refused.update(written.refused)
+            total.invalid.update(written.invalid)
+            total.problem = total.problem or written.problem
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(WRITERS, len(pods))):
+                nursery.start_soon(write)
+        self.pods_changed.add(str(ready).lower(), amount=total.changed)
+        return total
+
+    def _record(self, node: str, kind: EventType, reason: str, message: str) -> None:
+        # kubectl finds the events of a Node by its name in the field uid, as kubelets write them.
+        self._recorder.record(Reference("v1", "Node", "", node, node), kind, reason, message)
+
+
+def _describe(refused: Mapping[str, str]) -> str:
+    """Return the end of a sentence about pods that the API refused to change; "" if there are none."""
+    if not refused:
+        return ""
+    pod = min(refused)
+    return f"; the API refused to change {len(refused)} pods, for example {pod}: {refused[pod]}"

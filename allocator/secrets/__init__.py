@@ -1,0 +1,1 @@
+"""Creates the gossip key, and lets speakers read the BGP passwords."""

@@ -1,0 +1,1 @@
+"""Reports the controller's state: in objects, in `/status` and as metrics."""

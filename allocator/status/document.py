@@ -1,0 +1,107 @@
+"""Builds the controller's reports: pool counters, conditions, and the `/status` document.  Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+from allocator.addresses.table import AllocationTable, Usage
+from allocator.config.validation import ConfigFinding
+from allocator.controller import Controller
+from allocator.events import ServiceEvent
+from crier.kube.model.pool import Counters, Pool, PoolObject
+from crier.kube.resources import IP_ADDRESS_POOLS
+
+MAX_INT64: Final = 2**63 - 1
+_HUGE_HOST_BITS: Final = 62
+"""MetalLB counts a network with at least this many host bits as `MAX_INT64` addresses."""
+
+CONDITION_TYPE: Final = "poolReconcilerValid"
+OTHER_POOL: Final = re.compile(r'overlaps with already defined CIDR "[^"]*" in pool "([^"]*)"')
+"""Finds the name of the second pool in a message about overlapping pools."""
+
+
+def capacity(pool: Pool) -> Usage:
+    """Return how many addresses the pool can give, by family; each number is at most `MAX_INT64`."""
+    totals = {4: 0, 6: 0}
+    for network in pool.networks:
+        bits = network.max_prefixlen - network.prefixlen
+        count = MAX_INT64 if bits >= _HUGE_HOST_BITS else 1 << bits
+        if pool.avoid_buggy_ips and network.version == 4:
+            if network.prefixlen <= 24:
+                count -= 2 << (24 - network.prefixlen)
+            else:
+                ends = {int(network.network_address), int(network.broadcast_address)}
+                count -= sum(1 for end in ends if end & 0xFF in (0x00, 0xFF))
+        totals[network.version] = min(MAX_INT64, totals[network.version] + count)
+    return Usage(totals[4], totals[6])
+
+
+def counters(pool: Pool, table: AllocationTable) -> Counters:
+    """Return the status of an IPAddressPool: the numbers of its assigned and available addresses."""
+    total, used = capacity(pool), table.usage(pool.name)
+    return Counters(used.ipv4, used.ipv6, total.ipv4 - used.ipv4, total.ipv6 - used.ipv6)
+
+
+def pool_findings(
+    problems: Iterable[str], pools: Iterable[PoolObject], namespace: str
+) -> list[ConfigFinding]:
+    """Return a finding for each pool with a fault.  If two pools overlap, each of the two has a finding.
+
+    `namespace`: the namespace of pools that could not be decoded.
+    """
+    objects = {pool.name: pool for pool in pools}
+    findings: list[ConfigFinding] = []
+    for problem in problems:
+        name, _, text = problem.partition(": ")
+        names = {name, *OTHER_POOL.findall(text)}
+        faulty = [objects[each] for each in sorted(names) if each in objects]
+        findings += [
+            ConfigFinding(IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, text) for pool in faulty
+        ] or [ConfigFinding(IP_ADDRESS_POOLS, namespace, name, "", text)]
+    return findings
+
+
+def _refusals(controller: Controller) -> list[dict[str, Any]]:
+    """Return the Services that get no address, by the reason.  The remedy names the first of them."""
+    refused: dict[str, list[ServiceEvent]] = {}
+    for event in controller.allocator.reported.warnings:
+        if event.why:
+            refused.setdefault(event.why, []).append(event)
+    return [
+        {
+            "why": why,
+            "remedy": str(found[0].remedy),
+            "command": found[0].remedy.command,
+            "services": [event.service for event in found],
+        }
+        for why, found in refused.items()
+    ]
+
+
+def document(controller: Controller) -> dict[str, Any]:
+    """Return the part of the `/status` document about pools and Services."""
+    table = controller.allocator.table
+    pools = []
+    for name, pool in sorted(table.pools.pools.items()):
+        counted = counters(pool, table)
+        pools.append(
+            {
+                "name": name,
+                "assigned": counted.assigned_ipv4 + counted.assigned_ipv6,
+                "available": min(MAX_INT64, counted.available_ipv4 + counted.available_ipv6),
+            }
+        )
+    return {
+        "synced": controller.synced,
+        "pools": pools,
+        "services": [
+            {"name": key, "addresses": [str(ip) for ip in assignment.addresses], "pool": assignment.pool}
+            for key, assignment in sorted(table.assignments.items())
+            if key in controller.services.objects
+        ],
+        "pending": sorted(set(controller.allocator.unserved) - table.assignments.keys()),
+        "refusals": _refusals(controller),
+        "problems": list(controller.problems),
+    }

@@ -1,0 +1,257 @@
+"""Writes pool counters and the controller's ConfigurationState, and records Events about configuration."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import partial
+from math import inf
+from typing import Any, Final
+
+import trio
+
+from allocator.config.validation import ConfigFinding
+from allocator.config.watch import ConfigWatch
+from allocator.controller import EVENT_REPEAT_INTERVAL, Controller
+from allocator.status import document as status_document
+from allocator.writes.overwrites import OverwriteDetector
+from crier.kube.client import Api, decode_document
+from crier.kube.errors import AlreadyExists, ApiError, Conflict, Invalid, NotFound
+from crier.kube.events import Recorder, Reference
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.pod import Pod
+from crier.kube.model.states import (
+    COMPONENT_LABEL,
+    CONFIGURATION_ERROR,
+    ERROR,
+    Result,
+    condition_document,
+    find_condition,
+    judge,
+)
+from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
+from crier.ops import logs
+from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
+from crier.ops.wakeup import Wakeup
+
+log = logs.get(__name__)
+
+STATE_NAME: Final = "controller"
+FIELD_MANAGER: Final = "poolReconciler"
+"""The field manager of the condition, as in MetalLB."""
+FORMER_CONDITION: Final = "configurationReviewed"
+"""Type of a condition that older controllers have written, with the field manager `FORMER_FIELD_MANAGER`."""
+FORMER_FIELD_MANAGER: Final = "configurationReview"
+SETTLE_TIME: Final = 0.1
+"""Seconds between two checks of the statuses, so that several changes are written together."""
+COUNTERS_INTERVAL: Final = 1.0
+"""Seconds between two writes of a pool's counters, so that many allocations cause few writes."""
+
+
+class ConfigStatusWriter:
+    """Writes the status of the pools and of the controller, also after another client has edited them."""
+
+    def __init__(
+        self, api: Api, controller: Controller, recorder: Recorder, *, namespace: str, pod_name: str
+    ) -> None:
+        self._api = api
+        self._controller = controller
+        self._recorder = recorder
+        self._namespace = namespace
+        self._pod_name = pod_name
+        self._owner: dict[str, Any] | None = None
+        self._reported: tuple[ConfigFinding, ...] = ()
+        self._wakeup = Wakeup()
+        self._next_at = inf
+        """Time of the next delayed write, as in `trio.current_time()`; infinity if there is none."""
+        self._overwrites = OverwriteDetector()
+        self._counters_written: dict[str, float] = {}
+        """When the counters of each pool were last written, as in `trio.current_time()`, by the pool's
+        uid."""
+        self._config = ConfigWatch(
+            api,
+            self._wakeup.set,
+            controller.pools,
+            controller.nodes,
+            controller.l2_advertisements,
+            namespace=namespace,
+        )
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._config.run)
+            nursery.start_soon(self._follow_controller)
+            nursery.start_soon(self._repeat_events)
+            failures = 0
+            while True:
+                await self._wakeup.wait(self._next_at)
+                self._next_at = inf
+                try:
+                    await self._write_all()
+                    failures = 0
+                except ApiError as problem:
+                    failures += 1
+                    log.warning("status_not_written", error=problem, attempt=failures)
+                    self._wakeup.set()
+                    await trio.sleep(backoff(failures))
+                await trio.sleep(SETTLE_TIME)
+
+    async def _follow_controller(self) -> None:
+        while True:
+            await self._controller.reconciled.wait()
+            self._wakeup.set()
+
+    async def _repeat_events(self) -> None:
+        while True:
+            await trio.sleep(EVENT_REPEAT_INTERVAL)
+            self._reported = ()
+            self._wakeup.set()
+
+    async def _write_all(self) -> None:
+        """Write each status that differs from the wanted one.
+
+        Each step reads the controller's state again, because it may have changed during the previous step.
+        """
+        controller = self._controller
+        pools = controller.pools.objects.values()
+        faults = status_document.pool_findings(controller.problems, pools, self._namespace)
+        self._report((*faults, *(self._validate() or ())))
+        if controller.allocator.configured:
+            for key in list(controller.pools.objects):
+                await self._write_counters(key)
+        if controller.states.synced and controller.synced:
+            await self._write_state()
+
+    def _validate(self) -> tuple[ConfigFinding, ...] | None:
+        """Return the findings about the configuration, or None until all its objects have been read."""
+        if not (self._config.synced and self._controller.synced):
+            return None
+        return self._config.findings(self._controller.allocator.table.pools)
+
+    def _report(self, findings: tuple[ConfigFinding, ...]) -> None:
+        """Log each new finding, and record an Event for it."""
+        reported = set(self._reported)
+        self._reported = findings
+        for finding in findings:
+            if finding in reported:
+                continue
+            kind, is_fault = finding.resource.kind, finding.reason == CONFIGURATION_ERROR
+            level = log.error if is_fault else log.warning
+            level(
+                "configuration_finding",
+                kind=kind,
+                name=finding.name,
+                reason=finding.reason,
+                text=finding.text,
+            )
+            about = Reference(
+                finding.resource.api_version, kind, finding.namespace, finding.name, finding.uid
+            )
+            prefix = ERROR if is_fault else ""
+            self._recorder.record(about, "Warning", finding.reason, f"{prefix}{finding.text}")
+
+    def _is_paused(self, name: str, content: object) -> bool:
+        """Return True if the write of this content must wait, because another client keeps undoing it."""
+        pause = self._overwrites.check(name, content, trio.current_time())
+        if pause is None:
+            return False
+        if pause.is_new:
+            log.warning("status_overwritten", object=name, times=pause.undone)
+        self._next_at = min(self._next_at, pause.until)
+        return True
+
+    # ----------------------------------------------------------------------- counters
+
+    async def _write_counters(self, key: str) -> None:
+        pool_object = self._controller.pools.objects.get(key)
+        table = self._controller.allocator.table
+        pool = table.pools.pools.get(pool_object.name) if pool_object else None
+        if pool_object is None or pool is None:
+            return  # deleted, or not in use
+        counters = status_document.counters(pool, table)
+        if pool_object.counters == counters:
+            return
+        next_at = self._counters_written.get(pool_object.uid, -inf) + COUNTERS_INTERVAL
+        if next_at > trio.current_time():
+            self._next_at = min(self._next_at, next_at)
+            return
+        if self._is_paused(key, counters):
+            return
+        self._counters_written[pool_object.uid] = trio.current_time()
+        document = {**decode_document(pool_object.document), "status": counters}
+        try:
+            await self._api.replace(
+                IP_ADDRESS_POOLS,
+                pool_object.name,
+                document,
+                namespace=pool_object.namespace,
+                subresource="status",
+            )
+            self._overwrites.record_write(key, counters, trio.current_time())
+        except (NotFound, Conflict):
+            self._wakeup.set()  # try again with the version that the watch delivers
+        except Invalid as problem:
+            # Older API servers refuse every change of an object that was stored before the CRD forbade it.
+            log.warning("counters_not_written", pool=pool_object.name, error=problem)
+
+    # ------------------------------------------------------------- ConfigurationState
+
+    async def _write_state(self) -> None:
+        key = f"{self._namespace}/{STATE_NAME}"
+        if key not in self._controller.states.objects:
+            await self._create_state()
+        state = self._controller.states.objects.get(key)
+        existing = state.conditions if state is not None else ()
+        condition = find_condition(status_document.CONDITION_TYPE, "; ".join(self._controller.problems))
+        result, summary = judge([condition])
+        is_written = condition in existing
+        is_judged = state is not None and (state.result, state.error_summary) == (result.value, summary)
+        has_former = any(old.type == FORMER_CONDITION for old in existing)
+        if (is_written and is_judged and not has_former) or self._is_paused(key, (condition, summary)):
+            return
+        apply = partial(
+            self._api.apply, CONFIGURATION_STATES, namespace=self._namespace, subresource="status"
+        )
+        try:
+            document = condition_document(
+                STATE_NAME, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)
+            )
+            if not is_written:
+                await apply(document, field_manager=FIELD_MANAGER)
+            if has_former:
+                await apply({**document, "status": {}}, field_manager=FORMER_FIELD_MANAGER)
+            if not is_judged:
+                await self._write_result(result, summary)
+            self._overwrites.record_write(key, (condition, summary), trio.current_time())
+        except NotFound:
+            self._wakeup.set()  # deleted in the meantime: create it again
+
+    async def _write_result(self, result: Result, summary: str) -> None:
+        body = {"status": {"result": result.value, "errorSummary": summary}}
+        await self._api.patch(
+            CONFIGURATION_STATES, STATE_NAME, body, namespace=self._namespace, subresource="status"
+        )
+
+    async def _create_state(self) -> None:
+        metadata: dict[str, Any] = {
+            "name": STATE_NAME,
+            "namespace": self._namespace,
+            "labels": {COMPONENT_LABEL: "controller"},
+        }
+        if self._owner is None:
+            self._owner = await self._find_owner()
+        if self._owner:
+            metadata["ownerReferences"] = [self._owner]
+        try:
+            await self._api.create(CONFIGURATION_STATES, {"metadata": metadata}, namespace=self._namespace)
+        except AlreadyExists:
+            log.debug("state_exists", name=STATE_NAME)
+
+    async def _find_owner(self) -> dict[str, Any]:
+        """Return a reference to the controller's own Pod, or {} if it does not run in a Pod."""
+        try:
+            pod = Pod.decode(await self._api.get(PODS, self._pod_name, namespace=self._namespace))
+        except (NotFound, DecodeError) as problem:
+            log.warning("own_pod_not_found", pod=self._pod_name, error=problem)
+            return {}
+        return {"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid}

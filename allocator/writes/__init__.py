@@ -1,0 +1,1 @@
+"""Writes addresses and annotations into Services."""

@@ -1,0 +1,1 @@
+"""Runs a session with sockets and timers."""

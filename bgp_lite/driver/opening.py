@@ -1,0 +1,73 @@
+"""Runs a session with one router until an `async with` block ends, in trio and asyncio programs."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+import anyio
+import anyio.lowlevel
+
+from bgp_lite.config import PeerConfig
+from bgp_lite.driver.peer import Driver
+from bgp_lite.errors import Cease
+from bgp_lite.session import Changed, Session
+
+FIRST_ROUTES: Final = 5.0
+"""Seconds after which a program that does not call `wait_sent` has announced its first routes."""
+
+
+@asynccontextmanager
+async def open_session(
+    config: PeerConfig, changed: Callable[[Changed], None] = lambda _: None
+) -> AsyncIterator[Driver]:
+    """Run a session with a router until the `async with` block ends.  It connects again if it fails.
+
+    `changed` is called when the state of the session changes.  At the end, the router withdraws the routes.
+    With `restart_time`, it keeps them until this program is back or that time has passed.  Call `Driver.stop`
+    first if the router must do something else.  The router removes the routes of an earlier start after the
+    first `Driver.wait_sent`, at the latest after `FIRST_ROUTES`.
+    """
+    session = _run_session(Driver(Session(config, rng=random.SystemRandom()), changed))
+    if hasattr(anyio.lowlevel.current_token().native_token, "create_task"):  # it is a loop of asyncio
+        from bgp_lite.driver.own_task import in_own_task
+
+        session = in_own_task(session)
+    async with session as driver:
+        yield driver
+
+
+@asynccontextmanager
+async def _run_session(driver: Driver) -> AsyncIterator[Driver]:
+    failure: BaseException | None = None
+    # If the block is cancelled, the driver goes on until it has sent the last message.
+    running = anyio.CancelScope(shield=True)
+
+    async def run() -> None:
+        with running:
+            await driver.run()
+
+    async def complete() -> None:
+        await anyio.sleep(FIRST_ROUTES)
+        driver.complete()
+
+    keeps_routes = driver.session.config.restart_time is not None
+    driver.session.rib.is_complete = not keeps_routes
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(run)
+        tasks.start_soon(complete)
+        try:
+            yield driver
+        except anyio.get_cancelled_exc_class():
+            raise
+        except BaseException as problem:  # noqa: BLE001 - raised below, so that no ExceptionGroup wraps it
+            failure = problem
+        finally:
+            with anyio.CancelScope(shield=True):
+                await driver.stop(None if keeps_routes else Cease.ADMIN_SHUTDOWN)
+            running.cancel()
+            tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure

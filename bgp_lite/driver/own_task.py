@@ -1,0 +1,1 @@
+../../memberlist/driver/own_task.py

@@ -1,0 +1,1 @@
+"""Asks the local machine: addresses, socket options, priority and health checks."""

@@ -1,0 +1,140 @@
+"""Reads this host's addresses from the kernel (rtnetlink(7)) and chooses next hops from them.
+
+A session over IPv4 can also announce IPv6 routes.  Their next hop is an IPv6 address of the same interface
+(RFC 4760 §3, RFC 2545 §3).  The same applies to IPv4 routes over IPv6.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+import struct
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import Final, TypeAlias
+
+from bgp_lite.host import netlink
+from bgp_lite.prefix import Family
+
+Ip: TypeAlias = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+_RTM_NEWADDR, _RTM_GETADDR = 20, 22
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_FLAGS = 1, 2, 8
+_TEMPORARY, _DAD_FAILED, _DEPRECATED, _TENTATIVE, _PERMANENT = 0x01, 0x08, 0x20, 0x40, 0x80
+_UNUSABLE: Final = _TEMPORARY | _DEPRECATED | _TENTATIVE
+"""Flags of addresses that must not be next hops.  Privacy addresses expire before the routes (RFC 8981).  The
+kernel does not answer for an address until duplicate address detection has finished.  For IPv4, the flag
+`_TEMPORARY` means "secondary address"."""
+_IFADDRMSG: Final = struct.Struct("=BBBBI")
+_GLOBAL_SCOPE: Final = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """One address of one interface."""
+
+    index: int
+    """Index of the interface."""
+    ip: Ip
+    prefix_length: int
+    universal: bool
+    """True if the address has global scope.  False for link-local and loopback addresses."""
+    preferred: bool
+    """False if the address is temporary or deprecated, or if duplicate address detection has not finished."""
+    permanent: bool = True
+    """True if the address was configured.  False if it expires when no router advertises its prefix."""
+
+
+def addresses() -> list[Address]:
+    """Return all addresses of this network namespace, in the kernel's order.  Raises OSError."""
+    with socket.socket(
+        socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE
+    ) as sock:
+        sock.settimeout(1.0)
+        body = _IFADDRMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
+        answer = netlink.dump(sock, _RTM_GETADDR, body)
+    listed = (_address(message.body) for message in answer if message.kind == _RTM_NEWADDR)
+    return [address for address in listed if address is not None]
+
+
+def source_address(destination: str, port: int = 9, device: str = "") -> str:
+    """Return the address from which the kernel would send packets to `destination`.  Sends no packet.
+
+    `device`: interface or VRF device; "" for all.  Raises OSError if there is no route.
+    """
+    family = socket.AF_INET6 if ":" in destination else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        if device:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode() + b"\0")
+        probe.connect((destination, port))
+        return str(probe.getsockname()[0])
+
+
+def next_hops(
+    local: Ip, known: list[Address], present: Mapping[Family, bytes] = MappingProxyType({})
+) -> dict[Family, bytes]:
+    """Return the next hop of each address family for a session whose local address is `local`.
+
+    For the session's own family this is `local`, for the other one an address of the same interface.
+    `present` has the next hops in use.  Each of them stays as long as there is no better one.
+    """
+    version = local.version
+    hops = {_family(local): local.packed}
+    owners = interfaces_with(local, known)
+    others = [
+        address
+        for address in known
+        if address.index in owners and address.ip.version != version and address.universal
+    ]
+    used = set(present.values())
+    others.sort(
+        key=lambda address: (not address.preferred, address.ip.packed not in used, not address.permanent)
+    )
+    # Do not begin to use an IPv6 address that is tentative or expires soon, because traffic to it would be
+    # lost.
+    if others and (others[0].preferred or others[0].ip.version == 4 or others[0].ip.packed in used):
+        hops[_family(others[0].ip)] = others[0].ip.packed
+    return hops
+
+
+def interfaces_with(address: Ip, known: Iterable[Address]) -> set[int]:
+    """Return the indexes of the interfaces that have this address."""
+    return {owner.index for owner in known if owner.ip == address}
+
+
+def on_link(address: Ip, known: Iterable[Address]) -> bool:
+    """Return True if the address is on one of this host's networks.  `known` has this host's addresses."""
+    return any(
+        address in ipaddress.ip_network((own.ip, own.prefix_length), strict=False)
+        for own in known
+        if own.ip.version == address.version
+    )
+
+
+def _family(ip: Ip) -> Family:
+    return Family.IPV4 if ip.version == 4 else Family.IPV6
+
+
+def interface_index(payload: bytes) -> int:
+    """Return the index of the interface to which a message about an address belongs; 0 if it is invalid."""
+    return int(_IFADDRMSG.unpack_from(payload)[4]) if len(payload) >= _IFADDRMSG.size else 0
+
+
+def _address(payload: bytes) -> Address | None:
+    _, length, flags, scope, index = _IFADDRMSG.unpack_from(payload)
+    values = dict(netlink.attributes(payload, _IFADDRMSG.size))
+    if _IFA_FLAGS in values:
+        (flags,) = struct.unpack("=I", values[_IFA_FLAGS])
+    # On a point-to-point link IFA_ADDRESS is the address of the other end, and IFA_LOCAL is ours.
+    octets = values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS)
+    if octets is None or flags & _DAD_FAILED:  # another host has the address
+        return None
+    return Address(
+        index,
+        ipaddress.ip_address(octets),
+        length,
+        universal=scope == _GLOBAL_SCOPE,
+        preferred=not flags & _UNUSABLE,
+        permanent=bool(flags & _PERMANENT),
+    )

@@ -1,1 +1,0 @@
-../memberlist/own_task.py

@@ -1,0 +1,1 @@
+"""Encodes and decodes the messages of BGP, and router advertisements."""

@@ -1,0 +1,178 @@
+"""Serves metrics over HTTPS to clients that Kubernetes allows to read them.
+
+A client sends a bearer token. As in MetalLB, a TokenReview finds the user of the token, and a
+SubjectAccessReview checks if this user may `get` the path.
+"""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+import trio
+
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import ApiError
+from crier.ops import logs
+from crier.ops.backoff import backoff
+from crier.ops.http import server as http
+from crier.ops.http.server import Handler, Request, Response
+from crier.ops.http.tls import BadTls, Tls
+from crier.ops.rate_limit import RateLimit
+from crier.ops.settings.common import CommonSettings
+
+log = logs.get(__name__)
+
+MAX_REMEMBERED: Final = 256
+"""Limit for the tokens for which the Kubernetes API's answer is remembered."""
+MAX_CLIENTS: Final = 1024
+"""Limit for the clients whose refused tokens are counted."""
+CHALLENGE: Final = (("www-authenticate", "Bearer"),)
+PROXIED_TOKEN: Final = "x-crier-authorization"  # noqa: S105 - the name of a header
+"""Header for the token in requests that go through the API server's proxy. The proxy removes the usual header
+`Authorization`."""
+REMEMBER: Final = 60.0
+"""Seconds for which the Kubernetes API's answer is remembered: if the client with this token may read a
+page."""
+MAX_REFUSALS: Final = 20
+"""Number of invalid tokens that one client may send in quick succession. Further tokens are refused without
+asking the API, so that no client can flood it."""
+REFUSAL_INTERVAL: Final = 5.0
+"""Seconds until the client may send one more invalid token."""
+RELOAD_INTERVAL: Final = 60.0
+"""Seconds between two checks if the files of the certificate have changed."""
+
+
+async def serve(
+    routes: Mapping[str, Handler],
+    port: int,
+    tls: Tls,
+    api: Api,
+    *,
+    host: str = "",
+    task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve the pages in `routes` over HTTPS until cancelled.
+
+    Raises BadTls if a TLS setting is invalid, and OSError if the port cannot be used.
+    """
+    stamp = tls.stamp()
+    context = tls.context()
+    await tls.load(context)
+    guard = Reviewer(api).review
+    async with trio.open_nursery() as nursery:
+        task_status.started(
+            await nursery.start(functools.partial(http.serve, routes, host, port, guard=guard, tls=context))
+        )
+        while True:
+            await trio.sleep(RELOAD_INTERVAL)
+            if (now := tls.stamp()) not in (stamp, None):
+                try:
+                    await tls.load(context)
+                except BadTls as problem:  # the old certificate stays in use
+                    log.warning("certificate_not_loaded", error=problem)
+                else:
+                    stamp = now
+
+
+async def serve_metrics(routes: Mapping[str, Handler], settings: CommonSettings, name: str, api: Api) -> None:
+    """Serve the pages in `routes` over HTTPS, on the port in the settings. After a failure, try again.
+
+    If this port is 0, do not serve them.
+    If `plain_metrics_port` is set, also serve `/metrics` over plain HTTP there. `name` is the DNS name in a
+    self-signed certificate.
+    """
+    tls = Tls(settings.tls_min_version, settings.tls_cipher_suites, settings.metrics_cert_dir, name)
+    port, failures = settings.metrics_port, 0
+    async with trio.open_nursery() as nursery:
+        if settings.plain_metrics_port:
+            plain = {"/metrics": routes["/metrics"]}
+            nursery.start_soon(http.serve_when_free, plain, "", settings.plain_metrics_port)
+        while port:
+            try:
+                await serve(routes, port, tls, api)
+            except* (OSError, BadTls) as problems:
+                failures += 1
+                log.warning("metrics_not_served", port=port, error=problems.exceptions[0])
+            await trio.sleep(backoff(failures))
+
+
+class _UserWire(msgspec.Struct, frozen=True):
+    username: str = ""
+    uid: str = ""
+    groups: tuple[str, ...] = ()
+
+
+class _ReviewStatusWire(msgspec.Struct, frozen=True):
+    authenticated: bool = False
+    allowed: bool = False
+    user: _UserWire = _UserWire()
+
+
+class _ReviewWire(msgspec.Struct, frozen=True):
+    status: _ReviewStatusWire = _ReviewStatusWire()
+
+
+_REVIEW: Final = msgspec.json.Decoder(_ReviewWire)
+
+
+class Reviewer:
+    """Asks the Kubernetes API if a client may read a page, and remembers the answer for each token.
+
+    It stores only hashes of the tokens.
+    """
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._answers: OrderedDict[bytes, tuple[Response | None, float]] = OrderedDict()
+        self._refusals = RateLimit(MAX_REFUSALS, REFUSAL_INTERVAL, MAX_CLIENTS)
+
+    async def review(self, request: Request) -> Response | None:
+        """Return None to accept a request, or the response that refuses it."""
+        shown = request.headers.get("authorization") or request.headers.get(PROXIED_TOKEN, "")
+        scheme, _, token = shown.partition(" ")
+        if scheme.lower() != "bearer" or not token.strip():
+            return Response.text("a bearer token is needed\n", 401, CHALLENGE)
+        key = hashlib.sha256(f"{request.path} {token.strip()}".encode()).digest()
+        known = self._answers.get(key)
+        if known is not None and known[1] > trio.current_time():
+            return known[0]
+        # Count the token before the API answers. Otherwise many requests at the same time would not count.
+        if not self._refusals.take(request.client, trio.current_time()):
+            return Response.text(f"too many refused tokens; try again in {REFUSAL_INTERVAL:g} s\n", 429)
+        try:
+            answer = await self._ask(token.strip(), request.path)
+        except (ApiError, msgspec.MsgspecError) as problem:
+            log.warning("scrape_not_reviewed", error=problem)
+            return Response.text("the Kubernetes API could not be asked\n", 503)
+        if answer is None:
+            self._refusals.give_back(request.client)
+        self._answers[key] = (answer, trio.current_time() + REMEMBER)
+        while len(self._answers) > MAX_REMEMBERED:
+            self._answers.popitem(last=False)
+        return answer
+
+    async def _ask(self, token: str, path: str) -> Response | None:
+        kind = resources.TOKEN_REVIEWS
+        user = (await self._post(kind, {"token": token})).user
+        if not user.username:
+            return Response.text("the token is not valid\n", 401, CHALLENGE)
+        spec = {
+            "user": user.username,
+            "uid": user.uid,
+            "groups": user.groups,
+            "nonResourceAttributes": {"path": path, "verb": "get"},
+        }
+        allowed = (await self._post(resources.SUBJECT_ACCESS_REVIEWS, spec)).allowed
+        return None if allowed else Response.text(f"{user.username} may not get {path}\n", 403)
+
+    async def _post(self, kind: resources.Resource, spec: dict[str, Any]) -> _ReviewStatusWire:
+        status = _REVIEW.decode(await self._api.create(kind, {"metadata": {}, "spec": spec})).status
+        if kind is resources.TOKEN_REVIEWS and not status.authenticated:
+            return _ReviewStatusWire()
+        return status

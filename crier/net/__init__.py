@@ -1,0 +1,1 @@
+"""Frames, packet filters, netlink and nftables, without knowledge of Kubernetes."""

@@ -1,0 +1,231 @@
+"""Connects to a VIP like another host on the LAN, although this machine is a node.
+
+A node's kernel forwards connections to a VIP itself (kube-proxy), so they never reach the LAN.  `LanClient`
+sends its own frames instead: an ARP or ND query, and a TCP SYN to the hardware address that answered.
+"""
+
+from __future__ import annotations
+
+import errno
+import random
+import socket
+import struct
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import Final, NamedTuple
+
+import trio
+
+from bgp_lite.host.addresses import addresses
+from crier.net import arp, bpf, ndp
+from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, HEADER, MAX_FRAME, BadFrame
+from crier.net.packets import ACK, RST, SYN, Segment
+from speaker.dataplane.l2.sockets import open_packet_socket
+
+TIMEOUT: Final = 0.2
+"""Seconds to wait for each answer."""
+ETH_P_IP: Final = 0x0800
+USUAL_TTL: Final = 64
+_PORTS: Final = range(20000, 60000)
+
+
+@dataclass(frozen=True, slots=True)
+class LanAnswer:
+    macs: tuple[str, ...]
+    """Hardware addresses of the hosts that answered the ARP or ND query."""
+    connected: bool
+    """True if the first of them accepted a TCP connection."""
+    served_by: str = ""
+    """Hardware address of the host that accepted a connection like those of hosts that are no nodes; "" if
+    none did.  With layer 2 balancing, it can be any node."""
+
+
+class LanClient:
+    """Sends queries for one VIP from one interface.  Needs the capability NET_RAW."""
+
+    def __init__(self, interface: str, address: str, port: int) -> None:
+        """Open the sockets.  Raises OSError."""
+        self._port = port
+        self._query = AddressQuery(interface, ip_address(address))
+        self._syns = SynSender(interface, ip_address(address))
+
+    @property
+    def mac(self) -> str:
+        """Hardware address of this node."""
+        return self._query.mac.hex(":")
+
+    async def ask(self) -> LanAnswer:
+        """Send one query, and a SYN to the host that answers first.  Raises OSError."""
+        self._query.discard()
+        self._query.send()
+        macs: dict[str, None] = {}
+        connected, served_by = False, ""
+        with trio.move_on_after(TIMEOUT):
+            while True:
+                mac = await self._query.receive()
+                is_first = not macs
+                macs[mac] = None
+                if is_first:
+                    own = self._query.mac
+                    connected = bool(await self._connect(mac, own))
+                    # no node has this address, so the SYN is treated as a client's
+                    served_by = await self._connect(mac, bytes((own[0] ^ 0x02, *own[1:])))
+        return LanAnswer(tuple(macs), connected, served_by)
+
+    async def _connect(self, mac: str, own_mac: bytes) -> str:
+        """Send a SYN to the host at `mac`.  Return the MAC address that accepts it, or ""."""
+        replies = await self._syns.send([(mac, self._port)], own_mac, TIMEOUT)
+        return next((reply.mac for reply in replies if reply.accepted), "")
+
+
+class Reply(NamedTuple):
+    """The answer to a SYN."""
+
+    place: int
+    """Which of the SYNs it answers, from 0."""
+    accepted: bool
+    """False for a reset."""
+    mac: str
+
+
+class SynSender:
+    """Sends SYNs for one address to MAC addresses.  No connection is completed, so no program sees one."""
+
+    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
+        """Open the socket.  Raises OSError."""
+        self._source, self._target = own_address(interface, address).packed, address.packed
+        self._ethertype = ETH_P_IP if address.version == 4 else ETH_P_IPV6
+        answers = bpf.tcp_from(socket.if_nametoindex(interface), address.packed)
+        self._socket = open_packet_socket(interface, self._ethertype, answers)
+
+    async def send(
+        self, targets: Iterable[tuple[str, int]], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
+    ) -> list[Reply]:
+        """Send a SYN to each MAC address and port.  Return the replies within `timeout` seconds.
+
+        Raises OSError.
+        """
+
+        def send_frame(mac: str, segment: Segment) -> None:
+            head = bytes.fromhex(mac.replace(":", "")) + own_mac + self._ethertype.to_bytes(2)
+            self._socket.send(head + segment.encode(ttl))
+
+        waiting: dict[tuple[int, int, int], tuple[int, str, Segment]] = {}
+        first_port = random.choice(_PORTS)
+        for place, (mac, port) in enumerate(targets):
+            syn = Segment(self._source, self._target, first_port + place, port, SYN, random.getrandbits(31))
+            waiting[port, syn.source_port, syn.sequence + 1] = place, mac, syn
+            send_frame(mac, syn)
+        replies = []
+        with trio.move_on_after(timeout):
+            while waiting:
+                frame = await receive(self._socket)
+                answered, flags = _decode_tcp(frame)
+                if flags & ACK and flags & (SYN | RST) and answered in waiting:
+                    place, mac, syn = waiting.pop(answered)
+                    replies.append(Reply(place, not flags & RST, frame[6:12].hex(":")))
+                    if not flags & RST:  # this kernel's own reset would take another way
+                        send_frame(mac, syn._replace(flags=RST, sequence=syn.sequence + 1))
+        return replies
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+def _decode_tcp(frame: bytes) -> tuple[tuple[int, int, int], int]:
+    """Return the ports and the acknowledged number of a segment, and its flags; zeros if it is too short."""
+    start = HEADER + (40 if frame[HEADER] >> 4 == 6 else (frame[HEADER] & 0xF) * 4)
+    if len(frame) < start + 14:
+        return (0, 0, 0), 0
+    source, target, _, acknowledged, _, flags = struct.unpack_from("!HHIIBB", frame, start)
+    return (source, target, acknowledged), flags
+
+
+class AddressQuery:
+    """Asks the LAN of one interface for one address.
+
+    The kernel's own ARP would report only one answer, even if several hosts answer.
+    """
+
+    def __init__(self, interface: str, address: IPv4Address | IPv6Address) -> None:
+        """Open the socket.  Raises OSError, for example if the interface has no address of this family."""
+        self._address = address
+        self.mac = hardware_address(interface)
+        """Hardware address of this machine."""
+        source = own_address(interface, address)
+        index, target = socket.if_nametoindex(interface), address.packed
+        last = int.from_bytes(target[-4:], "big")
+        if isinstance(address, IPv4Address):
+            self._query = arp.unicast_request(self.mac, source.packed, target, BROADCAST)
+            self._socket = open_packet_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
+        else:
+            self._query = ndp.solicit(self.mac, source.packed, target)
+            answers = bpf.neighbour_discovery(index, ((last, last),))
+            self._socket = open_packet_socket(interface, ETH_P_IPV6, answers)
+
+    def send(self) -> None:
+        self._socket.send(self._query)
+
+    def discard(self) -> None:
+        """Discard late answers to earlier queries."""
+        with suppress(BlockingIOError):
+            while True:
+                self._socket.recv(MAX_FRAME)
+
+    async def receive(self) -> str:
+        """Return the hardware address of the next host that answers."""
+        while True:
+            if mac := decode_owner(await receive(self._socket), self._address):
+                return mac
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+async def receive(sock: socket.socket) -> bytes:
+    """Return the next frame from a packet socket."""
+    while True:
+        await trio.lowlevel.wait_readable(sock)  # also if a frame waits, or a flood would prevent timeouts
+        with suppress(BlockingIOError):
+            return sock.recv(MAX_FRAME)
+
+
+def hardware_address(interface: str) -> bytes:
+    """Return the hardware address of an interface of this network namespace.  Raises OSError."""
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as sock:
+        sock.bind((interface, 0))
+        return bytes(sock.getsockname()[4])
+
+
+def own_address(interface: str, target: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
+    """Return the address of an interface for packets to `target`.  Raises OSError if it has none.
+
+    The routing table is no help: kube-proxy can give `target` itself to another interface of this machine.
+    """
+    index = socket.if_nametoindex(interface)
+    found = [each for each in addresses() if (each.index, each.ip.version) == (index, target.version)]
+    if not found:
+        raise OSError(errno.EADDRNOTAVAIL, f"{interface} has no IPv{target.version} address")
+    best = max(
+        found,
+        key=lambda each: (
+            target in ip_network((each.ip, each.prefix_length), strict=False), each.universal, each.preferred,
+        ),
+    )  # fmt: skip
+    return best.ip
+
+
+def decode_owner(frame: bytes, address: IPv4Address | IPv6Address) -> str:
+    """Return the hardware address of the host that answers for `address`, or "" if the frame is no answer."""
+    with suppress(BadFrame):
+        if isinstance(address, IPv4Address):
+            reply = arp.decode(frame)
+            if reply.sender_ip == address.packed and reply.operation == arp.Operation.REPLY:
+                return reply.sender_mac.hex(":")
+        else:
+            message = ndp.decode(frame)
+            if isinstance(message, ndp.NeighbourAdvertisement) and message.target == address.packed:
+                return (message.target_link_layer or message.ether_source).hex(":")
+    return ""

@@ -1,0 +1,1 @@
+"""Reads the flags and environment variables of a program."""

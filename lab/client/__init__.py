@@ -1,0 +1,1 @@
+"""The client on the lab's LAN, which measures what users would see."""

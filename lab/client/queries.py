@@ -1,0 +1,391 @@
+"""Sends probes to all VIPs as a client on the lab's LAN, and records the answers and the outages.
+
+    python -m lab.client.queries --target '{"address": "172.30.0.200", "udp": 8000, "tcp": 80}' \\
+        --mac MAC=node-1
+
+Each VIP gets a UDP probe every 5 ms, 20 HTTP requests a second on new connections, and an ARP or NDP query
+every 20 ms (see `frames`).  The client is a separate process, so that other work does not delay it.
+`commands` describes its input and output.  It ends when its input ends.  All times are CLOCK_MONOTONIC, which
+is the same for all processes on this machine.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import json
+import os
+import selectors
+import socket
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from functools import partial
+from ipaddress import ip_address
+from typing import Any, Final, TypeAlias
+
+import h11
+
+from lab import frames
+from lab.client.commands import Commands
+from lab.client.probes import AttemptLog, Segment
+from lab.frames import IPAddress
+from lab.host.realtime import Arrivals, use_realtime_priority
+
+INTERFACE: Final = "eth0"
+PROBE_INTERVAL: Final = 0.005
+PROBE_DEADLINE: Final = 0.1
+"""Seconds after which a probe without an answer counts as lost.
+
+Answers usually need less than a millisecond.
+"""
+REQUEST_INTERVAL: Final = 0.05
+REQUEST_DEADLINE: Final = 1.0
+ASK_INTERVAL: Final = 0.02
+ASK_DEADLINE: Final = 0.1
+QUIET: Final = 10
+"""A quiet client sends this many times fewer probes and requests."""
+LATE: Final = 0.02
+"""Delays of the client or of a backend are recorded if they are longer than this many seconds.
+
+While the client is delayed, it sends no probes, so it cannot see an outage.
+"""
+MAX_ANNOUNCEMENTS: Final = 2000
+
+Handler: TypeAlias = Callable[[float], None]
+
+
+@dataclass(slots=True)
+class ProbeTarget:
+    """A VIP, and the logs of the probes, requests and queries that were sent to it."""
+
+    address: IPAddress
+    udp: int | None
+    tcp: int | None
+    flows: int = 1
+    """Number of source ports of the UDP probes.  The data path of a node selects a pod for each."""
+    probes: AttemptLog = field(default_factory=lambda: AttemptLog(PROBE_DEADLINE))
+    requests: AttemptLog = field(default_factory=lambda: AttemptLog(REQUEST_DEADLINE))
+    asks: AttemptLog = field(default_factory=lambda: AttemptLog(ASK_DEADLINE, several=True))
+    socks: list[socket.socket] = field(default_factory=list)
+    forwarder: str | None = None
+    """The node to which the client's kernel sends the packets: the last one that announced the VIP."""
+
+    @classmethod
+    def parse(cls, text: str) -> ProbeTarget:
+        fields = json.loads(text)
+        address = ip_address(fields["address"])
+        return cls(address, fields.get("udp"), fields.get("tcp"), fields.get("flows", 1))
+
+    @property
+    def family(self) -> socket.AddressFamily:
+        return socket.AF_INET if self.address.version == 4 else socket.AF_INET6
+
+    def logs(self) -> dict[str, AttemptLog]:
+        return {"probes": self.probes, "requests": self.requests, "asks": self.asks}
+
+
+class Exchange:
+    """One HTTP request on a new connection."""
+
+    def __init__(self, target: ProbeTarget, now: float) -> None:
+        assert target.tcp is not None
+        self.number = target.requests.send(now)
+        self.started_at = now
+        self.target = target
+        self.sock = socket.socket(target.family, socket.SOCK_STREAM)
+        self.sock.setblocking(False)
+        self._http = h11.Connection(h11.CLIENT)
+        self._body = b""
+        self._host = str(target.address)
+        with suppress(BlockingIOError):
+            self.sock.connect((self._host, target.tcp))
+
+    def write(self) -> None:
+        """Send the request.  Raises OSError if the connection could not be opened."""
+        problem = self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if problem:
+            raise OSError(problem, os.strerror(problem))
+        request = h11.Request(
+            method="GET", target="/", headers=[("Host", self._host), ("Connection", "close")]
+        )
+        data = (self._http.send(request) or b"") + (self._http.send(h11.EndOfMessage()) or b"")
+        self.sock.send(data)
+
+    def read(self) -> str | None:
+        """Read a part of the answer.  Return the node that served, or None if the answer is not complete.
+
+        Raises OSError if the connection fails, and h11.ProtocolError or ValueError if the answer is invalid.
+        """
+        self._http.receive_data(self.sock.recv(4096))
+        while True:
+            event = self._http.next_event()
+            if event is h11.NEED_DATA:
+                return None
+            if isinstance(event, h11.Response) and event.status_code != 200:
+                raise OSError(f"HTTP {event.status_code}")
+            if isinstance(event, h11.Data):
+                self._body = (self._body + bytes(event.data))[:4096]
+            if isinstance(event, h11.EndOfMessage):
+                return _node(self._body)
+            if isinstance(event, h11.ConnectionClosed):
+                raise OSError("closed before it answered")
+
+
+def _node(answer: bytes) -> str:
+    """Return the node in a backend's JSON answer.  Raises ValueError if the answer is invalid."""
+    document = json.loads(answer)
+    if not isinstance(document, dict) or not isinstance(document.get("node"), str):
+        raise ValueError("no node in the answer")  # noqa: TRY004
+    return str(document["node"])
+
+
+def decode_answer(datagram: bytes) -> tuple[int, str, float]:
+    """Return a probe's number, the node that served it, and the seconds it waited in the backend's socket.
+
+    Raises ValueError for any other datagram.
+    """
+    try:
+        document = json.loads(datagram)
+        number, node, waited = int(document["echo"]), document["node"], float(document["waited"])
+    except (ValueError, KeyError, TypeError, OverflowError, RecursionError) as problem:
+        raise ValueError(f"not a backend's answer: {problem}") from None
+    if not isinstance(node, str):
+        raise ValueError("not a backend's answer: node is no text")  # noqa: TRY004
+    return number, node, waited
+
+
+class Client:
+    def __init__(self, targets: list[ProbeTarget], nodes: dict[str, str]) -> None:
+        self.targets = targets
+        self._by_address = {target.address: target for target in targets}
+        self._nodes = nodes  # MAC -> name
+        self._selector = selectors.DefaultSelector()
+        self._exchanges: deque[Exchange] = deque()
+        self._open: set[Exchange] = set()
+        self._announcements: deque[tuple[float, str, str]] = deque(maxlen=MAX_ANNOUNCEMENTS)
+        self._late: deque[tuple[float, float]] = deque(maxlen=MAX_ANNOUNCEMENTS)
+        self._waits: deque[tuple[float, float]] = deque(maxlen=MAX_ANNOUNCEMENTS)
+        self._commands = Commands(self)
+        self._ended = False
+        self._arrivals = Arrivals()
+        self._drained_at = 0.0  # all answers that arrived before this time have been read
+
+    # -- the loop
+
+    def run(self, slowdown: int = 1) -> None:
+        self._listen()
+        start = time.monotonic()
+        # The intervals start at different times, so that the handlers do not delay each other.
+        ticks: list[tuple[float, float, Handler]] = [
+            (start, PROBE_INTERVAL * slowdown, self._probe),
+            (start + 0.0015, ASK_INTERVAL, self._ask),
+            (start + 0.0035, REQUEST_INTERVAL * slowdown, self._request),
+        ]
+        due = [first for first, _, _ in ticks]
+        while not self._ended:
+            looking_at = time.monotonic()
+            for key, events in self._selector.select(max(0.0, min(due) - time.monotonic())):
+                key.data(key.fileobj, events, time.monotonic())
+            self._drained_at = looking_at
+            now = time.monotonic()
+            for index, (_, interval, handler) in enumerate(ticks):
+                if due[index] <= now:
+                    if now - due[index] > LATE:
+                        self._late.append((now, now - due[index]))
+                    handler(now)
+                    # Skip probes that were not sent in time, instead of sending all of them now.
+                    due[index] += interval * (1 + (now - due[index]) // interval)
+
+    def _listen(self) -> None:
+        self._selector.register(sys.stdin.fileno(), selectors.EVENT_READ, self._on_command)
+        versions = {target.address.version for target in self.targets}
+        self._askers = {}
+        for version, ethertype in ((4, frames.ETH_ARP), (6, frames.ETH_IPV6)):
+            if version in versions:
+                self._askers[version] = frames.listen(ethertype, INTERFACE)
+                self._arrivals.enable_timestamps(self._askers[version])
+                self._selector.register(self._askers[version], selectors.EVENT_READ, self._on_frame)
+        for target in self.targets:
+            for _ in range(target.flows if target.udp is not None else 0):
+                sock = socket.socket(target.family, socket.SOCK_DGRAM)
+                sock.setblocking(False)
+                self._arrivals.enable_timestamps(sock)
+                sock.connect((str(target.address), target.udp))
+                self._selector.register(sock, selectors.EVENT_READ, partial(self._on_answer, target))
+                target.socks.append(sock)
+
+    # -- sending
+
+    def _probe(self, _: float) -> None:
+        for target in self.targets:
+            if target.socks:
+                number = target.probes.send(
+                    time.monotonic()
+                )  # read the clock again, because the previous targets took some time
+                with suppress(
+                    OSError
+                ):  # the address is unresolved, or an old probe got an ICMP error: the probe counts as lost
+                    target.socks[number % target.flows].send(b"%d" % number)
+                target.probes.decide(self._drained_at)
+
+    def _ask(self, _: float) -> None:
+        for target in self.targets:
+            number = target.asks.send(time.monotonic())
+            with suppress(OSError):
+                self._askers[target.address.version].send(
+                    frames.question(target.address, number % frames.ASKERS)
+                )
+            target.asks.decide(self._drained_at)
+
+    def _request(self, now: float) -> None:
+        self._arrivals.calibrate()
+        while self._exchanges and now - self._exchanges[0].started_at > REQUEST_DEADLINE:
+            self._close(self._exchanges.popleft())
+        for target in self.targets:
+            if target.tcp is not None:
+                try:
+                    exchange = Exchange(target, now)
+                except OSError:  # refused or unreachable at once
+                    continue
+                self._exchanges.append(exchange)
+                self._open.add(exchange)
+                self._selector.register(
+                    exchange.sock, selectors.EVENT_WRITE, partial(self._on_exchange, exchange)
+                )
+                target.requests.decide(self._drained_at)
+
+    # -- receiving
+
+    def _on_answer(self, target: ProbeTarget, sock: socket.socket, _: int, __: float) -> None:
+        with suppress(OSError):
+            while True:
+                datagram, at, _ = self._arrivals.receive(sock)
+                with suppress(ValueError):
+                    number, node, waited = decode_answer(datagram)
+                    if waited > LATE:
+                        self._waits.append((at, waited))
+                    # With several flows, the pods on all nodes answer.
+                    target.probes.answer(number, at, node if target.flows == 1 else target.forwarder or node)
+
+    def _on_frame(self, sock: socket.socket, _: int, __: float) -> None:
+        with suppress(OSError):
+            while True:
+                frame, at, origin = self._arrivals.receive(sock)
+                if origin[2] != socket.PACKET_OUTGOING:
+                    with suppress(frames.BadFrame):
+                        self._on_claim(frames.decode(frame), at)
+
+    def _on_claim(self, claim: frames.Claim | None, now: float) -> None:
+        if claim is None or (target := self._by_address.get(claim.address)) is None:
+            return
+        node = self._nodes.get(claim.mac, claim.mac)
+        if claim.gratuitous or target.forwarder is None:
+            target.forwarder = node
+        if claim.gratuitous:
+            self._announcements.append((now, str(claim.address), node))
+        elif claim.asker is not None:
+            number = target.asks.newest(frames.ASKERS, claim.asker)
+            if number is not None:
+                target.asks.answer(number, now, node)
+
+    def _on_exchange(self, exchange: Exchange, sock: socket.socket, events: int, now: float) -> None:
+        try:
+            if events & selectors.EVENT_WRITE:
+                exchange.write()
+                self._selector.modify(sock, selectors.EVENT_READ, partial(self._on_exchange, exchange))
+            elif (node := exchange.read()) is not None:
+                exchange.target.requests.answer(exchange.number, now, node)
+                self._close(exchange)
+        except (OSError, h11.ProtocolError, ValueError, RecursionError):
+            self._close(exchange)
+
+    def _close(self, exchange: Exchange) -> None:
+        if exchange in self._open:
+            self._open.discard(exchange)
+            self._selector.unregister(exchange.sock)
+            exchange.sock.close()
+
+    # -- commands
+
+    def _on_command(self, _: int, __: int, now: float) -> None:
+        self._ended = not self._commands.run(now)
+
+    def do_state(self, now: float) -> list[dict[str, Any]]:
+        """Return the current state of all VIPs."""
+        return [
+            {
+                "address": str(target.address),
+                "good_since": None if target.udp is None else target.probes.good_since,
+                "served_by": _last(target.probes.segments),
+                "owners": list(target.asks.summary(now - 0.5, now).answerers),
+                "owners_now": _last(target.asks.segments),
+            }
+            for target in self.targets
+        ]
+
+    def do_result(self, _: float, since: float, until: float) -> dict[str, Any]:
+        """Return the results of everything that was sent between two times.
+
+        Call it after the deadline of the last probe.
+        """
+        return {
+            "late_max": max((late for at, late in self._late if since <= at <= until), default=0.0),
+            "waited_max": max((waited for at, waited in self._waits if since <= at <= until), default=0.0),
+            "vips": [
+                {
+                    "address": str(target.address),
+                    **{kind: asdict(log.summary(since, until)) for kind, log in target.logs().items()},
+                    "announcements": [
+                        [at, who]
+                        for at, address, who in self._announcements
+                        if address == str(target.address) and since <= at <= until
+                    ],
+                }
+                for target in self.targets
+            ],
+        }
+
+    def do_segments(self, _: float, since: float) -> list[dict[str, Any]]:
+        """Return for each VIP when each node served it, and when it answered ARP or NDP.
+
+        With several flows, the node that forwards the probes counts as the one that serves.
+        """
+        return [
+            {
+                "address": str(target.address),
+                "served": [_plain(s) for s in target.probes.segments if s.end >= since],
+                "owners": [_plain(s) for s in target.asks.segments if s.end >= since],
+            }
+            for target in self.targets
+        ]
+
+
+def _last(segments: deque[Segment]) -> list[str]:
+    return list(segments[-1].answerers) if segments else []
+
+
+def _plain(segment: Segment) -> list[Any]:
+    return [segment.start, segment.end, list(segment.answerers)]
+
+
+def main(argv: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m lab.client.queries", description=__doc__.splitlines()[0])
+    parser.add_argument("--target", action="append", required=True, type=ProbeTarget.parse, metavar="JSON")
+    parser.add_argument(
+        "--mac", action="append", default=[], metavar="MAC=NODE", help="the hardware address of a node"
+    )
+    parser.add_argument("--quiet", action="store_true", help="fewer probes, which spares the processor")
+    options = parser.parse_args(argv)
+    use_realtime_priority()
+    client = Client(options.target, dict(pair.split("=", 1) for pair in options.mac))
+    gc.freeze()
+    client.run(QUIET if options.quiet else 1)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

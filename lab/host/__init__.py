@@ -1,0 +1,1 @@
+"""Network namespaces, processes and directories on this machine."""

@@ -1,0 +1,250 @@
+"""Forwards packets for VIPs to backends on a node of the lab, with nftables, as kube-proxy does.
+
+    python -m lab.node.datapath --node node-1 --server http://172.30.0.2:6443   (in the node's namespace)
+
+Destination NAT sends a packet for a port of a VIP to a ready endpoint.  With externalTrafficPolicy `Cluster`,
+it can be any endpoint.  An endpoint on another node sees this node as the source, so that its answer comes
+back through this node. With `Local`, only endpoints on this node are used, and the source stays.
+`trafficDistribution: PreferSameNode` prefers endpoints on this node.  Packets for a VIP without an endpoint
+are dropped.  Each change is one nftables transaction.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from ipaddress import ip_address
+from typing import Any, Final
+
+from lab.node.conntrack import IPAddress, Place, delete_udp_flows
+from lab.rest import Object, Rest, add_api_flags, api_of
+
+SERVICES: Final = "/api/v1/services"
+SLICES: Final = "/apis/discovery.k8s.io/v1/endpointslices"
+SERVICE_LABEL: Final = "kubernetes.io/service-name"
+TABLE: Final = "crier-lab-proxy"
+SETTLE: Final = 0.02
+"""Seconds to wait after a change in the API, so that one nftables transaction includes further changes."""
+RETRY: Final = 1.0
+HEALTH: Final = ("127.0.0.1", 10256)
+"""Address and port on which kube-proxy says whether it works."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Backend:
+    address: IPAddress
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class Front:
+    """A port of a VIP and its backends.  Without backends, its packets are dropped."""
+
+    address: IPAddress
+    protocol: str
+    """`tcp` or `udp`."""
+    port: int
+    backends: tuple[Backend, ...]
+
+
+def plan(services: Iterable[Object], slices: Iterable[Object], node: str) -> tuple[Front, ...]:
+    """Return the ports of all VIPs, with the backends that `node` must use for each."""
+    by_service: dict[tuple[str, str], list[Object]] = {}
+    for piece in slices:
+        metadata = piece["metadata"]
+        owner = (metadata.get("namespace", ""), metadata.get("labels", {}).get(SERVICE_LABEL, ""))
+        by_service.setdefault(owner, []).append(piece)
+    fronts = []
+    for service in services:
+        spec, metadata = service["spec"], service["metadata"]
+        if spec.get("type") != "LoadBalancer":
+            continue
+        ingress = service.get("status", {}).get("loadBalancer", {}).get("ingress") or []
+        pieces = by_service.get((metadata.get("namespace", ""), metadata["name"]), [])
+        for address in (ip_address(entry["ip"]) for entry in ingress if entry.get("ip")):
+            for port in spec.get("ports") or []:
+                protocol = port.get("protocol", "TCP").lower()
+                if protocol in ("tcp", "udp"):
+                    backends = _backends(spec, pieces, port, address.version, node)
+                    fronts.append(Front(address, protocol, port["port"], backends))
+    return tuple(
+        sorted(fronts, key=lambda front: (front.address.version, front.address, front.protocol, front.port))
+    )
+
+
+def _backends(
+    spec: Mapping[str, Any], pieces: Iterable[Object], port: Mapping[str, Any], version: int, node: str
+) -> tuple[Backend, ...]:
+    here: set[Backend] = set()
+    elsewhere: set[Backend] = set()
+    for piece in pieces:
+        if piece.get("addressType") != f"IPv{version}":
+            continue
+        for slice_port in piece.get("ports") or []:
+            same = slice_port.get("name", "") == port.get("name", "")
+            if not same or slice_port.get("protocol", "TCP") != port.get("protocol", "TCP"):
+                continue
+            for endpoint in piece.get("endpoints") or []:
+                if endpoint.get("conditions", {}).get("ready", True):
+                    place = here if endpoint.get("nodeName") == node else elsewhere
+                    place.update(
+                        Backend(ip_address(text), slice_port["port"]) for text in endpoint["addresses"]
+                    )
+    if spec.get("externalTrafficPolicy", "Cluster") == "Local":
+        return tuple(sorted(here))
+    if spec.get("trafficDistribution") == "PreferSameNode" and here:
+        return tuple(sorted(here))
+    return tuple(sorted(here | elsewhere))
+
+
+def render(fronts: Iterable[Front]) -> str:
+    """Return an nftables transaction that replaces all rules."""
+    fronts = list(fronts)
+    return "".join(_render_family(family, [f for f in fronts if f.address.version == version])
+                   for family, version in (("ip", 4), ("ip6", 6)))  # fmt: skip
+
+
+def _render_family(family: str, fronts: list[Front]) -> str:
+    rules = "".join(f"    {_dnat(family, front)}\n" for front in fronts if front.backends)
+    vips = ", ".join(sorted({str(front.address) for front in fronts}))
+    # After destination NAT, only packets without a backend still have a VIP as their destination.
+    stray = f"    {family} daddr {{ {vips} }} drop\n" if vips else ""
+    return f"""table {family} {TABLE}
+delete table {family} {TABLE}
+table {family} {TABLE} {{
+  chain vips {{
+{rules}  }}
+  chain prerouting {{
+    type nat hook prerouting priority dstnat; policy accept;
+    jump vips
+  }}
+  chain output {{
+    type nat hook output priority -100; policy accept;
+    jump vips
+  }}
+  chain postrouting {{
+    type nat hook postrouting priority srcnat; policy accept;
+    ct status dnat masquerade
+  }}
+  chain forward {{
+    type filter hook forward priority filter; policy accept;
+{stray}  }}
+  chain stray-output {{
+    type filter hook output priority filter; policy accept;
+{stray}  }}
+}}
+"""
+
+
+def _dnat(family: str, front: Front) -> str:
+    match = f"{family} daddr {front.address} {front.protocol} dport {front.port} dnat to"
+    if len(front.backends) == 1:
+        (backend,) = front.backends
+        host = f"[{backend.address}]" if family == "ip6" else str(backend.address)
+        return f"{match} {host}:{backend.port}"
+    choices = ", ".join(f"{n} : {b.address} . {b.port}" for n, b in enumerate(front.backends))
+    return f"{match} numgen random mod {len(front.backends)} map {{ {choices} }}"
+
+
+def lost_backends(before: Iterable[Front], after: Iterable[Front]) -> dict[Place, frozenset[Place]]:
+    """Return the UDP ports of VIPs that are new or have lost a backend, with their current backends."""
+    now = {
+        (f.address, f.port): frozenset((b.address, b.port) for b in f.backends)
+        for f in after
+        if f.protocol == "udp"
+    }
+    known = {(f.address, f.port) for f in before if f.protocol == "udp"}
+    lost = {place: backends for place, backends in now.items() if place not in known}
+    for front in before:
+        place = (front.address, front.port)
+        left = now.get(place, frozenset())
+        if front.protocol == "udp" and any((b.address, b.port) not in left for b in front.backends):
+            lost[place] = left
+    return lost
+
+
+# ------------------------------------------------------------------------------------ the process
+
+
+class Datapath:
+    """Watches the API and updates the nftables rules of its network namespace."""
+
+    def __init__(self, node: str, api: Rest) -> None:
+        self._node = node
+        self._api = api
+        self._changed = threading.Event()
+        self._seen: dict[str, dict[str, Object]] = {}
+        self._fronts: tuple[Front, ...] | None = None
+
+    def run(self) -> None:
+        threading.Thread(target=_serve_health, daemon=True).start()
+        for collection in (SERVICES, SLICES):
+            threading.Thread(target=self._follow, args=(collection,), daemon=True).start()
+        while True:
+            self._changed.wait()
+            threading.Event().wait(SETTLE)
+            self._changed.clear()
+            if len(self._seen) == 2:
+                self._apply()
+
+    def _follow(self, collection: str) -> None:
+        for objects in self._api.watch(collection):
+            self._seen[collection] = objects
+            self._changed.set()
+
+    def _apply(self) -> None:
+        fronts = plan(self._seen[SERVICES].values(), self._seen[SLICES].values(), self._node)
+        if fronts == self._fronts:
+            return
+        done = subprocess.run(
+            ["nft", "-f", "-"],
+            input=render(fronts),
+            text=True,
+            capture_output=True,
+            check=False,
+            timeout=RETRY * 10,
+        )
+        if done.returncode != 0:
+            print(f"nft refused: {done.stderr.strip()}", flush=True)
+            threading.Timer(RETRY, self._changed.set).start()
+            return
+        before, self._fronts = self._fronts or (), fronts
+        # The kernel keeps the backend of a UDP flow as long as the client sends.  So delete flows whose
+        # backend is gone, and flows that began before there was a rule for their port.
+        forgotten = delete_udp_flows(stale) if (stale := lost_backends(before, fronts)) else 0
+        print(f"{len(fronts)} ports programmed, {forgotten} flows forgotten", flush=True)
+
+
+class _Health(BaseHTTPRequestHandler):
+    """Answers as kube-proxy does on its health port: 200 while it works."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+def _serve_health() -> None:
+    HTTPServer(HEALTH, _Health).serve_forever()
+
+
+def main(argv: list[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m lab.node.datapath", description=__doc__.splitlines()[0])
+    parser.add_argument("--node", required=True, help="name of the node")
+    add_api_flags(parser)
+    options = parser.parse_args(argv)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    Datapath(options.node, api_of(options)).run()
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

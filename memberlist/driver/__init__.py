@@ -1,0 +1,1 @@
+"""Runs a member with sockets and timers."""

@@ -1,0 +1,160 @@
+"""Runs a member in a thread of its own, for programs without an event loop."""
+
+from __future__ import annotations
+
+import random
+import threading
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from concurrent.futures import CancelledError
+from contextlib import contextmanager
+from typing import TypeVar, TypeVarTuple, Unpack
+
+from anyio.from_thread import BlockingPortal, start_blocking_portal
+
+from memberlist.arguments import Seed
+from memberlist.config import Address, Config
+from memberlist.delegate import Delegate
+from memberlist.driver.event_stream import Events
+from memberlist.driver.member import Member
+from memberlist.driver.opening import open_member
+from memberlist.errors import MemberlistError, UsageError
+from memberlist.events import Event, Node
+from memberlist.statistics import Statistics
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+@contextmanager
+def open_blocking_member(
+    config: Config, *, delegate: Delegate | None = None, rng: random.Random | None = None
+) -> Iterator[BlockingMember]:
+    """Do the same as `open_member`, for a program without an event loop.
+
+    The member runs in a thread of its own.  This thread also calls the delegate and the observers.
+    """
+    with start_blocking_portal(name="memberlist") as portal:
+        try:
+            with portal.wrap_async_context_manager(open_member(config, delegate=delegate, rng=rng)) as member:
+                yield BlockingMember(member, portal)
+        finally:
+            portal.call(portal.stop, True)  # ends the calls of other threads
+
+
+class BlockingMember:
+    """A `Member` whose methods wait for the result.  All threads may call them.
+
+    Observers and delegates may only call those that `Member` does not await.
+    """
+
+    def __init__(self, member: Member, portal: BlockingPortal) -> None:
+        self._member, self._portal = member, portal
+        self._thread = portal.call(threading.get_ident)
+
+    def _call(self, method: Callable[[], T]) -> T:
+        """Call a method that does not wait.  An observer is in the member's thread already."""
+        if self._member.ended or threading.get_ident() == self._thread:
+            return method()
+        return self._portal.call(method)
+
+    def _wait(self, method: Callable[[Unpack[Ts]], Awaitable[T]], *arguments: *Ts) -> T:
+        """Call a method that waits.  Raises MemberlistError if the member ends meanwhile."""
+        if threading.get_ident() == self._thread:
+            raise UsageError("observers and delegates must not wait; let another thread call this")
+        try:
+            if not self._member.ended:
+                return self._portal.call(method, *arguments)
+        except CancelledError:
+            pass
+        raise MemberlistError(f"{self.name}: the block of this member has ended")
+
+    @property
+    def name(self) -> str:
+        return self._member.name
+
+    @property
+    def address(self) -> Address:
+        """See `Member.address`."""
+        return self._member.address
+
+    @property
+    def health(self) -> int:
+        """See `Member.health`."""
+        return self._member.health
+
+    @property
+    def isolated(self) -> bool:
+        """See `Member.isolated`."""
+        return self._member.isolated
+
+    def members(self) -> tuple[Node, ...]:
+        """See `Member.members`."""
+        return self._call(self._member.members)
+
+    def nodes(self) -> tuple[Node, ...]:
+        """See `Member.nodes`."""
+        return self._call(self._member.nodes)
+
+    def node(self, name: str) -> Node | None:
+        """See `Member.node`."""
+        return self._call(lambda: self._member.node(name))
+
+    def statistics(self) -> Statistics:
+        """See `Member.statistics`."""
+        return self._call(self._member.statistics)
+
+    def join(self, addresses: Iterable[Seed]) -> int:
+        """See `Member.join`."""
+        return self._wait(self._member.join, addresses)
+
+    def keep_joined(self, addresses: Iterable[Seed]) -> None:
+        """See `Member.keep_joined`."""
+        self._call(lambda: self._member.keep_joined(addresses))
+
+    def leave(self, timeout: float | None = None) -> None:
+        """See `Member.leave`."""
+        self._wait(self._member.leave, timeout)
+
+    def update(self, timeout: float | None = None) -> None:
+        """See `Member.update`."""
+        self._wait(self._member.update, timeout)
+
+    def ping(self, name: str, timeout: float | None = None) -> float:
+        """See `Member.ping`."""
+        return self._wait(self._member.ping, name, timeout)
+
+    def send(self, name: str, payload: bytes) -> None:
+        """See `Member.send`."""
+        self._call(lambda: self._member.send(name, payload))
+
+    def send_many(self, names: Iterable[str], payload: bytes) -> None:
+        """See `Member.send_many`."""
+        self._call(lambda: self._member.send_many(names, payload))
+
+    def send_reliable(self, name: str, payload: bytes) -> None:
+        """See `Member.send_reliable`."""
+        self._wait(self._member.send_reliable, name, payload)
+
+    def observe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
+        """See `Member.observe`.  The member's thread calls `callback`, such as the `put` of a queue."""
+        return self._member.observe(callback)
+
+    def events(self, capacity: int = 1024) -> Iterator[Event]:
+        """Return an iterator over all events from now on, which waits for the next one.
+
+        `capacity`: see `Member.events`.
+        """
+        return self._iterate(self._call(lambda: self._member.events(capacity)))
+
+    def _iterate(self, events: Events) -> Iterator[Event]:
+        while True:
+            try:
+                event = self._wait(events.__anext__)
+            except UsageError:
+                raise
+            except (StopAsyncIteration, MemberlistError):  # the block has ended
+                rest = events.take()
+                if rest is None:
+                    return
+                event = rest
+            yield event

@@ -1,0 +1,255 @@
+"""Pings hosts in a thread of its own, and reports to the event loop only if the state of a host changes.
+
+Such a thread takes a third of the processor time that a task of the event loop would take.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+import struct
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from memberlist.config import Address
+from memberlist.driver.clock import clock
+from memberlist.driver.sockets import prioritize, receive
+from memberlist.watchers.host_monitor import IDLE_INTERVAL, INTERVAL, RETRY_INTERVAL, HostMonitor, HostReport
+
+_SOL_RAW, _ICMP_FILTER = 255, 1  # raw(7)
+_ICMP6_FILTER: Final = 1
+_MAX_PACKET: Final = 128
+_MAX_PACKETS: Final = 64
+"""Limit for the packets that are read between two pings, so that a flood cannot stop the pings."""
+_TIMEOUT: Final = struct.pack("@ll", 0, int(1e6 * RETRY_INTERVAL))
+"""Longest time for which a socket waits for a packet, as the C type `struct timeval`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Protocol:
+    """Differences between ICMP for IPv4 (RFC 792) and IPv6 (RFC 4443)."""
+
+    family: socket.AddressFamily
+    number: int
+    request: int
+    reply: int
+    port_closed: bytes
+    """Type and code of the error."""
+
+
+_ICMP: Final = _Protocol(socket.AF_INET, socket.IPPROTO_ICMP, 8, 0, b"\x03\x03")
+_ICMPV6: Final = _Protocol(socket.AF_INET6, socket.IPPROTO_ICMPV6, 128, 129, b"\x01\x04")
+
+
+class _PingSocket:
+    """The raw socket for one host.  The kernel gives it only packets from this host."""
+
+    def __init__(self, address: str, local: Address) -> None:
+        """`local`: the address and port of this member.
+
+        Raises OSError without the capability CAP_NET_RAW.
+        """
+        self.address, self._connected = address, False
+        self._protocol = protocol = _ICMPV6 if ":" in address else _ICMP
+        self._port = struct.pack("!H", local[1])
+        self._identity = os.urandom(4)
+        """Identifier and sequence number.  The answers end with them."""
+        first, second = struct.unpack("!HH", self._identity)
+        total = (protocol.request << 8) + first + second
+        checksum = 0xFFFF ^ (total % 0xFFFF)  # for ICMPv6, the kernel replaces it
+        self._request = struct.pack("!BBH", protocol.request, 0, checksum) + self._identity
+        self.socket = socket.socket(protocol.family, socket.SOCK_RAW, protocol.number)
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _TIMEOUT)
+        prioritize(self.socket)
+        if (":" in local[0]) == (":" in address):
+            self.socket.bind((local[0], 0))
+        # One bit for each type of message.  The kernel drops the messages whose bit is set.
+        dropped = ((1 << 256) - 1) ^ (1 << protocol.reply | 1 << protocol.port_closed[0])
+        words = [dropped >> shift & 0xFFFFFFFF for shift in range(0, 256, 32)]
+        if protocol is _ICMP:
+            self.socket.setsockopt(_SOL_RAW, _ICMP_FILTER, struct.pack("=I", words[0]))
+        else:
+            self.socket.setsockopt(protocol.number, _ICMP6_FILTER, struct.pack("=8I", *words))
+
+    def ping(self) -> None:
+        try:
+            if not self._connected:
+                self.socket.connect((self.address, 0))
+                self._connected = True
+            self.socket.send(self._request, socket.MSG_DONTWAIT)
+        except OSError:
+            return  # there is no route, or the host does not answer ARP requests
+
+    def read(self) -> bool | None:
+        """Read one packet, and return True if the host has answered a ping.
+
+        Return False if it has refused a packet of this member because the port is closed.  Return None for
+        any other packet, and if no packet arrives within `RETRY_INTERVAL`.
+        """
+        try:
+            packet = self.socket.recv(_MAX_PACKET)
+        except OSError:
+            return None  # there is no packet, or the kernel reports that it cannot reach the host
+        if packet.endswith(self._identity):
+            return True
+        message = packet[_ipv4_header(packet) :] if self._protocol is _ICMP else packet
+        is_error = message.startswith(self._protocol.port_closed) and self._has_sent(message[8:])
+        return False if is_error else None
+
+    def _has_sent(self, refused: bytes) -> bool:
+        """Return True if this member has sent the packet, which the error message contains."""
+        start = _ipv4_header(refused) if self._protocol is _ICMP else 40
+        return refused[start : start + 2] == self._port
+
+
+def _ipv4_header(packet: bytes) -> int:
+    """Return the length of the packet's IPv4 header."""
+    return 4 * (packet[0] & 15) if packet else 0
+
+
+class HostPings:
+    """Pings the hosts that `set_hosts` names, until `close`.  `run` passes the reports on."""
+
+    def __init__(self, local: Address, report: Callable[[HostReport], None]) -> None:
+        """`local`: the address and port to which this member is bound.  `run` calls `report`.
+
+        Raises OSError without the capability CAP_NET_RAW.
+        """
+        self._local, self._report = local, report
+        _PingSocket("127.0.0.1", ("0.0.0.0", 0)).socket.close()  # raises OSError if it is not allowed
+        self._closed = False
+        self._addresses: Collection[str] = ()
+        self._wakeup = os.eventfd(0)
+        """Wakes up the thread when the hosts have changed, or to end it."""
+        self._reports: deque[HostReport] = deque()
+        self._reported, self._notify = socket.socketpair()
+        """`_reported` is readable after the thread has added reports."""
+        self._reported.setblocking(False)
+        self._notify.setblocking(False)
+        self._clock_offset = clock()() - time.monotonic()
+        # A real-time priority is not inherited if the process has set SCHED_RESET_ON_FORK.
+        priority = os.sched_getscheduler(0), os.sched_getparam(0)
+        # The thread gets its own descriptor, because it may end before or after `close`.
+        wakeup = os.dup(self._wakeup)
+        threading.Thread(target=self._ping, args=(wakeup, *priority), name="host pings", daemon=True).start()
+
+    async def run(self) -> None:
+        """Call `report` with each report, until cancelled."""
+        while True:
+            await receive(self._reported, _MAX_PACKETS)
+            while self._reports and not self._closed:
+                self._report(self._reports.popleft())
+
+    def set_hosts(self, addresses: Collection[str]) -> None:
+        """Ping the hosts with these addresses, and no others.  Do nothing after `close`."""
+        if not self._closed:
+            self._addresses = addresses
+            os.eventfd_write(self._wakeup, 1)
+
+    def close(self) -> None:
+        """End the thread.  No more reports follow."""
+        self._closed = True
+        os.eventfd_write(self._wakeup, 1)
+        os.close(self._wakeup)
+        self._reported.close()
+
+    def _ping(self, wakeup: int, policy: int, priority: os.sched_param) -> None:
+        with suppress(OSError):
+            os.sched_setscheduler(0, policy, priority)
+        monitor, readable = HostMonitor(), select.poll()
+        readable.register(wakeup, select.POLLIN)
+        hosts: dict[int, _PingSocket] = {}
+        addresses: Collection[str] = ()
+        read = 0
+        while not self._closed:
+            if addresses is not self._addresses:
+                addresses = self._addresses
+                self._open(addresses, hosts, readable)
+                monitor.set_hosts(addresses, self._now())
+            seconds = min(max(monitor.due_at - self._now(), 0), IDLE_INTERVAL)
+            if read >= _MAX_PACKETS:
+                time.sleep(seconds)
+            elif ready := readable.poll(1000 * seconds):
+                # Read all packets before the next ping.  An old answer would hide a failure of its host.
+                read += len(ready)
+                for number, _event in ready:
+                    if number == wakeup:
+                        os.eventfd_read(number)
+                    else:
+                        self._read(hosts[number], monitor)
+                continue
+            if (now := self._now()) >= monitor.due_at:
+                read = 0
+                if monitor.all_answer:
+                    self._ping_while_all_answer(monitor, tuple(hosts.values()), readable, now)
+                    continue
+                for report in monitor.tick(now):
+                    self._forward(report)
+                for host in hosts.values():
+                    host.ping()
+        self._open((), hosts, readable)
+        os.close(wakeup)
+        self._notify.close()
+
+    def _ping_while_all_answer(
+        self,
+        monitor: HostMonitor,
+        hosts: Sequence[_PingSocket],
+        readable: select.poll,
+        now: float,
+    ) -> None:
+        """Ping the hosts until one does not answer, or until there is something else to do.
+
+        `_ping` could do the same.  But it executes more code, which takes a quarter more processor time.
+        """
+        pause = int(1000 * INTERVAL)
+        while True:
+            for host in hosts:
+                host.ping()
+            for number, host in enumerate(hosts):
+                if (answered := host.read()) is not True:
+                    monitor.tick(now)
+                    for other in hosts[:number]:
+                        monitor.answered(other.address)
+                    if answered is False:
+                        self._forward(monitor.refused(host.address))
+                    return
+            if readable.poll(pause):
+                monitor.all_answered(now)
+                return
+            now = self._now()
+
+    def _open(self, addresses: Collection[str], hosts: dict[int, _PingSocket], readable: select.poll) -> None:
+        """Open sockets for the hosts with these addresses, and close all others."""
+        for number, host in tuple(hosts.items()):
+            if host.address not in addresses:
+                readable.unregister(number)
+                hosts.pop(number).socket.close()
+        for address in set(addresses) - {host.address for host in hosts.values()}:
+            with suppress(OSError):  # IPv6 is disabled
+                host = _PingSocket(address, self._local)
+                hosts[host.socket.fileno()] = host
+                readable.register(host.socket, select.POLLIN)
+
+    def _read(self, host: _PingSocket, monitor: HostMonitor) -> None:
+        answered = host.read()
+        if answered is True:
+            self._forward(monitor.answered(host.address))
+        elif answered is False:
+            self._forward(monitor.refused(host.address))
+
+    def _now(self) -> float:
+        """Return the time on the event loop's clock."""
+        return time.monotonic() + self._clock_offset
+
+    def _forward(self, report: HostReport | None) -> None:
+        if report is not None:
+            self._reports.append(report)
+            with suppress(OSError):  # `run` has much to read already, or `close` was called
+                self._notify.send(b"x")

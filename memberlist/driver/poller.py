@@ -1,0 +1,120 @@
+"""Waits until a packet comes or a deadline passes.
+
+With the fast failure detector, an idle member wakes up about 40 times a second, which takes nearly all of its
+processor time.  On Linux, a kernel timer makes this a third cheaper than the event loop's own deadlines.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import select
+import socket
+import time
+from typing import Final, TypeAlias
+
+import anyio
+
+from memberlist.driver.clock import clock
+
+CLOCK_MONOTONIC: Final = 1
+ABSOLUTE: Final = 1
+"""The flag TFD_TIMER_ABSTIME: the timer has an absolute time."""
+NEVER: Final = 4e9
+"""Latest deadline that the timer gets, in seconds since the machine started: 127 years."""
+
+
+class TimerPoller:
+    """Waits with a kernel timer (timerfd).  Linux only."""
+
+    def __init__(self, udp: socket.socket) -> None:
+        assert _create is not None
+        self._timer = _create(CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+        if self._timer < 0:
+            raise OSError(ctypes.get_errno(), "timerfd_create")
+        self._either = select.epoll()
+        self._either.register(udp, select.EPOLLIN)
+        self._either.register(self._timer, select.EPOLLIN)
+        self._either_fd = self._either.fileno()
+        self._udp = select.poll()
+        self._udp.register(udp, select.POLLIN)
+        self._setting = _Setting()
+        self._at = 0.0
+        self._offset = clock()() - time.monotonic()
+
+    def set(self, at: float) -> None:
+        """Set the deadline for the current or next `wait`, on the event loop's clock."""
+        if at == self._at:
+            return
+        self._at = at
+        seconds = min(at - self._offset, NEVER)
+        setting = self._setting
+        setting.seconds = whole = max(int(seconds), 0)
+        setting.nanoseconds = max(int((seconds - whole) * 1e9), 1)  # zero would stop the timer
+        _set(self._timer, ABSOLUTE, setting, None)
+
+    async def wait(self) -> None:
+        """Wait until the socket is readable or the deadline has passed."""
+        await anyio.wait_readable(self._either_fd)
+
+    def readable(self) -> bool:
+        """Return False if the socket has nothing to read.
+
+        This call is much cheaper than an attempt to read.
+        """
+        return bool(self._udp.poll(0))
+
+    def close(self) -> None:
+        anyio.notify_closing(self._either_fd)
+        self._either.close()
+        os.close(self._timer)
+
+
+class ScopePoller:
+    """Does the same with the event loop's deadlines.  For systems without timerfd."""
+
+    def __init__(self, udp: socket.socket) -> None:
+        self._udp, self._at = udp, 0.0
+        self._scope = anyio.CancelScope()
+
+    def set(self, at: float) -> None:
+        self._scope.deadline = self._at = at
+
+    async def wait(self) -> None:
+        with anyio.CancelScope(deadline=self._at) as self._scope:
+            await anyio.wait_readable(self._udp)
+
+    def readable(self) -> bool:
+        return True
+
+    def close(self) -> None:
+        pass
+
+
+Poller: TypeAlias = TimerPoller | ScopePoller
+
+
+def poller(udp: socket.socket) -> Poller:
+    """Return the poller that this system supports."""
+    return TimerPoller(udp) if _create is not None else ScopePoller(udp)
+
+
+class _Setting(ctypes.Structure):
+    """The C type `struct itimerspec`.  The interval stays 0, so the timer fires once."""
+
+    _fields_ = (
+        ("interval_seconds", ctypes.c_long),
+        ("interval_nanoseconds", ctypes.c_long),
+        ("seconds", ctypes.c_long),
+        ("nanoseconds", ctypes.c_long),
+    )
+    seconds: int
+    nanoseconds: int
+
+
+_libc: Final = ctypes.CDLL(None, use_errno=True)
+# Without this call, or if `long` is not `time_t`, `ScopePoller` is used.
+_create = getattr(_libc, "timerfd_create", None) if ctypes.sizeof(ctypes.c_long) == 8 else None
+if _create is not None:
+    _set = _libc.timerfd_settime
+    _set.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.POINTER(_Setting), ctypes.c_void_p)

@@ -1,0 +1,1 @@
+"""SWIM with Lifeguard: the table of members, probes, suspicions and gossip."""

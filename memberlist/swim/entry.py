@@ -1,0 +1,140 @@
+"""One entry of the member table, and conversions of its address between text and octets."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import dataclass, field
+from typing import Final
+
+from memberlist.config import Address
+from memberlist.events import Node
+from memberlist.wire.messages import Alive, IndirectPing, Ping, PushNodeState, State
+
+MAPPED: Final = bytes(10) + b"\xff\xff"
+"""First octets of an IPv4-mapped IPv6 address (RFC 4291)."""
+
+
+def address_text(addr: bytes) -> str:
+    """Return an address of 4 or 16 octets as text.  Raises ValueError for another length.
+
+    An IPv4-mapped IPv6 address is returned as an IPv4 address.
+    """
+    if len(addr) not in (4, 16):
+        raise ValueError(f"an address of {len(addr)} octets")
+    if len(addr) == 4:
+        return socket.inet_ntop(socket.AF_INET, addr)
+    if addr.startswith(MAPPED):
+        return socket.inet_ntop(socket.AF_INET, addr[12:])
+    return socket.inet_ntop(socket.AF_INET6, addr)
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class MemberRecord:
+    """The entry of one member in the member table."""
+
+    name: str
+    addr: bytes
+    """The address in 4 or 16 octets, exactly as received.  hashicorp/memberlist takes an IPv4 address in 4
+    octets and the same one in 16 octets for two different addresses."""
+    port: int
+    meta: bytes | None
+    vsn: bytes
+    incarnation: int
+    state: State
+    changed_at: float
+    unreachable: bool = False
+    """True if the fast failure detector cannot reach the member."""
+    former: tuple[bytes, int] = (b"", 0)
+    """The member's previous address and port."""
+    conflict: tuple[bytes, int, float] = (b"", 0, 0.0)
+    """Address and port of the last other host that used this member's name, and the time of the report."""
+    rtt: float = 0.0
+    """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first answer."""
+    piggyback_at: float = -1e18
+    """Time of the last answer to this member that also carried broadcasts."""
+    to: Address = field(init=False)
+    """Address and port for packets to this member."""
+
+    def __post_init__(self) -> None:
+        self.move(self.addr, self.port)
+
+    def move(self, addr: bytes, port: int) -> None:
+        self.addr, self.port = addr, port
+        self.to = (address_text(addr), port)
+
+    @property
+    def gone(self) -> bool:
+        """True if the member is dead or has left."""
+        return self.state in (State.DEAD, State.LEFT)
+
+    @property
+    def reachable(self) -> bool:
+        return not self.unreachable and not self.gone
+
+    def add_rtt(self, rtt: float) -> None:
+        self.rtt = self.rtt + (rtt - self.rtt) / 8 if self.rtt else rtt
+
+    def speaks(self, version: int) -> bool:
+        """Return True if the member supports this protocol version.
+
+        Version 3 added TCP pings, version 4 nacks, and version 5 checksums.
+        """
+        return len(self.vsn) > 1 and self.vsn[1] >= version
+
+    def node(self) -> Node:
+        return Node(
+            name=self.name,
+            address=self.to[0],
+            port=self.port,
+            state=self.state,
+            reachable=self.reachable,
+            incarnation=self.incarnation,
+            meta=self.meta,
+            changed_at=self.changed_at,
+        )
+
+    def alive(self) -> Alive:
+        return Alive(
+            incarnation=self.incarnation,
+            node=self.name,
+            addr=self.addr,
+            port=self.port,
+            meta=self.meta,
+            vsn=self.vsn,
+        )
+
+    def push_state(self) -> PushNodeState:
+        return PushNodeState(
+            name=self.name,
+            addr=self.addr,
+            port=self.port,
+            incarnation=self.incarnation,
+            state=int(self.state),
+            meta=self.meta,
+            vsn=self.vsn,
+        )
+
+
+def remote_node(state: PushNodeState) -> Node:
+    """Return the description of a member from an entry of a push/pull."""
+    known = state.state in tuple(State)
+    return Node(
+        name=state.name,
+        address=address_text(state.addr),
+        port=state.port,
+        state=State(state.state) if known else State.DEAD,
+        reachable=known and state.state in (State.ALIVE, State.SUSPECT),
+        incarnation=state.incarnation,
+        meta=state.meta,
+        changed_at=0.0,
+    )
+
+
+def return_address(message: Ping | IndirectPing, source: Address) -> Address:
+    """Return the address for the answer: the one in the message if it has one, else the packet's source.
+
+    Address translation can change the packet's source.
+    """
+    if len(message.source_addr) in (4, 16) and message.source_port:
+        return (address_text(message.source_addr), message.source_port)
+    return source

@@ -1,0 +1,68 @@
+"""Lets a member leave and return in the view of others, if they have an incarnation that it cannot exceed.
+
+One forged message with the highest incarnation is enough.  Members of this library ignore it.  Members of
+hashicorp/memberlist, and of this library before, ignore everything that has a lower incarnation, with one
+exception: a member that has left may return with another address and any incarnation.  So this member
+
+1. leaves with the forged incarnation, and waits until the others no longer repeat this message,
+2. returns with another port and a low incarnation,
+3. leaves with this low incarnation,
+4. returns with its own port and the next incarnation.
+
+Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from memberlist.wire.messages import Alive, Dead
+
+ECHO_TIME: Final = 2.0
+"""Seconds for which other members may repeat the first message.  They send each message a few times."""
+STEP_TIME: Final = 0.3
+"""Seconds between the next steps."""
+REPEAT_AFTER: Final = 0.1
+"""Seconds after which each message is repeated, because a packet may get lost."""
+REST_TIME: Final = 10.0
+"""Shortest time in seconds between two resets.  A hostile member cannot cause more."""
+NEVER: Final = float("inf")
+
+
+def detour_port(port: int) -> int:
+    """Return the port with which a member returns in step 2."""
+    return port ^ 1
+
+
+class IncarnationReset:
+    """The steps that are due.  `tick` returns a message for all members, or None for the last step."""
+
+    def __init__(self) -> None:
+        self._steps: list[tuple[float, Alive | Dead | None]] = []
+        self._may_start_at = -NEVER
+
+    def start(self, forged: int, me: Alive, now: float) -> None:
+        """Begin to replace the incarnation `forged` by that of `me`, unless a reset began shortly before."""
+        if now < self._may_start_at:
+            return
+        self._may_start_at = now + REST_TIME
+        low = max(me.incarnation - 1, 0)
+        moved = replace(me, incarnation=low, port=detour_port(me.port))
+        returns_at = now + ECHO_TIME
+        begins: list[tuple[float, Alive | Dead]] = [
+            (now, Dead(forged, me.node, me.node)),
+            (returns_at, moved),
+            (returns_at + STEP_TIME, Dead(low, me.node, me.node)),
+        ]
+        self._steps = [(at + delay, message) for at, message in begins for delay in (0.0, REPEAT_AFTER)]
+        self._steps.append((returns_at + 2 * STEP_TIME, None))
+
+    def next_deadline(self) -> float:
+        return self._steps[0][0] if self._steps else NEVER
+
+    def tick(self, now: float) -> list[Alive | Dead | None]:
+        """Return the messages that are due.  After None, this member announces itself as usual."""
+        due = [message for at, message in self._steps if at <= now]
+        del self._steps[: len(due)]
+        return due

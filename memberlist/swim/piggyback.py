@@ -1,0 +1,77 @@
+"""Sends queued broadcasts, in gossip packets or piggybacked on other packets."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from memberlist.broadcasts import Broadcasts
+from memberlist.config import Address, Config
+from memberlist.delegate import SafeDelegate
+from memberlist.effects import SendPacket
+from memberlist.swim import timing
+from memberlist.swim.table import MemberTable
+from memberlist.wire import codec
+from memberlist.wire.keyring import OVERHEAD
+from memberlist.wire.messages import PacketMessage, State, User
+from memberlist.wire.packet import MAX_PARTS, split
+
+PART_OVERHEAD: Final = 2
+"""Octets that a compound message adds to each message in it."""
+USER_OVERHEAD: Final = 3
+"""Octets that a compound message adds to each user message in it, the message type included."""
+
+
+class Piggyback:
+    """Fills packets with messages from the broadcast queue."""
+
+    def __init__(self, config: Config, table: MemberTable, delegate: SafeDelegate) -> None:
+        self._config, self._table, self._delegate = config, table, delegate
+        self.queue = Broadcasts()
+        label = config.label.encode("utf-8", "surrogateescape")
+        self._label_octets = 2 + len(label) if label else 0
+
+    @property
+    def waiting(self) -> bool:
+        """True if there are messages to send, or if the application may have some."""
+        return self._delegate.broadcasting or bool(self.queue)
+
+    def gossip(self, now: float) -> list[SendPacket]:
+        """Send broadcasts to a few random members.  Members that died recently can be among them."""
+        patience = self._config.gossip_to_the_dead_time
+        targets = self._table.sample(
+            self._config.gossip_nodes,
+            lambda member: (
+                not member.gone or (member.state is State.DEAD and now - member.changed_at <= patience)
+            ),
+        )
+        packets: list[SendPacket] = []
+        for member in targets:
+            messages = self._take(self._config.udp_buffer_size - 2 - self.overhead())
+            if not messages:
+                break
+            packets += [SendPacket(member.to, tuple(parts), member.speaks(5)) for parts in split(messages)]
+        return packets
+
+    def with_piggyback(self, to: Address, message: PacketMessage) -> SendPacket:
+        """Return a packet with this message, and with as many broadcasts as fit into it."""
+        if not self.waiting:
+            return SendPacket(to, (message,))
+        encoded = codec.encode(message)
+        room = self._config.udp_buffer_size - len(encoded) - 2 - self.overhead()
+        return SendPacket(to, (encoded, *self._take(room)[: MAX_PARTS - 1]))
+
+    def overhead(self) -> int:
+        """Return how many octets the label and the encryption add to a packet."""
+        config = self._config
+        encrypting = config.keyring is not None and len(config.keyring) and config.verify_outgoing
+        version = 0 if config.protocol_version == 1 else 1
+        return self._label_octets + (OVERHEAD[version] if encrypting else 0)
+
+    def _take(self, room: int) -> list[bytes]:
+        limit = timing.retransmit_limit(len(self._table.members), mult=self._config.retransmit_mult)
+        messages = self.queue.take(PART_OVERHEAD, room, limit)
+        room -= sum(PART_OVERHEAD + len(message) for message in messages)
+        if self._delegate.broadcasting and room > USER_OVERHEAD:
+            payloads = self._delegate.broadcasts(USER_OVERHEAD, room)
+            messages += [codec.encode(User(payload)) for payload in payloads]
+        return messages

@@ -1,0 +1,79 @@
+"""One suspicion: how long a suspect may refute before it is declared dead (Lifeguard, section V)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from memberlist.swim import timing
+
+MAX_NOTICES: Final = 2
+"""Number of suspect messages that go to the suspect itself.  There are two, because one may get lost."""
+
+
+class Suspicion:
+    """The time that one suspect has to refute.  It is declared dead at `due_at`.
+
+    Each other member that confirms the suspicion shortens the time, from `longest` down to `shortest`
+    seconds. The suspect itself may not know that it is suspected.  So it gets a message `notice` seconds
+    before the end.
+    """
+
+    __slots__ = (
+        *("_longest", "_notice", "_notices", "_notified_at", "_senders", "_shortest", "_wanted"),
+        *("confirmed", "due_at", "started_at"),
+    )
+
+    def __init__(
+        self,
+        sender: str,
+        *,
+        wanted: int,
+        shortest: float,
+        longest: float,
+        now: float,
+        notice: float = 0.0,
+    ) -> None:
+        """`sender` suspects the member.  After `wanted` confirmations the suspect has `shortest` seconds."""
+        self.started_at = now
+        self.confirmed = 0
+        self._notice, self._notices, self._notified_at = notice, 0, now
+        self._wanted, self._shortest, self._longest = wanted, shortest, longest
+        self._senders = {sender}
+        # If no other member can confirm the suspicion, there is nothing to wait for.
+        self.due_at = now + (longest if wanted > 0 else shortest)
+
+    def confirm(self, sender: str, now: float) -> bool:
+        """Count a confirmation of the suspicion.
+
+        Return False if `sender` has confirmed before, or if there are enough confirmations.
+        """
+        if self.confirmed >= self._wanted or sender in self._senders:
+            return False
+        self._senders.add(sender)
+        self.confirmed += 1
+        elapsed = now - self.started_at
+        left = timing.remaining_suspicion(
+            self.confirmed, self._wanted, elapsed, self._shortest, self._longest
+        )
+        self.due_at = now + max(0.0, left)
+        return True
+
+    def next_deadline(self) -> float:
+        """Return when the suspect gets the next message or, after the last one, is declared dead."""
+        if self._notices == 0:
+            return self.due_at - self._notice
+        answered_at = self._notified_at + self._notice / MAX_NOTICES
+        return answered_at if self._notices < MAX_NOTICES else max(self.due_at, answered_at)
+
+    def notify(self, now: float) -> bool:
+        """Return True if the suspect must get a message now, False if it must be declared dead."""
+        if not self._notice or self._notices == MAX_NOTICES:
+            return False
+        self._notified_at = now
+        self._notices += 1
+        return True
+
+    def delay(self, seconds: float) -> None:
+        """Extend the deadlines by the time in which this process did not run."""
+        self.due_at += seconds
+        self._notified_at += seconds

@@ -1,0 +1,425 @@
+"""The table of all members, and SWIM's rules that decide which are alive, suspect, dead or have left."""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import random
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from memberlist.config import MAX_MEMBERS, MAX_META, Config
+from memberlist.events import Conflict, Died, Joined, Left, MemberEvent, Node, Refuted, Suspected, Updated
+from memberlist.swim import timing
+from memberlist.swim.entry import MemberRecord, address_text
+from memberlist.swim.incarnation_reset import detour_port
+from memberlist.swim.suspicion import Suspicion
+from memberlist.wire.messages import Alive, Dead, PushNodeState, State, Suspect
+
+MAX_INCARNATION: Final = 2**32 - 1
+MAX_ACCUSED_INCARNATION: Final = 2**32 - 2**16
+"""Highest incarnation that a suspect or dead message may have, unless the member itself has reached it.
+A refutation needs a higher incarnation, so a member could never refute a message with `MAX_INCARNATION`."""
+MAX_STEP: Final = 2**10
+"""Beyond `MAX_ACCUSED_INCARNATION`, an alive message may raise a member's incarnation only by this much, so
+that the member can refute it.  No member gets there unless others forge messages."""
+SAMPLE_TRIES: Final = 8
+"""Number of members that are drawn for each one that a sample needs."""
+CONFLICT_INTERVAL: Final = 1.0
+"""Shortest time between two reports of the same name conflict, in seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Broadcast:
+    """Gossip this message about the member `name`.  It replaces older messages about the same member."""
+
+    name: str
+    message: Alive | Suspect | Dead
+
+
+@dataclass(frozen=True, slots=True)
+class Refutation:
+    """Broadcast that this member is alive, because another member suspects it or has declared it dead."""
+
+    message: Alive
+
+
+@dataclass(frozen=True, slots=True)
+class NotifySuspect:
+    """Send the suspicion to the suspect itself, so that it can refute it."""
+
+    member: MemberRecord
+    message: Suspect
+
+
+@dataclass(frozen=True, slots=True)
+class Unrefutable:
+    """Other members may have an incarnation of this member that it cannot exceed.  See `IncarnationReset`."""
+
+    incarnation: int
+
+
+MembershipEffect: TypeAlias = Broadcast | Refutation | NotifySuspect | Unrefutable | MemberEvent
+
+
+class MemberTable:
+    """All known members, this one included after `start`.
+
+    Each method handles one message or command.  It returns messages to broadcast and events to report.
+    """
+
+    def __init__(
+        self,
+        config: Config,
+        *,
+        port: int,
+        rng: random.Random,
+        refuse_alive: Callable[[Node], str | None] | None = None,
+    ) -> None:
+        """`refuse_alive` returns None to accept an alive message, or the reason to ignore it."""
+        self._config, self._port, self._rng = config, port, rng
+        self._refuse_alive = refuse_alive
+        self.members: dict[str, MemberRecord] = {}
+        self._probe_order: list[str] = []
+        self._next_probe = 0
+        self._suspicions: dict[str, Suspicion] = {}
+        self._first_incarnation = 1
+        self.leaving = False
+        """True after this member has announced that it leaves."""
+        self.generation = 0
+        """Counts how often a member has become reachable or unreachable."""
+        self.population = 0
+        """Counts how often a member was added."""
+
+    @property
+    def me(self) -> MemberRecord:
+        return self.members[self._config.name]
+
+    def others(self) -> Iterable[MemberRecord]:
+        """Yield all members except this one."""
+        return (member for member in self.members.values() if member.name != self._config.name)
+
+    # --------------------------------------------------------------------------------------- ourselves
+
+    def start(
+        self, addr: bytes, meta: bytes | None, now: float, *, incarnation: int = 1
+    ) -> list[MembershipEffect]:
+        """Add this member to the table."""
+        incarnation = self._first_incarnation = min(max(incarnation, 1), MAX_ACCUSED_INCARNATION)
+        message = Alive(incarnation, self._config.name, addr, self._port, meta, self._config.vsn)
+        self._insert(_record(message, now))
+        return [Broadcast(message.node, message), Joined(self.me.node())]
+
+    def update(self, meta: bytes | None) -> list[MembershipEffect]:
+        """Announce new metadata of this member."""
+        if self.leaving:
+            return []
+        me = self.me
+        changed = me.meta != meta
+        me.incarnation, me.meta = min(me.incarnation + 1, MAX_INCARNATION), meta
+        updated: list[MembershipEffect] = [Updated(me.node())] if changed else []
+        return [Broadcast(me.name, me.alive()), *updated]
+
+    def leave(self, now: float) -> list[MembershipEffect]:
+        """Announce that this member leaves.  After this, it ignores all messages about itself."""
+        self.leaving = True
+        return self.dead(Dead(self.me.incarnation, self._config.name, self._config.name), now)
+
+    def _refute(self, incarnation: int) -> list[MembershipEffect]:
+        """Refute a message about this member.  `incarnation` is the one in that message."""
+        me = self.me
+        if not _is_plausible(incarnation, me):
+            return [Unrefutable(incarnation)]
+        refuting = max(me.incarnation, incarnation) + 1
+        if refuting > MAX_INCARNATION:
+            # In hashicorp/memberlist the number wraps to 0, and all members ignore the refutation.
+            me.incarnation = self._first_incarnation
+            return [Unrefutable(MAX_INCARNATION)]
+        me.incarnation = refuting
+        return [Refutation(me.alive())]
+
+    # ----------------------------------------------------------------------------------- alive messages
+
+    def alive(self, message: Alive, now: float) -> list[MembershipEffect]:
+        """Handle an alive message from another member."""
+        if not message.node or not _is_valid(message):
+            return []
+        if message.port == 0:
+            message = dataclasses.replace(message, port=self._port)
+        if message.node == self._config.name:
+            return self._alive_about_us(message, now)
+        member = self.members.get(message.node)
+        if member is not None and message.incarnation <= member.incarnation:
+            place = (message.addr, message.port)
+            if place in ((member.addr, member.port), member.former):
+                return []  # the message is old, which is the most frequent case
+        if self._refuse_alive is not None and self._refuse_alive(_record(message, now).node()) is not None:
+            return []
+        if member is None:
+            return self._add(message, now)
+        if not _is_plausible(message.incarnation, member):
+            return []
+        if (message.addr, message.port) != (member.addr, member.port):
+            if not self._is_allowed(message.addr):
+                return []
+            if not self.may_move(member, now):
+                return _conflict(member, message, now)
+        self._suspicions.pop(member.name, None)
+        return self._replace(member, message, now)
+
+    def _alive_about_us(self, message: Alive, now: float) -> list[MembershipEffect]:
+        me = self.me
+        if self.leaving:
+            return []
+        if (message.addr, message.port) != (me.addr, me.port):
+            return _conflict(me, message, now)
+        if message.incarnation < me.incarnation or message == me.alive():
+            return []
+        return self._refute(message.incarnation)
+
+    def _add(self, message: Alive, now: float) -> list[MembershipEffect]:
+        # hashicorp/memberlist stores a member with incarnation 0 as dead and never announces it.
+        if message.incarnation == 0 or len(self.members) >= MAX_MEMBERS or not self._is_allowed(message.addr):
+            return []
+        if message.incarnation > MAX_ACCUSED_INCARNATION + MAX_STEP:
+            message = dataclasses.replace(message, incarnation=1)  # so that the member can correct it
+        member = _record(message, now)
+        self._insert(member)
+        return [Broadcast(message.node, message), Joined(member.node())]
+
+    def _replace(self, member: MemberRecord, message: Alive, now: float) -> list[MembershipEffect]:
+        state, meta, address = member.state, member.meta, member.to
+        member.vsn = message.vsn or member.vsn
+        member.incarnation, member.meta = message.incarnation, message.meta
+        if (message.addr, message.port) != (member.addr, member.port):
+            member.former = (member.addr, member.port)
+            member.move(message.addr, message.port)
+        if state is not State.ALIVE:
+            member.state, member.changed_at = State.ALIVE, now
+        effects: list[MembershipEffect] = [Broadcast(message.node, message)]
+        if state in (State.DEAD, State.LEFT):
+            member.unreachable = False
+            self.generation += 1
+            return [*effects, Joined(member.node())]
+        if state is State.SUSPECT:
+            effects.append(Refuted(member.node()))
+        if (meta, address) != (member.meta, member.to):
+            effects.append(Updated(member.node()))
+        return effects
+
+    def may_move(self, member: MemberRecord, now: float) -> bool:
+        """Return True if a new address may take over the member's name, because the old address is dead.
+
+        With the fast failure detector this is known after 0.2 s.  Without it, the old address must have been
+        dead for `dead_node_reclaim_time`, as in hashicorp/memberlist.
+        """
+        if member is self.me:
+            return False
+        if member.state is State.LEFT or member.unreachable:
+            return True
+        reclaim = self._config.dead_node_reclaim_time
+        return member.state is State.DEAD and (self._config.watch or 0 < reclaim < now - member.changed_at)
+
+    # ------------------------------------------------------------------------ suspect and dead messages
+
+    def suspect(self, message: Suspect, now: float) -> list[MembershipEffect]:
+        """Handle a suspect message from this or another member."""
+        member = self.members.get(message.node)
+        if member is None or not is_current(message, member):
+            return self._find_unrefutable(message)
+        if (suspicion := self._suspicions.get(member.name)) is not None:
+            return [Broadcast(message.node, message)] if suspicion.confirm(message.sender, now) else []
+        if member.state is not State.ALIVE:
+            return []
+        if member is self.me:
+            return [] if self.leaving else self._refute(message.incarnation)
+        member.incarnation, member.state, member.changed_at = message.incarnation, State.SUSPECT, now
+        self._suspicions[member.name] = self._new_suspicion(message.sender, now)
+        return [Broadcast(message.node, message), Suspected(member.node(), message.sender)]
+
+    def dead(self, message: Dead, now: float) -> list[MembershipEffect]:
+        """Handle a dead message from this or another member.
+
+        A member that leaves sends a dead message about itself.
+        """
+        member = self.members.get(message.node)
+        if member is None or not is_current(message, member):
+            return self._find_unrefutable(message)
+        self._suspicions.pop(member.name, None)
+        if member.gone:
+            return []
+        if member is self.me and not self.leaving:
+            return self._refute(message.incarnation)
+        member.incarnation, member.changed_at = message.incarnation, now
+        member.state = State.LEFT if message.sender == message.node else State.DEAD
+        member.unreachable = False
+        self.generation += 1
+        event = Left(member.node()) if member.state is State.LEFT else Died(member.node())
+        return [Broadcast(message.node, message), event]
+
+    def _find_unrefutable(self, message: Suspect | Dead) -> list[MembershipEffect]:
+        """Return an effect if other members may believe an accusation that this member cannot refute."""
+        if message.node != self._config.name or self.leaving or message.incarnation <= self.me.incarnation:
+            return []
+        return [Unrefutable(message.incarnation)]
+
+    def accuses(self, message: Alive | Suspect | Dead) -> bool:
+        """Return whether this message is this member's own suspicion of another member."""
+        name = self._config.name
+        return not isinstance(message, Alive) and message.sender == name != message.node
+
+    def merge(self, state: PushNodeState, now: float) -> list[MembershipEffect]:
+        """Handle one entry of a member list from a push/pull.
+
+        A member that is dead in the list becomes only a suspect here, so that it can refute.
+        """
+        match state.state:
+            case State.ALIVE:
+                return self.alive(
+                    Alive(state.incarnation, state.name, state.addr, state.port, state.meta, state.vsn), now
+                )
+            case State.LEFT:
+                return self.dead(Dead(state.incarnation, state.name, state.name), now)
+            case State.DEAD | State.SUSPECT:
+                return self.suspect(Suspect(state.incarnation, state.name, self._config.name), now)
+        return []
+
+    # -------------------------------------------------------------------------------------- suspicions
+
+    def next_deadline(self) -> float:
+        if not self._suspicions:  # the usual case, after every packet
+            return float("inf")
+        return min(suspicion.next_deadline() for suspicion in self._suspicions.values())
+
+    def tick(self, now: float) -> list[MembershipEffect]:
+        """Declare suspects dead whose time to refute is over, and notify those that have little time left."""
+        effects: list[MembershipEffect] = []
+        for name, suspicion in tuple(self._suspicions.items()):
+            if suspicion.next_deadline() > now:
+                continue
+            member, me = self.members[name], self._config.name
+            if suspicion.notify(now):
+                effects.append(NotifySuspect(member, Suspect(member.incarnation, name, me)))
+            else:
+                effects += self.dead(Dead(member.incarnation, name, me), now)
+        return effects
+
+    def delay_suspicions(self, seconds: float) -> None:
+        """Give all suspects more time to refute.
+
+        This process did not run for so many seconds, and could not read refutations.
+        """
+        for suspicion in self._suspicions.values():
+            suspicion.delay(seconds)
+
+    def _new_suspicion(self, sender: str, now: float) -> Suspicion:
+        config, count = self._config, len(self.members)
+        interval = config.probe_interval or 1.0
+        shortest = timing.suspicion_timeout(count, mult=config.suspicion_mult, probe_interval=interval)
+        return Suspicion(
+            sender,
+            wanted=timing.confirmations_wanted(count, mult=config.suspicion_mult),
+            shortest=shortest,
+            longest=shortest * config.suspicion_max_timeout_mult,
+            now=now,
+            notice=min(config.probe_timeout, shortest),
+        )
+
+    # -------------------------------------------------------------------------------- choosing members
+
+    def next_to_probe(self, now: float) -> MemberRecord | None:
+        """Return the next member to probe, or None if there is no other living member.
+
+        Each member gets its turn before one is probed again (SWIM, section 4.3).  After each round the order
+        is shuffled, and members that have been dead for long are removed.
+        """
+        for _ in range(2):
+            while self._next_probe < len(self._probe_order):
+                member = self.members[self._probe_order[self._next_probe]]
+                self._next_probe += 1
+                if member is not self.me and not member.gone:
+                    return member
+            self._remove_dead(now)
+            self._rng.shuffle(self._probe_order)
+            self._next_probe = 0
+        return None
+
+    def sample(self, count: int, eligible: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
+        """Return up to `count` different other members, chosen at random."""
+        if len(self.members) > (tries := SAMPLE_TRIES * count):  # do not look at all of a large cluster
+            drawn = (self.members[name] for name in self._rng.sample(self._probe_order, tries))
+            members = [member for member in drawn if member is not self.me and eligible(member)]
+            if len(members) >= count:
+                return members[:count]
+        members = [member for member in self.others() if eligible(member)]
+        return members if len(members) <= count else self._rng.sample(members, count)
+
+    def _insert(self, member: MemberRecord) -> None:
+        self.members[member.name] = member
+        self.population += 1
+        self.generation += 1
+        place = self._rng.randint(0, len(self._probe_order))
+        self._probe_order.insert(place, member.name)
+        if place < self._next_probe:
+            self._next_probe += 1
+
+    def _remove_dead(self, now: float) -> None:
+        limit = now - self._config.gossip_to_the_dead_time
+        for name in [member.name for member in self.others() if member.gone and member.changed_at < limit]:
+            del self.members[name]
+            self._probe_order.remove(name)
+
+    def _is_allowed(self, addr: bytes) -> bool:
+        networks = self._config.cidrs_allowed
+        if not networks:
+            return True
+        address = ipaddress.ip_address(address_text(addr))
+        return any(address in network for network in networks)
+
+
+def _is_plausible(incarnation: int, member: MemberRecord) -> bool:
+    """Return whether an alive message may raise a member's incarnation to this one."""
+    return incarnation <= max(member.incarnation, MAX_ACCUSED_INCARNATION) + MAX_STEP
+
+
+def is_current(message: Suspect | Dead, member: MemberRecord) -> bool:
+    """Return True if a suspect or dead message has the member's newest incarnation, or a higher one.
+
+    Return False if the incarnation is so high that the member could never refute the message.
+    """
+    return member.incarnation <= message.incarnation <= max(member.incarnation, MAX_ACCUSED_INCARNATION)
+
+
+def _is_valid(message: Alive) -> bool:
+    if len(message.addr) not in (4, 16) or len(message.meta or b"") > MAX_META:
+        return False
+    if not message.vsn:
+        return True
+    if len(message.vsn) < 6:  # hashicorp/memberlist crashes if there are one or two
+        return False
+    return 0 < message.vsn[0] <= message.vsn[1]
+
+
+def _record(message: Alive, now: float) -> MemberRecord:
+    return MemberRecord(
+        name=message.node,
+        addr=message.addr,
+        port=message.port,
+        meta=message.meta,
+        vsn=message.vsn,
+        incarnation=message.incarnation,
+        state=State.ALIVE,
+        changed_at=now,
+    )
+
+
+def _conflict(member: MemberRecord, message: Alive, now: float) -> list[MembershipEffect]:
+    is_detour = (message.addr, message.port) == (member.addr, detour_port(member.port))
+    if is_detour and message.incarnation < member.incarnation:
+        return []  # the member corrects others that have a forged incarnation of it
+    addr, port, at = member.conflict
+    if (addr, port) == (message.addr, message.port) and now - at < CONFLICT_INTERVAL:
+        return []
+    member.conflict = (message.addr, message.port, now)
+    return [Conflict(member.node(), address_text(message.addr), message.port)]

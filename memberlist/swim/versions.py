@@ -1,0 +1,29 @@
+"""Checks that the protocol versions of all members are compatible."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TypeAlias
+
+from memberlist.wire.messages import State
+
+Claim: TypeAlias = tuple[str, int, bytes]
+"""Name, state and announced versions (see `Config.vsn`) of a member."""
+
+
+def incompatible(claims: Iterable[Claim]) -> str | None:
+    """Return None if all members can form one cluster, else the reason why not.
+
+    The current version of each member must lie in the ranges of all living members.  A member without
+    versions counts as version 0.  These are the rules of hashicorp/memberlist.
+    """
+    claims = list(claims)
+    alive = [vsn for _, state, vsn in claims if state == State.ALIVE and len(vsn) >= 6]
+    for what, at in (("protocol", 0), ("delegate", 3)):
+        low = max((vsn[at] for vsn in alive), default=0)
+        high = min((vsn[at + 1] for vsn in alive), default=255)
+        for name, _, vsn in claims:
+            current = vsn[at + 2] if len(vsn) >= 6 else 0
+            if not low <= current <= high:
+                return f"{name} speaks {what} version {current}, the cluster needs {low} to {high}"
+    return None

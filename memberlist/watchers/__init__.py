@@ -1,0 +1,1 @@
+"""The fast failure detector, in which a few members watch each member."""

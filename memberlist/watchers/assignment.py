@@ -1,0 +1,114 @@
+"""Decides which members watch which (rendezvous hashing).  All members compute the same result.
+
+For each member, all other members are ranked by a hash of both names.  The first reachable ones are its
+watchers, three by default.  If a member comes or goes, only few assignments change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
+from hashlib import blake2b
+from itertools import islice
+from typing import Final
+
+from memberlist.swim.entry import MemberRecord
+from memberlist.swim.table import MemberTable
+
+MAX_RANKS: Final = 16384
+"""Limit for the hashes that are kept in memory.  They take about 3 MiB."""
+MAX_RANKED: Final = 1 << 22
+"""Limit for the entries of all rankings together, 8 octets each.  It is enough for 2000 members."""
+
+
+@lru_cache(maxsize=MAX_RANKS)
+def rank(member: str, watcher: str) -> bytes:
+    """Return the rank of `watcher` as a watcher of `member`.  The greatest rank comes first.
+
+    This must not change between versions, because all members must get the same result.
+    """
+    text = f"{member}\0{watcher}".encode("utf-8", "surrogateescape")
+    return blake2b(text, digest_size=8).digest()
+
+
+@dataclass(slots=True)
+class _Ahead:
+    """Reachable members that rank before this one as watchers of one member."""
+
+    names: set[str] = field(default_factory=set)
+    """Names of these members.  If there are as many as a member has watchers, this member is not a watcher,
+    and the search for more names ends."""
+    complete: bool = False
+    """True if `names` contains all these members."""
+
+
+class WatcherAssignment:
+    """Computes the watchers of each member, and the members that this one watches."""
+
+    def __init__(self, name: str, watchers: int) -> None:
+        """`name` is the name of this member.  `watchers` is the number of watchers of each member."""
+        self._name, self._count = name, watchers
+        self._ahead: dict[str, _Ahead] = {}
+        self._reachable: frozenset[str] = frozenset()
+        self._rankings: dict[str, tuple[str, ...]] = {}
+        self._population = -1
+
+    def watchers(self, name: str, table: MemberTable) -> list[str]:
+        """Return the names of the watchers of a member, in the order of their ranks."""
+        if self._population != table.population:
+            self._population = table.population
+            self._rankings.clear()
+        ranking = self._rankings.get(name)
+        if ranking is None:
+            others = (other for other in table.members if other != name)
+            ranking = tuple(sorted(others, key=lambda other: rank(name, other), reverse=True))
+            if len(ranking) * len(self._rankings) >= MAX_RANKED:
+                self._rankings.clear()
+            self._rankings[name] = ranking
+        members = table.members
+        reachable = (other for other in ranking if other in members and members[other].reachable)
+        return list(islice(reachable, self._count))
+
+    def other_watchers(self, name: str, table: MemberTable) -> list[MemberRecord]:
+        """Return the watchers of a member without this one."""
+        return [table.members[watcher] for watcher in self.watchers(name, table) if watcher != self._name]
+
+    def monitored(self, names: Iterable[str], reachable: Sequence[str]) -> list[str]:
+        """Return the members among `names` that this member must watch.
+
+        `reachable` has the names of all other members that are reachable.  The method uses results of the
+        last call, so that the change of one member costs only about fifty hashes.
+        """
+        current = frozenset(reachable)
+        added, removed = tuple(current - self._reachable), self._reachable - current
+        self._reachable = current
+        before, self._ahead = self._ahead, {}
+        ours = []
+        for name in names:
+            ahead = self._ahead[name] = before.get(name) or _Ahead()
+            ahead.names -= removed
+            if ahead.complete:
+                ahead.complete = self._find_ahead(name, added, ahead)
+            elif len(ahead.names) < self._count:
+                ahead.complete = self._find_ahead(name, reachable, ahead)
+            if len(ahead.names) < self._count:
+                ours.append(name)
+        return ours
+
+    def _find_ahead(self, name: str, candidates: Sequence[str], ahead: _Ahead) -> bool:
+        """Add candidates that rank before this member as watchers of `name`.
+
+        Return False if the search ended early, because there are enough watchers without this member.
+        """
+        # Start at another candidate for each name.  Otherwise all searches would find the same members first,
+        # and all would have to be repeated when one of these members disappears.
+        own_rank = rank(name, self._name)
+        start = int.from_bytes(own_rank, "big") % len(candidates) if candidates else 0
+        for place in range(start - len(candidates), start):
+            other = candidates[place]
+            if other != name and rank(name, other) > own_rank:
+                ahead.names.add(other)
+                if len(ahead.names) == self._count:
+                    return False
+        return True

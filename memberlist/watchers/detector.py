@@ -1,0 +1,611 @@
+"""The fast failure detector: all members learn of a crash in 0.1 to 0.2 s, also in large clusters.
+
+A few members watch each member (`watcher_assignment`).  They are its watchers and ping it often:
+
+1. If a ping is not answered, the watcher sends more pings quickly.
+2. If there is still no answer, it asks other members to ping too (SWIM's indirect pings), and pings over TCP.
+3. If there is still no answer, it suspects the member and sends a suspect message to all members.
+
+With `Config.ping_hosts`, the watcher also pings the member's host (`host_monitor`).  A host that does not
+answer either has probably failed, so the watcher waits for a shorter time.  It also keeps an idle TCP
+connection to the member (`connections`).  The kernel closes this connection when the member's process ends.
+
+A member is unreachable if at least half of its watchers suspect it (`watcher_votes`).  A watcher that gets no
+answer from any member suspects none, because its own network may have failed.  If it receives no packets at
+all, it considers itself isolated.  An answer over TCP counts like one over UDP, so that a blocked UDP port
+does not look like a crash.  README.md, "Watchers", has times and probabilities.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from memberlist.config import Address, Config
+from memberlist.effects import Effect, KeepConnections, MonitorHosts, Notify, SendPacket, StartStreamPing
+from memberlist.events import Reachable, Silent, Unreachable
+from memberlist.swim.entry import MemberRecord
+from memberlist.swim.table import MemberTable
+from memberlist.watchers.assignment import WatcherAssignment, rank
+from memberlist.watchers.host_monitor import HostReport, HostState
+from memberlist.watchers.vote_sender import VoteSender
+from memberlist.watchers.votes import NEVER, WatcherVotes
+from memberlist.watchers.watched import MonitoredMember
+from memberlist.wire.messages import IndirectPing, Ping, State, Suspect
+
+# In units of the interval between two pings to one member.
+PING_SKIP_FACTOR: Final = 1.15
+"""When a watched member has pinged this one, the next ping to it is sent only after this many intervals.  The
+received ping has already shown that the watched member is alive."""
+COALESCING: Final = 0.3
+"""A ping may be late by this part of its interval.  So the process mostly sends it when it is awake anyway,
+and wakes up less often."""
+REASSIGN_AFTER: Final = 0.25
+"""Part of a watch interval between a change of the members and the new assignment of watchers."""
+MAX_SKIPPED: Final = 4
+"""Limit for pings that are left out in a row because the member pings us.  A member that can send but not
+receive must be detected too."""
+LOST_PING_INTERVAL: Final = 4.0
+"""Watch intervals between two pings to a member that was lost while this one was isolated."""
+ISOLATED_AFTER: Final = 2.9
+"""Watch intervals without any packet, after the first indirect pings, until this member considers itself
+isolated."""
+STREAM_INTERVAL: Final = 1.0
+"""Seconds between the checks of a member that answers only over TCP, because its UDP port is blocked."""
+UDP_BLOCKED_AFTER: Final = 3
+"""Number of missed pings after which an answer over TCP means that the UDP port is blocked.  One or two may
+be lost by chance."""
+SAME_MOMENT: Final = 1.0
+"""Watch intervals in which only the network ends the connections to several members.  Processes usually end
+one after the other."""
+MAX_UNANSWERED: Final = 64
+"""Limit for the unanswered pings that are remembered for one member."""
+
+
+class FailureDetector:
+    """Watches some members with pings, and decides which members of the cluster are reachable."""
+
+    def __init__(
+        self,
+        config: Config,
+        table: MemberTable,
+        *,
+        next_seq: Callable[[], int],
+        suspect: Callable[[Suspect, float], list[Effect]],
+        reconnecting: Callable[[str], None],
+        inform_first: Callable[[str], Collection[str]],
+        rng: random.Random,
+        now: float,
+    ) -> None:
+        """`suspect` also starts a SWIM suspicion, for members that have no fast failure detector.
+
+        `reconnecting`, `inform_first`: see `Delegate`.
+        """
+        self._reconnecting = reconnecting
+        self._config, self._table, self._rng = config, table, rng
+        self._next_seq, self._suspect_in_swim = next_seq, suspect
+        self._interval = config.watch_interval
+        self._assignment = WatcherAssignment(config.name, config.watchers)
+        self._votes = WatcherVotes(config.name, table, self._assignment)
+        self._vote_sender = VoteSender(config, table, self._assignment, self._votes, inform_first)
+        self._monitored: dict[str, MonitoredMember] = {}
+        self._pings: dict[int, MonitoredMember] = {}
+        """The watched member that each unanswered ping was sent to, by sequence number."""
+        self._network_tests: dict[int, float] = {}
+        """Time of each ping that only tests our own network, by sequence number."""
+        self._stream_pings: dict[int, str] = {}
+        """The member that each unanswered TCP ping was sent to, by sequence number."""
+        self._due_at: float | None = None
+        """The next deadline.  None if it must be computed again."""
+        self._reassign_at = NEVER
+        self._hosts: tuple[str, ...] = ()
+        """IP addresses of the monitored members' hosts."""
+        self._connections: tuple[Address, ...] = ()
+        """Addresses of the members to which the driver keeps idle TCP connections, if they allow it."""
+        self._open_connections: set[Address] = set()
+        """Addresses of the members to which such a connection is open."""
+        self._connection_ended_at = -NEVER
+        """Time at which the last of these connections ended."""
+        self._answering_hosts: set[str] = set()
+        self._generation = -1
+        """`MemberTable.generation` at the last assignment of watchers."""
+        self._received_at = now
+        self._network_worked_at = now
+        """Time at which the newest answered ping was sent.  Our own network worked at that time."""
+        self._lost: set[str] = set()
+        """Members that are unreachable only because this member was isolated.  They get pings afterwards."""
+        self._lost_pings: dict[int, str] = {}
+        """The lost member that each of these pings was sent to, by sequence number."""
+        self._ping_lost_at = NEVER
+        self.isolated = False
+        """True if this member receives no packets at all.  All other members are unreachable then."""
+
+    @property
+    def monitored(self) -> tuple[str, ...]:
+        return tuple(self._monitored)
+
+    def failure_timeouts(self, now: float) -> dict[str, float]:
+        """Return for each watched member the seconds of silence after which this one suspects it.
+
+        If the member's host answers pings, this is the time for a failure of the host.
+        """
+        return {
+            name: monitored.failure_timeout(self._interval, now, with_host=monitored.host_answers)
+            for name, monitored in self._monitored.items()
+        }
+
+    def suspected(self) -> dict[str, bool]:
+        """Return True or False for each member that this one watches: True if this one suspects it."""
+        return {name: monitored.suspected for name, monitored in self._monitored.items()}
+
+    # ------------------------------------------------------------------------------------------ time
+
+    def next_deadline(self) -> float:
+        if self._due_at is None:
+            deadlines = [monitored.next_deadline(self._interval) for monitored in self._monitored.values()]
+            self._due_at = min([self._reassign_at, self._votes.decide_at, self._ping_lost_at, *deadlines])
+        return self._due_at
+
+    def tick(self, now: float) -> list[Effect]:
+        """Do everything that is due, and return the effects."""
+        self._due_at = None
+        effects = self._reassign(now) if now >= self._reassign_at else []
+        effects += self._send_due_pings(now)
+        if now >= self._ping_lost_at:
+            effects += self._ping_lost(now)
+        for monitored in tuple(self._monitored.values()):
+            if monitored.silent_since is not None:
+                effects += self._check_silent(monitored, now)
+        return effects + self._decide(now)
+
+    def delay(self, seconds: float, now: float) -> None:
+        """Extend all deadlines by this time, in which our process did not run."""
+        self._due_at = None
+        # These times are compared with each other, so all of them must move.  Those from after the pause must
+        # not move into the future: a dead member would get the length of the pause once more.
+        self._received_at = min(self._received_at + seconds, now)
+        self._network_worked_at = min(self._network_worked_at + seconds, now)
+        self._network_tests = {seq_no: min(at + seconds, now) for seq_no, at in self._network_tests.items()}
+        for monitored in self._monitored.values():
+            monitored.delay(seconds, now)
+
+    def members_changed(self, now: float) -> None:
+        """Schedule a new assignment of watchers if a member has become reachable or unreachable.
+
+        Stop watching members that are dead or have left at once, because their connections may end now.
+        """
+        if self._generation == self._table.generation:
+            return
+        self._forget(name for name, monitored in self._monitored.items() if monitored.member.gone)
+        if self._reassign_at == NEVER:
+            self._reassign_at = now + REASSIGN_AFTER * self._interval
+            self._due_at = None
+
+    # ------------------------------------------------------------------------------- received packets
+
+    def packet_received(self, now: float) -> list[Effect]:
+        """Record that a packet has come in.  Call this before its messages are handled."""
+        self._received_at = now
+        if not self.isolated:
+            return []
+        self.isolated = False
+        return self._ping_lost(now)
+
+    def _ping_lost(self, now: float) -> list[Effect]:
+        """Ping the members that are still lost after this one was isolated.
+
+        The packet that ended the isolation shows only that its sender is reachable.  The others may be on the
+        other side of a partition.
+        """
+        members = self._table.members
+        self._lost = {name for name in self._lost if name in members and members[name].unreachable}
+        self._ping_lost_at = now + LOST_PING_INTERVAL * self._interval if self._lost else NEVER
+        self._due_at = None
+        for name in self._lost:
+            self._reconnecting(members[name].to[0])
+        pings = [(self._new_ping(members[name]), members[name]) for name in sorted(self._lost)]
+        self._lost_pings = {ping.seq_no: member.name for ping, member in pings}
+        return [self._send_ping(ping, member) for ping, member in pings]
+
+    def packet_handled(self, now: float) -> list[Effect]:
+        """Decide which members are unreachable now.  Call this after the last message of a packet."""
+        effects = self._decide(now) + self._send_pings_early(now)
+        self.members_changed(now)
+        return effects
+
+    def ack_received(self, seq_no: int, now: float) -> list[Effect] | None:
+        """Handle the answer to a ping.  Return None if this failure detector has not sent the ping."""
+        if seq_no in self._lost_pings:
+            return self._mark_reachable(self._lost_pings.pop(seq_no))
+        if seq_no in self._network_tests:
+            self._network_worked_at = max(self._network_worked_at, self._network_tests.pop(seq_no))
+            return []
+        if seq_no not in self._pings:
+            return None
+        monitored = self._pings.pop(seq_no)
+        sent_at = monitored.unanswered.pop(seq_no)
+        self._network_worked_at = max(self._network_worked_at, sent_at)
+        monitored.add_rtt(now - sent_at)
+        for older in [seq_no for seq_no, at in monitored.unanswered.items() if at <= sent_at]:
+            self._forget_ping(monitored, older)
+        return self._mark_answered(monitored, now)
+
+    def stream_acked(self, seq_no: int, now: float) -> list[Effect]:
+        """Handle the answer to a TCP ping.  The member did not answer over UDP before."""
+        name = self._stream_pings.pop(seq_no, "")
+        monitored = self._monitored.get(name)
+        if monitored is None or monitored.indirect_since is None:
+            return []  # it has answered over UDP in the meantime
+        self._network_worked_at = max(self._network_worked_at, monitored.indirect_since)
+        self._forget_pings(monitored)
+        if monitored.missed >= UDP_BLOCKED_AFTER:
+            monitored.ping_at = now + STREAM_INTERVAL
+        return self.packet_received(now) + self._mark_answered(monitored, now)
+
+    def host_reported(self, report: HostReport, now: float) -> list[Effect]:
+        """Handle a report about the host of a watched member."""
+        if report.state is HostState.ANSWERS:
+            self._answering_hosts.add(report.address)
+        elif report.state is HostState.SILENT:
+            self._answering_hosts.discard(report.address)
+        effects: list[Effect] = []
+        for monitored in self._monitored.values():
+            if monitored.member.to[0] != report.address:
+                continue
+            self._due_at = None
+            monitored.host_answers = report.address in self._answering_hosts
+            if report.state is HostState.SILENT:
+                effects += self._check_at_once(monitored, report.since, now)
+            elif report.state is HostState.PORT_CLOSED and monitored.silent_since is not None:
+                monitored.port_closed = True
+                effects += self._check_at_once(monitored, monitored.silent_since, now)
+        return effects
+
+    def connection_changed(self, address: Address, now: float, *, is_open: bool) -> list[Effect]:
+        """Handle the start or the end of the idle TCP connection to a watched member.
+
+        If it ends, the member's process has probably ended.  There can be other reasons, so ping the member.
+        """
+        if is_open:
+            self._open_connections.add(address)
+        else:
+            self._open_connections.discard(address)
+        effects: list[Effect] = []
+        for monitored in self._monitored.values():
+            if monitored.member.to == address:
+                self._due_at = None
+                monitored.connected = is_open
+                if not is_open:
+                    effects += self._check_connection(monitored, now)
+        return effects
+
+    def _check_connection(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        """Find out why the connection to a member has ended: its process may have ended, or the network.
+
+        For example, a firewall that was restarted resets all connections that it does not know.
+        """
+        before, self._connection_ended_at = self._connection_ended_at, now
+        if now - before > SAME_MOMENT * self._interval:
+            monitored.connection_ended = True
+            return self._check_at_once(monitored, now, now)
+        for other in self._monitored.values():
+            if other.connection_ended and not other.suspected:
+                other.ignore_end_of_connection(self._interval, now)
+        return [self._ping(monitored, now)]
+
+    def _check_at_once(self, monitored: MonitoredMember, since: float, now: float) -> list[Effect]:
+        """Find out quickly if a member has failed, because there is evidence for it since `since`."""
+        if monitored.suspected or monitored.evidence_since is not None:
+            return []
+        monitored.evidence_since = since
+        return [self._ping(monitored, now), *self._start_indirect_pings(monitored, now)]
+
+    def _mark_answered(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        self._due_at = None
+        monitored.answered = True
+        was_suspected = monitored.suspected
+        monitored.mark_alive(now)
+        if not was_suspected:
+            return []
+        self._votes.withdraw(monitored.member.name)
+        return self._mark_reachable(monitored.member.name)
+
+    def ping_received(self, name: str, now: float) -> None:
+        """Skip our next ping to a member that has pinged us, unless it has not answered our last one."""
+        monitored = self._monitored.get(name)
+        if monitored is not None and monitored.silent_since is None and monitored.skipped < MAX_SKIPPED:
+            monitored.skipped += 1
+            monitored.ping_at = max(
+                monitored.ping_at, now + PING_SKIP_FACTOR * monitored.ping_interval(self._interval)
+            )
+            self._due_at = None
+
+    def suspect_received(self, message: Suspect, now: float) -> None:
+        """Count a suspect message as a vote against the suspect.
+
+        If there is evidence for this one, too, agree at once: the sender has waited for long enough.
+        """
+        self._votes.add(message, now)
+        monitored = self._monitored.get(message.node)
+        if monitored is not None and monitored.may_agree(now):
+            monitored.indirect_until = min(monitored.indirect_until, now)
+            self._due_at = None
+        elif monitored is not None and monitored.silent_since is None:
+            monitored.ping_at = min(monitored.ping_at, now)  # the last ping may be a second old
+            self._due_at = None
+
+    def refuted(self, name: str, now: float) -> list[Effect]:
+        """Drop all suspicions against a member that has announced itself alive with a higher incarnation."""
+        self._votes.clear(name)
+        monitored = self._monitored.get(name)
+        if monitored is not None and monitored.silent_since is not None:
+            self._forget_pings(monitored)
+            monitored.mark_alive(now)
+            self._due_at = None
+        return self._mark_reachable(name)
+
+    # ------------------------------------------------------------------------------------------ pings
+
+    def _send_due_pings(self, now: float) -> list[Effect]:
+        """Send the pings that are due.  If a regular one is due, also send those that will be due soon."""
+        coalescing = COALESCING if any(each.ping_at <= now for each in self._monitored.values()) else 0
+        effects: list[Effect] = []
+        for monitored in self._monitored.values():
+            interval = monitored.ping_interval(self._interval)
+            is_regular = monitored.ping_at <= now + coalescing * interval
+            may_be_urgent = monitored.silent_since is not None and not monitored.suspected
+            if is_regular or (may_be_urgent and monitored.urgent_ping_at(self._interval) <= now):
+                effects.append(self._ping(monitored, now))
+                monitored.ping_at = now + interval
+        return effects
+
+    def _send_pings_early(self, now: float) -> list[Effect]:
+        """Send pings now that are due soon, because the process is awake.  This saves a wake-up.
+
+        Leave overdue pings to `tick`, which first checks how late this process is.
+        """
+        effects: list[Effect] = []
+        for monitored in self._monitored.values():
+            interval = monitored.ping_interval(self._interval)
+            if now <= monitored.ping_at <= now + COALESCING * interval:
+                effects.append(self._ping(monitored, now))
+                monitored.ping_at = now + (1 + COALESCING) * interval
+                self._due_at = None
+        return effects
+
+    def _ping(self, monitored: MonitoredMember, now: float) -> SendPacket:
+        member = monitored.member
+        ping = self._new_ping(member)
+        self._remember_ping(monitored, ping.seq_no, now)
+        monitored.pinged_at = now
+        monitored.missed += 1
+        monitored.skipped = 0
+        return self._send_ping(ping, member, suspected=monitored.suspected)
+
+    def _send_ping(self, ping: Ping, member: MemberRecord, *, suspected: bool = False) -> SendPacket:
+        if suspected or member.state is State.SUSPECT:
+            # Send the suspicion too, so that the member can refute it at once.
+            return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
+        return SendPacket(member.to, (ping,))
+
+    def _new_ping(self, member: MemberRecord) -> Ping:
+        me = self._table.me
+        return Ping(self._next_seq(), member.name, me.addr, me.port, me.name)
+
+    def _remember_ping(self, monitored: MonitoredMember, seq_no: int, now: float) -> None:
+        monitored.unanswered[seq_no] = now
+        self._pings[seq_no] = monitored
+        if monitored.silent_since is None:
+            monitored.silent_since = now
+        if len(monitored.unanswered) > MAX_UNANSWERED:
+            self._forget_ping(monitored, next(iter(monitored.unanswered)))
+
+    def _forget_ping(self, monitored: MonitoredMember, seq_no: int) -> None:
+        del monitored.unanswered[seq_no]
+        del self._pings[seq_no]
+
+    def _forget_pings(self, monitored: MonitoredMember) -> None:
+        for seq_no in tuple(monitored.unanswered):
+            self._forget_ping(monitored, seq_no)
+
+    # ------------------------------------------------------------------------------- silent members
+
+    def _check_silent(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        """Take the next step with a member that does not answer pings."""
+        if monitored.suspected:
+            return self._vote_again(monitored, now) if now >= monitored.vote_at else []
+        if now < monitored.next_step_at(self._interval):
+            return []
+        if monitored.indirect_since is None:
+            return self._start_indirect_pings(monitored, now)
+        since = monitored.indirect_since
+        if monitored.has_missed_enough and self._network_works(since, monitored.member):
+            return self._suspect(monitored, now)
+        effects = self._ping_indirectly(monitored, now)
+        if now - max(since, self._received_at) >= ISOLATED_AFTER * self._interval:
+            effects += self._mark_isolated()
+        return effects
+
+    def _vote_again(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+        """Repeat the vote against a member.
+
+        If the other watchers do not agree, this member may have been cut off from them meanwhile.
+        """
+        effects = self._vote_sender.send_to_all(suspect, now)
+        if suspect.member.reachable:
+            tested_at = max(self._network_tests.values(), default=now)
+            if self._received_at < tested_at <= now - ISOLATED_AFTER * self._interval:
+                return effects + self._mark_isolated()
+            effects += self._ping_indirectly(suspect, now)
+        return effects
+
+    def _start_indirect_pings(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        monitored.indirect_since = now
+        self._votes.recount()  # until now the member counted as answering us
+        return [*self._ping_indirectly(monitored, now), Notify(Silent(monitored.member.node()))]
+
+    def _ping_indirectly(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        """Ask other members to ping the silent one.  Ping them too, to test our own network."""
+        timeout = monitored.indirect_timeout(self._interval, now)
+        monitored.indirect_until = now + timeout
+        member, me = monitored.member, self._table.me
+        self._network_tests = {
+            seq_no: at for seq_no, at in self._network_tests.items() if now - at < 2 * timeout
+        }
+        effects: list[Effect] = []
+        for helper in self._table.sample(
+            max(1, self._config.indirect_checks), lambda other: other.reachable and other is not member
+        ):
+            test = self._new_ping(helper)
+            self._network_tests[test.seq_no] = now
+            request = IndirectPing(
+                seq_no=self._next_seq(),
+                target=member.addr,
+                port=member.port,
+                node=member.name,
+                nack=False,
+                source_addr=me.addr,
+                source_port=me.port,
+                source_node=me.name,
+            )
+            self._remember_ping(monitored, request.seq_no, now)
+            effects.append(SendPacket(helper.to, (test, request)))
+        if self._config.tcp_pings and member.speaks(3):
+            effects.append(self._ping_over_tcp(member, now))
+        return effects
+
+    def _ping_over_tcp(self, member: MemberRecord, now: float) -> StartStreamPing:
+        ping = self._new_ping(member)
+        self._stream_pings[ping.seq_no] = member.name
+        if len(self._stream_pings) > MAX_UNANSWERED:
+            del self._stream_pings[next(iter(self._stream_pings))]
+        return StartStreamPing(member.to, ping, now + self._config.probe_timeout)
+
+    def _network_works(self, since: float, silent: MemberRecord) -> bool:
+        """Return True if our own network works: another member has answered a ping sent after `since`.
+
+        Also return True if no other member than the silent one is reachable, because none can answer then.
+        """
+        if self._network_worked_at >= since:
+            return True
+        return not any(member.reachable for member in self._table.others() if member is not silent)
+
+    def _suspect(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+        monitored.suspected, monitored.suspected_at = True, now
+        effects = self._vote_sender.start(monitored, now)
+        return effects + self._suspect_in_swim(self._vote_sender.vote(monitored.member), now)
+
+    # --------------------------------------------------------------------------------- reachability
+
+    def _decide(self, now: float) -> list[Effect]:
+        """Count the watchers' votes, and report members that have become unreachable."""
+        decide_at = self._votes.decide_at
+        unreachable = self._votes.decide(now, self._answers)
+        if self._votes.decide_at != decide_at:
+            self._due_at = None
+        return [self._mark_unreachable(member) for member in unreachable]
+
+    def _answers(self, name: str) -> bool:
+        monitored = self._monitored.get(name)
+        return monitored is not None and monitored.answered and monitored.indirect_since is None
+
+    def _mark_unreachable(self, member: MemberRecord) -> Effect:
+        member.unreachable = True
+        self._table.generation += 1
+        return Notify(Unreachable(member.node()))
+
+    def _mark_reachable(self, name: str) -> list[Effect]:
+        member = self._table.members.get(name)
+        if member is None or not member.unreachable:
+            return []
+        if self.isolated:
+            self._lost.add(name)
+            return []
+        member.unreachable = False
+        self._table.generation += 1
+        if member.gone:
+            return []
+        reachable = Notify(Reachable(member.node()))
+        if self._table.leaving:
+            return [reachable]
+        # If it stood still, it has missed our newest metadata and does not know that it was unreachable.
+        return [SendPacket(member.to, (self._table.me.alive(),)), reachable]
+
+    def _mark_isolated(self) -> list[Effect]:
+        if self.isolated:
+            return []
+        self.isolated = True
+        lost = [member for member in self._table.others() if member.reachable]
+        self._lost |= {member.name for member in lost}
+        return [self._mark_unreachable(member) for member in lost]
+
+    # ------------------------------------------------------------------------------------ assignment
+
+    def _reassign(self, now: float) -> list[Effect]:
+        """Compute which members this one must watch now."""
+        self._reassign_at = NEVER
+        self._generation = self._table.generation
+        self._votes.recount()
+        if self._config.observe:
+            return []
+        members = self._assigned_members()
+        self._watch(members, now)
+        return self._keep_connections(members) + self._monitor_hosts(members)
+
+    def _assigned_members(self) -> list[MemberRecord]:
+        """Return the members that this one must watch.
+
+        It always watches at least one reachable member.  Otherwise it could not notice that it is isolated.
+        """
+        reachable = [member.name for member in self._table.others() if member.reachable]
+        present = [member.name for member in self._table.others() if not member.gone]
+        names = self._assignment.monitored(present, reachable)
+        if not names and reachable:
+            names = [max(reachable, key=lambda name: rank(self._config.name, name))]
+        return [self._table.members[name] for name in names]
+
+    def _watch(self, members: list[MemberRecord], now: float) -> None:
+        """Watch these members from now on, and no others."""
+        self._forget(name for name, monitored in self._monitored.items() if monitored.member not in members)
+        # Ping all watched members at the same time, to wake up only once.  The random start avoids that all
+        # watchers of a member ping it at the same time.
+        rhythm = min((monitored.ping_at for monitored in self._monitored.values()), default=None)
+        ping_at = now + self._rng.random() * self._interval if rhythm is None else rhythm
+        for member in members:
+            if member.name not in self._monitored:
+                self._monitored[member.name] = MonitoredMember(
+                    member,
+                    ping_at=ping_at,
+                    host_answers=member.to[0] in self._answering_hosts,
+                    connected=member.to in self._open_connections,
+                )
+
+    def _forget(self, names: Iterable[str]) -> None:
+        """Stop watching these members."""
+        for name in tuple(names):
+            self._forget_pings(self._monitored[name])
+            del self._monitored[name]
+
+    def _keep_connections(self, members: list[MemberRecord]) -> list[Effect]:
+        """Keep idle TCP connections to the reachable ones of these members.
+
+        So a member that returns gets a new connection.  The old one may still seem to be open.
+        """
+        connections = tuple(sorted(member.to for member in members if member.reachable))
+        if connections == self._connections:
+            return []
+        self._connections = connections
+        self._open_connections &= set(connections)
+        for monitored in self._monitored.values():
+            monitored.connected = monitored.member.to in self._open_connections
+        return [KeepConnections(connections)]
+
+    def _monitor_hosts(self, members: list[MemberRecord]) -> list[Effect]:
+        """Ping the hosts of these members, if the configuration allows it."""
+        hosts = tuple(sorted({member.to[0] for member in members}))
+        if hosts == self._hosts or not self._config.ping_hosts:
+            return []
+        self._hosts = hosts
+        self._answering_hosts &= set(hosts)
+        return [MonitorHosts(hosts)]

@@ -1,0 +1,88 @@
+"""Sends the votes of this watcher against members that it suspects.
+
+The votes go directly to the members, because gossip would take too long.  At first, only those get them that
+are needed: the other watchers, until a vote is decisive, and then the members that must act.  All members get
+them a little later.  So the first ones have little to do before they can act.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable
+from typing import Final
+
+from memberlist.config import Config
+from memberlist.effects import Effect, SendPacket
+from memberlist.swim.entry import MemberRecord
+from memberlist.swim.table import MemberTable
+from memberlist.watchers.assignment import WatcherAssignment
+from memberlist.watchers.votes import WatcherVotes
+from memberlist.watchers.watched import MonitoredMember
+from memberlist.wire import codec
+from memberlist.wire.messages import Suspect
+
+# In watch intervals.
+TELL_ALL_AFTER: Final = 0.125
+"""Time (10 ms) between the first vote to some members and the same vote to all."""
+REPEAT_AFTER: Final = (1.0, 2.0, 4.0)
+"""Times between the first votes to all members.  A vote is repeated because a packet may get lost."""
+
+REPEAT_INTERVAL: Final = 1.0
+"""Seconds between later votes.  These inform members that have joined in the meantime."""
+
+
+class VoteSender:
+    def __init__(
+        self,
+        config: Config,
+        table: MemberTable,
+        assignment: WatcherAssignment,
+        votes: WatcherVotes,
+        inform_first: Callable[[str], Collection[str]],
+    ) -> None:
+        """`inform_first`: see `Delegate`."""
+        self._config, self._table, self._assignment, self._votes = config, table, assignment, votes
+        self._inform_first = inform_first
+
+    def vote(self, member: MemberRecord) -> Suspect:
+        """Return our vote against `member`."""
+        return Suspect(member.incarnation, member.name, self._config.name)
+
+    def start(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+        """Vote against a member.  Send the vote to those that need it first, and schedule `send_to_all`."""
+        suspect.votes_sent = 0
+        member = suspect.member
+        self._votes.add(self.vote(member), now)
+        if self._votes.suffice(member.name, now):
+            names = self._inform_first(member.name)
+            first = [other for other in self._find_receivers(member) if other.name in names]
+        else:
+            first = self._assignment.other_watchers(member.name, self._table)
+        if member.gone or not first:
+            return self.send_to_all(suspect, now)
+        suspect.vote_at = now + TELL_ALL_AFTER * self._config.watch_interval
+        return self._send(member, first, now)
+
+    def send_to_all(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+        """Send the vote to all members, and schedule its repetition."""
+        member, interval, number = suspect.member, self._config.watch_interval, suspect.votes_sent
+        suspect.vote_at = now + (
+            REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else REPEAT_INTERVAL
+        )
+        suspect.votes_sent += 1
+        if member.gone:
+            return []
+        self._votes.add(self.vote(member), now)
+        return self._send(member, self._find_receivers(member), now, alone=number > 0)
+
+    def _find_receivers(self, suspect: MemberRecord) -> list[MemberRecord]:
+        return [other for other in self._table.others() if not other.gone and other is not suspect]
+
+    def _send(
+        self, suspect: MemberRecord, receivers: Iterable[MemberRecord], now: float, *, alone: bool = False
+    ) -> list[Effect]:
+        """Send our vote, and the new votes of other watchers unless `alone` is True."""
+        votes = [self.vote(suspect)]
+        if not alone:  # later, other watchers may have withdrawn their votes
+            votes += self._votes.of_others(suspect.name, now - self._config.watch_interval)
+        encoded = tuple(map(codec.encode, votes))
+        return [SendPacket(receiver.to, encoded) for receiver in receivers]

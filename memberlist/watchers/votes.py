@@ -1,0 +1,126 @@
+"""Counts the votes against a member.  It is unreachable if at least half of its watchers suspect it.
+
+A vote is a suspect message of a watcher (SWIM).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import islice
+from typing import Final
+
+from memberlist.swim.entry import MemberRecord
+from memberlist.swim.table import MemberTable, is_current
+from memberlist.watchers.assignment import WatcherAssignment
+from memberlist.wire.messages import Suspect
+
+VOTE_LIFETIME: Final = 2.5
+"""Seconds for which a vote counts.  A watcher repeats its vote while it suspects the member."""
+MAX_VOTES: Final = 64
+"""Limit for the votes that are kept against one member."""
+DECISIONS: Final = 4
+"""Limit for the members that one call of `decide` checks.  Each one takes up to 4 ms in a cluster of 500."""
+NEVER: Final = float("inf")
+
+
+class WatcherVotes:
+    """The watchers' votes against each member."""
+
+    def __init__(self, name: str, table: MemberTable, assignment: WatcherAssignment) -> None:
+        """`name` is the name of this member."""
+        self._name, self._table, self._assignment = name, table, assignment
+        self._votes: dict[str, dict[str, tuple[int, float]]] = {}
+        """For each member and watcher, the suspected incarnation and the time of the vote."""
+        self._changed = False
+        self._undecided: dict[str, None] = {}
+        self.decide_at = NEVER
+        """Time at which `decide` must be called again."""
+
+    def add(self, message: Suspect, now: float) -> None:
+        """Count a suspect message as a vote of its sender."""
+        member = self._table.members.get(message.node)
+        if (
+            member is None
+            or member.gone
+            or message.node == self._name
+            or not is_current(message, member)
+            or message.sender not in self._table.members
+        ):
+            return
+        votes = self._votes.setdefault(message.node, {})
+        votes.pop(message.sender, None)
+        votes[message.sender] = (message.incarnation, now)
+        if len(votes) > MAX_VOTES:
+            del votes[next(iter(votes))]
+        self._changed = True
+
+    def of_others(self, name: str, since: float) -> list[Suspect]:
+        """Return the votes against a member that its other watchers have sent since then."""
+        votes = self._votes.get(name, {})
+        return [
+            Suspect(votes[watcher.name][0], name, watcher.name)
+            for watcher in self._assignment.other_watchers(name, self._table)
+            if watcher.name in votes and votes[watcher.name][1] >= since
+        ]
+
+    def withdraw(self, name: str) -> None:
+        """Remove the vote of this member against another one."""
+        self._votes.get(name, {}).pop(self._name, None)
+
+    def clear(self, name: str) -> None:
+        """Remove all votes against a member, because it has refuted them."""
+        self._votes.pop(name, None)
+
+    def recount(self) -> None:
+        """Make `decide` check all members again."""
+        self._changed = True
+
+    def decide(self, now: float, answers: Callable[[str], bool]) -> list[MemberRecord]:
+        """Return the members that have become unreachable.
+
+        `answers` returns True for a member that answers our own pings.  Such a member is reachable.  One call
+        checks at most `DECISIONS` members, so that this process can answer pings between two calls.
+        """
+        # One vote can change the decision on all members, because a suspected watcher has no vote itself.
+        if self._changed:
+            self._changed = False
+            self._undecided |= dict.fromkeys(self._votes)
+        unreachable = []
+        for name in tuple(islice(self._undecided, DECISIONS)):
+            del self._undecided[name]
+            member = self._table.members.get(name)
+            if member is None or member.gone:
+                self._votes.pop(name, None)
+            elif not member.unreachable and not answers(name) and self.suffice(name, now):
+                unreachable.append(member)
+        self.decide_at = now if self._undecided else NEVER
+        return unreachable
+
+    def suffice(self, name: str, now: float) -> bool:
+        """Return True if enough watchers suspect the member to call it unreachable."""
+        votes = self._current_votes(name, now)
+        if not votes:
+            return False
+        # A watcher that is suspected itself has no vote.  Otherwise two members that watch each other and
+        # fail at the same time would never be declared unreachable.
+        watchers = [
+            watcher
+            for watcher in self._assignment.watchers(name, self._table)
+            if watcher == self._name or not self._is_suspected(watcher, now)
+        ]
+        count = sum(watcher in votes for watcher in watchers)
+        return count > 0 and 2 * count >= len(watchers)
+
+    def _is_suspected(self, name: str, now: float) -> bool:
+        """Return True if at least one of the member's watchers suspects it."""
+        votes = self._current_votes(name, now)
+        return bool(votes) and any(name in votes for name in self._assignment.watchers(name, self._table))
+
+    def _current_votes(self, name: str, now: float) -> dict[str, tuple[int, float]]:
+        """Return the votes against a member that still count.  Remove votes that are refuted or too old."""
+        votes = self._votes.get(name, {})
+        member = self._table.members[name]
+        for watcher, (incarnation, at) in tuple(votes.items()):
+            if incarnation < member.incarnation or now - at > VOTE_LIFETIME:
+                del votes[watcher]
+        return votes

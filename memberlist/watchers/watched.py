@@ -1,0 +1,211 @@
+"""The state of one watched member: its unanswered pings, and when its watcher must take the next step.
+
+A member that does not answer pings may only be busy.  So its watcher waits for a shorter time if there is
+more evidence for a failure: its host is silent too, its port is closed, or its TCP connection has ended.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+from memberlist.swim.entry import MemberRecord
+from memberlist.watchers.pauses import Pauses
+
+# Times are in watch intervals (80 ms by default).  Those with AFTER count from the first unanswered ping.
+MISSED_AFTER: Final = 0.5
+"""Time (40 ms) after which a ping without an answer counts as missed.  More pings follow quickly."""
+URGENT_INTERVAL: Final = 0.25
+"""Time between the pings that follow a missed one.  The member is suspected only if all of them are
+missed."""
+INDIRECT_AFTER: Final = 1.0
+"""Time (80 ms) after which other members are asked to ping too.  Two or three pings are missed by then."""
+SUSPECT_AFTER: Final = 2.0
+"""Time (160 ms) after which the member is suspected.  A node that hangs for 150 ms still answers in time."""
+MIN_MISSED_PINGS: Final = 4
+"""Least number of missed pings before a member is suspected.  In 160 ms, this member sends seven pings, or
+fewer if its process is late."""
+SUSPECT_WITH_EVIDENCE_AFTER: Final = 0.7
+"""Time (56 ms) after which the member is suspected if its host does not answer either.  A node that stands
+still for 50 ms answers in time."""
+URGENT_INTERVAL_WITH_EVIDENCE: Final = 0.125
+"""Replaces `URGENT_INTERVAL` if the host does not answer either."""
+SUSPECT_AFTER_END_OF_CONNECTION: Final = 0.25
+"""Time (20 ms) after which the member is suspected if its kernel has closed our TCP connection.  A node that
+stands still closes none."""
+MIN_MISSED_WITH_EVIDENCE: Final = 2
+"""Replaces `MIN_MISSED_PINGS` if the host does not answer either."""
+INTERVAL_WITH_HOST: Final = 3.0
+"""Time between two pings to a member whose host answers.  A failure of the host is noticed sooner anyway."""
+INTERVAL_WITH_CONNECTION: Final = 12.5
+"""Replaces `INTERVAL_WITH_HOST` while the TCP connection to the member is open (1 s).  The end of its process
+is noticed sooner, too, so these pings only find processes that hang."""
+MAX_STRETCH: Final = 4.0
+"""Greatest factor by which the times above grow for a member with a long round-trip time."""
+FALSE_POSITIVE_WINDOW: Final = 0.5
+"""If the member answers within this many seconds after a suspicion, it had only stood still.  If it answers
+later, it was really unreachable."""
+
+
+@dataclass(slots=True, eq=False)
+class MonitoredMember:
+    """The state of one member that this member watches.  Times are in seconds."""
+
+    member: MemberRecord
+    unanswered: dict[int, float] = field(default_factory=dict)
+    """Time of each unanswered ping by sequence number, oldest first.  An answer also removes older pings."""
+    answered: bool = False
+    """True if the member has answered at least one ping."""
+    silent_since: float | None = None
+    """Time of the oldest unanswered ping."""
+    indirect_since: float | None = None
+    """Time at which other members were first asked to ping the member."""
+    indirect_until: float = 0.0
+    """Time by which an answer to the indirect pings must have come."""
+    host_answers: bool = False
+    """True if the member's host answers pings."""
+    evidence_since: float | None = None
+    """Start of the silence, if there is more evidence for a failure than unanswered pings."""
+    connected: bool = False
+    """True while an idle TCP connection to the member is open.  It ends when the member's process ends."""
+    connection_ended: bool = False
+    """True if this connection has ended since the member last answered."""
+    port_closed: bool = False
+    """True if the host's kernel has reported that the member's port is closed."""
+    missed: int = 0
+    """Number of direct pings without an answer since the member last answered."""
+    ping_at: float = 0.0
+    """Time of the next regular ping."""
+    pinged_at: float = 0.0
+    """Time of the last ping."""
+    skipped: int = 0
+    """Regular pings that were left out in a row, because the member itself has pinged us."""
+    suspected: bool = False
+    suspected_at: float = 0.0
+    vote_at: float = 0.0
+    """Time at which the vote against the suspected member is sent again."""
+    votes_sent: int = 0
+    """How often the vote was sent to all members."""
+    pauses: Pauses = field(default_factory=Pauses)
+    """Pauses of the member in which its host answered, or was not pinged."""
+    host_pauses: Pauses = field(default_factory=Pauses)
+    """Pauses in which the host did not answer either."""
+    rtt: float = 0.0
+    rtt_deviation: float = 0.0
+    least_rtt: float = 0.0
+    """Shortest round-trip time.  It does not contain the time for which the member's process was busy."""
+
+    def add_rtt(self, rtt: float) -> None:
+        """Update the smoothed round-trip time (RFC 6298)."""
+        if not self.rtt:
+            self.rtt, self.rtt_deviation, self.least_rtt = rtt, rtt / 2, rtt
+        else:
+            self.least_rtt = min(self.least_rtt, rtt)
+            self.rtt_deviation += (abs(self.rtt - rtt) - self.rtt_deviation) / 4
+            self.rtt += (rtt - self.rtt) / 8
+
+    def mark_alive(self, now: float) -> None:
+        """Record that the member is alive.  Unanswered pings count as if they were sent now."""
+        was_down = self.suspected and now - self.suspected_at >= FALSE_POSITIVE_WINDOW
+        was_restarted = self.port_closed or self.connection_ended
+        if self.indirect_since is not None and not was_down and not was_restarted:
+            if self.evidence_since is not None:
+                self.host_pauses.add(now - self.evidence_since, now)
+            elif self.silent_since is not None:
+                self.pauses.add(now - self.silent_since, now)
+        self.silent_since = now if self.unanswered else None
+        self.indirect_since = self.evidence_since = None
+        self.port_closed = self.connection_ended = False
+        self.missed = 0
+        self.suspected = False
+
+    def ignore_end_of_connection(self, interval: float, now: float) -> None:
+        """Give the member as much time to answer as if its connection had not ended."""
+        self.connection_ended = False
+        if not self.port_closed:
+            self.evidence_since = None
+        self.indirect_until = now + self.indirect_timeout(interval, now)
+
+    def delay(self, seconds: float, now: float) -> None:
+        """Move all times forward by the time in which this process did not run, but at most to `now`."""
+        self.unanswered = {seq_no: min(at + seconds, now) for seq_no, at in self.unanswered.items()}
+        if self.silent_since is not None:
+            self.silent_since = min(self.silent_since + seconds, now)
+        if self.indirect_since is not None:
+            self.indirect_since = min(self.indirect_since + seconds, now)
+        if self.evidence_since is not None:
+            self.evidence_since = min(self.evidence_since + seconds, now)
+        self.indirect_until += seconds
+        self.vote_at += seconds
+        self.pinged_at = min(self.pinged_at + seconds, now)
+
+    @property
+    def has_missed_enough(self) -> bool:
+        """True if the member has missed enough pings to be suspected."""
+        return self.missed >= (MIN_MISSED_PINGS if self.evidence_since is None else MIN_MISSED_WITH_EVIDENCE)
+
+    def may_agree(self, now: float) -> bool:
+        """Return True if its watcher may suspect it as soon as another watcher does."""
+        return self.evidence_since is not None and not self.host_pauses.expected(now)
+
+    def ping_interval(self, interval: float) -> float:
+        """Return the seconds between two regular pings to the member."""
+        if not self.host_answers:
+            return interval
+        return (INTERVAL_WITH_CONNECTION if self.connected else INTERVAL_WITH_HOST) * interval
+
+    def urgent_ping_at(self, interval: float) -> float:
+        """Return the time of the next extra ping to the silent member."""
+        assert self.silent_since is not None
+        if self.evidence_since is not None:
+            return self.pinged_at + URGENT_INTERVAL_WITH_EVIDENCE * interval
+        missed_at = self.silent_since + MISSED_AFTER * self._stretched(interval)
+        return max(missed_at, self.pinged_at + URGENT_INTERVAL * interval)
+
+    def next_step_at(self, interval: float) -> float:
+        """Return when the indirect pings must start or, if they were sent, by when an answer must come."""
+        if self.indirect_since is not None:
+            return self.indirect_until
+        assert self.silent_since is not None
+        return self.silent_since + INDIRECT_AFTER * self._stretched(interval)
+
+    def next_deadline(self, interval: float) -> float:
+        """Return the time of the next ping or other step."""
+        if self.silent_since is None:
+            return self.ping_at
+        if self.suspected:
+            return min(self.ping_at, self.vote_at)
+        return min(self.ping_at, self.urgent_ping_at(interval), self.next_step_at(interval))
+
+    def indirect_timeout(self, interval: float, now: float) -> float:
+        """Return the seconds for which answers to indirect pings are awaited."""
+        if self.evidence_since is not None:
+            suspect_at = self.evidence_since + self.failure_timeout(interval, now, with_host=True)
+            return max(suspect_at - now, URGENT_INTERVAL * interval)
+        assert self.silent_since is not None
+        suspect_at = self.silent_since + self.failure_timeout(interval, now, with_host=False)
+        return max(suspect_at - now, (SUSPECT_AFTER - INDIRECT_AFTER) * self._stretched(interval))
+
+    def failure_timeout(self, interval: float, now: float, *, with_host: bool) -> float:
+        """Return the seconds of silence after which the member is suspected.
+
+        `with_host`: its host is silent too.
+        """
+        if self.connection_ended:
+            return SUSPECT_AFTER_END_OF_CONNECTION * interval + self._round_trip(interval)
+        if with_host:
+            least = SUSPECT_WITH_EVIDENCE_AFTER * interval + self._round_trip(interval)
+            return max(least, self.host_pauses.expected(now))
+        return max(SUSPECT_AFTER * self._stretched(interval), self.pauses.expected(now))
+
+    def _round_trip(self, interval: float) -> float:
+        """Return the seconds in which a member that works answers.
+
+        They are limited, because this process may have stood still during its first ping.
+        """
+        return min(2 * self.least_rtt, MAX_STRETCH * interval)
+
+    def _stretched(self, interval: float) -> float:
+        """Return the watch interval, made longer if the member's round-trip time is long."""
+        expected = self.rtt + 4 * self.rtt_deviation
+        return interval * min(max(1.0, expected / (MISSED_AFTER * interval)), MAX_STRETCH)

@@ -1,0 +1,1 @@
+"""Watches the Kubernetes API, and keeps copies of its objects."""

@@ -1,0 +1,324 @@
+"""Watches all Kubernetes objects that the speaker needs, and makes a `ClusterView` of them."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from typing import Any, Final
+
+import trio
+
+from crier.election.cluster_state import ChangeSet, ClusterView, Configuration
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.addresses import Address
+from crier.kube.model.advertisement import L2AdvertisementObject
+from crier.kube.model.bfdprofile import BfdProfileObject
+from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.community import CommunityObject
+from crier.kube.model.configmap import ConfigMap
+from crier.kube.model.endpoints import EndpointNodes
+from crier.kube.model.names import fit_label
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
+from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
+from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
+from crier.kube.model.pod import Pod
+from crier.kube.model.pool import PoolObject
+from crier.kube.model.selector import label_keys
+from crier.kube.model.service import Service
+from crier.kube.model.states import NODE_LABEL, ConfigurationState, ServiceBgpStatus, ServiceL2Status
+from crier.kube.resources import Resource
+from crier.kube.selected_labels import SelectedLabels
+from crier.kube.watch import Mirror, watch
+from speaker.controlplane.bgp.config import BgpObjects, Fault
+from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
+from speaker.controlplane.cluster.endpoint_table import EndpointTable
+from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses
+from speaker.settings import BgpType, Settings
+
+EXTRAS: Final = "bgpextras"
+"""Name of MetalLB's ConfigMap with additional lines for FRR, in the speaker's namespace."""
+EXTRAS_KEY: Final = "extras"
+_ENDED: Final = frozenset({"Succeeded", "Failed"})
+
+
+@dataclass(frozen=True, slots=True)
+class Listeners:
+    """Functions to call after a change.  The name of each function says which objects have changed."""
+
+    plan: Callable[[], None]
+    """Called after a change of any object that the plans depend on."""
+    speakers: Callable[[], None]
+    l2_statuses: Callable[[], None]
+    bgp_statuses: Callable[[], None]
+    config_states: Callable[[], None]
+    node_records: Callable[[], None]
+
+
+class Watches:
+    """Keeps a copy (`Mirror`) of the objects of each kind that the speaker watches."""
+
+    _listeners: Listeners
+
+    def __init__(self, settings: Settings) -> None:
+        self._labels = SelectedLabels()
+        decode = functools.partial(Service.decode_for_speaker, with_ports=settings.balance)
+        self.services = self._labels.mirror(decode, keep_changes=True)
+        self.slices = Mirror(EndpointNodes.decode, keep_changes=True)
+        self.nodes = Mirror(Node.decode, keep_changes=True)
+        self.pools = Mirror(PoolObject.decode)
+        self.advertisements = Mirror(L2AdvertisementObject.decode)
+        self.pods = Mirror(Pod.decode)
+        self.l2_statuses = Mirror(ServiceL2Status.decode, keep_changes=True)
+        self.config_states = Mirror(ConfigurationState.decode, keep_changes=True)
+        """The ConfigurationStates of all speakers.  Those of older speakers have facts about their nodes."""
+        self.node_records = Mirror(NodeRecord.decode, keep_changes=True)
+        self.bgp_peers = Mirror(BgpPeerObject.decode)
+        self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
+        self.bfd_profiles = Mirror(BfdProfileObject.decode)
+        self.communities = Mirror(CommunityObject.decode)
+        self.passwords = PasswordSecrets(settings.namespace)
+        self.bgp_statuses = Mirror(ServiceBgpStatus.decode, keep_changes=True)
+        """The ServiceBGPStatus objects of this node."""
+        self.extras = Mirror(ConfigMap.decode)
+        self._settings = settings
+        self._endpoints = EndpointTable(self.slices, self.nodes)
+        self._overwritten = OverwrittenStatuses()
+        self._views = 0
+        self._configuration: Configuration | None = None
+        """The configuration for which the next three were found."""
+        self.claimed_addresses: Mapping[Address, NodeAddress] = {}
+        """The addresses that lie in a pool, and that a speaker claims for its node."""
+        self._node_addresses: Mapping[Address, NodeAddress] = {}
+        self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
+        self._records: frozenset[NodeRecord] = frozenset()
+
+    @property
+    def synced(self) -> bool:
+        """True after the objects of each kind that a plan needs have been read."""
+        return not self.unsynced
+
+    @property
+    def unsynced(self) -> tuple[str, ...]:
+        """The kinds of objects that a plan needs and that have not been read yet."""
+        return tuple(kind.plural for kind, mirror, _ in self._needed() if not mirror.synced)
+
+    @property
+    def bgp_synced(self) -> bool:
+        """True after the objects of each kind that routes depend on have been read.
+
+        Routes that are made from incomplete data would withdraw valid prefixes.
+        """
+        return all(mirror.synced for _, mirror in self._bgp_kinds())
+
+    def _needed(self) -> tuple[tuple[Resource, Mirror[Any], str | None], ...]:
+        """Return the kinds of objects that must be read before the first plan.
+
+        For each: the kind, its mirror (a local copy), and the namespace to watch (None: all).
+        """
+        space = self._settings.namespace
+        return (
+            (resources.SERVICES, self.services, None),
+            (resources.ENDPOINT_SLICES, self.slices, None),
+            (resources.NODES, self.nodes, None),
+            (resources.IP_ADDRESS_POOLS, self.pools, space),
+            (resources.L2_ADVERTISEMENTS, self.advertisements, space),
+        )
+
+    def _bgp_kinds(self) -> tuple[tuple[Resource, Mirror[Any]], ...]:
+        return (
+            (resources.BGP_PEERS, self.bgp_peers),
+            (resources.BGP_ADVERTISEMENTS, self.bgp_advertisements),
+            (resources.BFD_PROFILES, self.bfd_profiles),
+            (resources.COMMUNITIES, self.communities),
+        )
+
+    # ------------------------------------------------------------------------------------------- the watches
+
+    async def run(
+        self, api: Api, listeners: Listeners, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Watch until cancelled.  Calls `task_status.started` when all objects for a plan have been read."""
+        self._listeners, settings = listeners, self._settings
+        follow = functools.partial(watch, api)
+        ours = functools.partial(watch, api, namespace=settings.namespace)
+        own_label = f"{NODE_LABEL}={fit_label(settings.node_name)}"
+        async with trio.open_nursery() as nursery:
+            start = nursery.start_soon
+            for kind, mirror in self._bgp_kinds():
+                start(ours, kind, mirror, listeners.plan)
+            start(self.passwords.run, api, listeners.plan)
+            start(ours, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
+            start(ours, resources.CONFIGURATION_STATES, self.config_states, self._config_states_changed)
+            records = functools.partial(ours, label_selector=SELECTOR)
+            start(records, resources.LEASES, self.node_records, self._node_records_changed)
+            own = functools.partial(ours, label_selector=own_label)
+            start(own, resources.SERVICE_BGP_STATUSES, self.bgp_statuses, listeners.bgp_statuses)
+            if settings.bgp_type is BgpType.FRR:
+                extras = functools.partial(ours, field_selector=f"metadata.name={EXTRAS}")
+                start(extras, resources.CONFIG_MAPS, self.extras, listeners.plan)
+            if settings.membership:
+                speakers = functools.partial(ours, label_selector=settings.ml_labels)
+                start(speakers, resources.PODS, self.pods, listeners.speakers)
+            async with trio.open_nursery() as first_lists:
+                for kind, mirror, namespace in self._needed():
+                    task = functools.partial(follow, kind, mirror, listeners.plan, namespace=namespace)
+                    first_lists.start_soon(nursery.start, task)
+            task_status.started()
+
+    def _config_states_changed(self) -> None:
+        self._update_node_facts()
+        self._listeners.config_states()
+
+    def _node_records_changed(self) -> None:
+        self._update_node_facts()
+        self._listeners.node_records()
+
+    def find_records(self) -> tuple[NodeRecord, ...]:
+        """Return what the speakers have published about their nodes."""
+        return combine(self.node_records.objects.values(), self.config_states.objects.values())
+
+    def _update_node_facts(self) -> None:
+        """Request a new plan if a speaker has published something else about its node."""
+        records = frozenset(
+            replace(each, in_minority=False, bgp_sessions="", former={}) for each in self.find_records()
+        )
+        if records != self._records:
+            self._records = records
+            self._listeners.plan()
+
+    # ------------------------------------------------------------------------------ the objects for the plans
+
+    def view(
+        self,
+        configuration: Configuration | None,
+        *,
+        metallb_election: bool = False,
+        without_speaker: AbstractSet[str] = frozenset(),
+    ) -> ClusterView:
+        """Return the present objects of the cluster, and the changes since the last call.
+
+        `without_speaker`: the nodes on which no speaker is meant to run any more.
+        """
+        nodes = dict(self.nodes.objects)
+        nodes |= {name: replace(nodes[name], without_speaker=True) for name in without_speaker & nodes.keys()}
+        pools = configuration.pools if configuration is not None else None
+        changed = self._overwritten.update(self.services.take_changes(), self.services.objects, pools)
+        changed |= self._endpoints.update()
+        self._read_node_facts(configuration)
+        self._views += 1
+        return ClusterView(
+            {**self.services.objects, **self._overwritten.restored},
+            dict(self._endpoints.by_service),
+            nodes,
+            configuration,
+            self._node_addresses,
+            metallb_election,
+            self._subnets,
+            ChangeSet(self._views, changed),
+        )
+
+    def _read_node_facts(self, configuration: Configuration | None) -> None:
+        """Find the subnets of the nodes, and the addresses that lie in a pool although they belong to a node.
+
+        Search only after a change.
+        """
+        mirrors: tuple[Mirror[Any], ...] = self.nodes, self.node_records, self.config_states
+        changed = {key for mirror in mirrors for key in mirror.take_changes()}
+        if not changed and configuration is self._configuration:
+            return
+        nodes, records = self.nodes.objects, self.find_records()
+        if changed:
+            # An older speaker's ConfigurationState is deleted together with its Pod.  During an update of the
+            # speaker, the subnets of its node still count.  Otherwise its VIPs could move to nodes outside.
+            known = {node: subnets for node, subnets in self._subnets.items() if node in nodes}
+            self._subnets = {**known, **find_node_subnets(nodes, records)}
+        if configuration is not None:
+            self._configuration = configuration
+            claimed = find_node_addresses((), records)
+            confirmed = find_confirmed_addresses(nodes.values(), records)
+            self.claimed_addresses, self._node_addresses = (
+                {each: user for each, user in found.items() if configuration.pools.containing(each)}
+                for found in (claimed, confirmed)
+            )
+
+    def has_overwritten_status(self, service: str) -> bool:
+        """Return whether another load balancer has written into the Service's status."""
+        return service in self._overwritten.restored
+
+    def read_selected_labels(self) -> bool:
+        """Return True if the Services have all labels that the newest advertisements select.
+
+        Otherwise the Services are read again, and the new advertisements must wait.
+        """
+        specs = [
+            *(each.spec for each in self.advertisements.objects.values()),
+            *(each.spec for each in self.bgp_advertisements.objects.values()),
+        ]
+        return self._labels.need(key for spec in specs for key in label_keys(spec.service_selectors))
+
+    def configuration_errors(self) -> dict[str, str]:
+        """Return the IPAddressPools and L2Advertisements that could not be decoded, and why."""
+        return {
+            **{f"IPAddressPool {key}": text for key, text in self.pools.errors.items()},
+            **{f"L2Advertisement {key}": text for key, text in self.advertisements.errors.items()},
+        }
+
+    def bgp_objects(self) -> BgpObjects:
+        """Return the present BGP objects, and the Secrets with the passwords of peers."""
+        return BgpObjects(
+            tuple(self.bgp_peers.objects.values()),
+            tuple(self.bgp_advertisements.objects.values()),
+            tuple(self.bfd_profiles.objects.values()),
+            tuple(self.communities.objects.values()),
+            self.passwords.secrets() if self._settings.reads_bgp_passwords else None,
+        )
+
+    def bgp_errors(self) -> tuple[Fault, ...]:
+        """Return an error for each BGP object that could not be decoded."""
+        return tuple(
+            Fault(kind.kind, key.rpartition("/")[2], f"{kind.kind} {key}: {text}")
+            for kind, mirror in self._bgp_kinds()
+            for key, text in sorted(mirror.errors.items())
+        )
+
+    @property
+    def extra_lines(self) -> str:
+        """The lines of the ConfigMap `bgpextras` for FRR's configuration."""
+        return "\n".join(extras.data.get(EXTRAS_KEY, "") for extras in self.extras.objects.values())
+
+    def seeds(self) -> tuple[str, ...]:
+        """Return the addresses of the other speakers."""
+        own = str(self._settings.ml_bind_addr)
+        return tuple(sorted(ip for _, ip in self._addresses() if ip != own))
+
+    def speaker_nodes(self) -> frozenset[str]:
+        """Return the nodes that have a speaker, also if it has not started yet.
+
+        A ConfigurationState is deleted together with its Pod, so new Pods have none.
+        """
+        pods = {pod.node_name for pod in self.pods.objects.values() if pod.phase not in _ENDED}
+        return frozenset(pods.union(state.node for state in self.config_states.objects.values()) - {""})
+
+    def speakers_without_record(self) -> frozenset[str]:
+        """Return the nodes whose speakers run, but publish nothing in a Lease."""
+        records = {record.node for record in self.node_records.objects.values()}
+        return frozenset(state.node for state in self.config_states.objects.values()) - records - {""}
+
+    def speaker_addresses(self) -> dict[str, str]:
+        """Return the address of each other node's speaker."""
+        return dict(self._addresses())
+
+    def _addresses(self) -> Iterator[tuple[str, str]]:
+        """Yield the node and the address of each other speaker's Pod."""
+        for pod in self.pods.objects.values():
+            if pod.ip and pod.name != self._settings.pod_name and pod.phase not in _ENDED:
+                try:
+                    yield pod.node_name, str(ip_address(pod.ip))
+                except ValueError:
+                    continue

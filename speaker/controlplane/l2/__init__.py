@@ -1,0 +1,1 @@
+"""Plans the VIPs of layer 2, and their candidates."""

@@ -1,0 +1,328 @@
+"""Plans all VIPs of the cluster: which nodes may answer for each, and on which interfaces.
+
+A cluster may have 10,000 Services.  So `L2Planner` reads only those again that have changed, and a change of
+a node changes only `GroupedVips.nodes` and `GroupedVips.groups`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from itertools import islice, takewhile
+from operator import attrgetter
+
+import msgspec
+
+from crier.election.annotated_nodes import AnnotatedNodes
+from crier.election.candidate_list import Candidates
+from crier.election.candidates import (
+    L2Objection,
+    NodeSelection,
+    ServiceDecision,
+    ServiceOptions,
+    canonical_texts,
+    elect,
+    find_only_nodes,
+    select_nodes,
+    serving_endpoints,
+)
+from crier.election.cluster_state import ClusterView, Configuration, addresses
+from crier.election.node_order import rank
+from crier.election.reasons import Limit, NotAnnounceable, Obstacle, locate_pool
+from crier.election.subnets import Zones
+from crier.kube.model.addresses import Address
+from crier.kube.model.advertisement import L2Advertisement
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.service import Service
+from speaker.controlplane.l2.vip_room import VipRoom
+from speaker.controlplane.l2.vip_table import VipTable
+from speaker.ipc.candidates import add_candidates, list_vips
+from speaker.ipc.messages import GroupedVip, GroupedVips, NodeGroup, Vip
+
+
+class PlannedService(msgspec.Struct, frozen=True, gc=False):
+    """A Service, and its part of the plan that does not depend on the state of single nodes."""
+
+    service: Service
+    slices: tuple[EndpointSlice, ...]
+    placed_on: str
+    """The node on which the controller has placed the Service; "" if it does not matter."""
+    addresses: tuple[str, ...]
+    """The Service's addresses in canonical form, in the order of its status."""
+    objection: Obstacle | L2Objection | None = None
+    """The reason why no node can announce the Service."""
+    ips: tuple[Address, ...] = ()
+    """The same as `addresses`.  This field and those below are only set without an objection."""
+    ads: int = 0
+    """Index of its L2Advertisements in `L2Plan.selections`."""
+    vips: tuple[GroupedVip, ...] = ()
+
+
+@dataclass(frozen=True, eq=False)
+class L2Plan:
+    """The VIPs for the data plane, and the decisions behind them."""
+
+    grouped: GroupedVips = field(default_factory=GroupedVips)
+    services: Mapping[str, PlannedService] = field(default_factory=dict)
+    """The Services, by `namespace/name`.  Omits Services of another loadBalancerClass.  It is the same
+    object as in the plan before if only nodes have changed."""
+    selections: tuple[NodeSelection, ...] = ()
+    """For each set of L2Advertisements, the nodes that it selects."""
+
+    @property
+    def vips(self) -> tuple[Vip, ...]:
+        """The VIPs as the data plane gets to see them.  In a large cluster, this takes seconds."""
+        return list_vips(self.grouped)
+
+    def find_candidates(self, vip: GroupedVip) -> Candidates:
+        placed_on = vip.placed_on if vip.placed_on in self.grouped.nodes else ""
+        return Candidates(
+            self.grouped.groups[vip.group].tiers, vip.hashed, placed_on, vip.only_on, vip.not_on
+        )
+
+    def find_vips(self, address: str) -> Iterator[Vip]:
+        """Yield the entries of one address that have candidates."""
+        vips = self.grouped.vips  # sorted by address
+        start = bisect_left(vips, address, key=attrgetter("address"))
+        for vip in takewhile(lambda vip: vip.address == address, islice(vips, start, None)):
+            found = add_candidates(vip, self.grouped, rank(vip.hashed, self.grouped.nodes))
+            if found is not None:
+                yield found
+
+    @property
+    def decisions(self) -> Mapping[str, ServiceDecision]:
+        """The decision for each Service in `services`.  It is made when it is read."""
+        return _Decisions(self)
+
+
+class _Decisions(Mapping[str, ServiceDecision]):
+    def __init__(self, plan: L2Plan) -> None:
+        self._plan = plan
+
+    def __getitem__(self, key: str) -> ServiceDecision:
+        known = self._plan.services[key]
+        if known.objection is not None:
+            return ServiceDecision(key, known.addresses, objection=known.objection)
+        selection = self._plan.selections[known.ads]
+        return elect(known.service, known.ips, known.slices, selection, known.placed_on)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._plan.services)
+
+    def __len__(self) -> int:
+        return len(self._plan.services)
+
+
+def plan(view: ClusterView, node: str, options: ServiceOptions) -> L2Plan:
+    """Return the plan for `node`.  The plans of two nodes differ only in the interfaces."""
+    return L2Planner(node, options).plan(view)
+
+
+class L2Planner:
+    """Plans the VIPs for each new `ClusterView`."""
+
+    def __init__(self, node: str, options: ServiceOptions) -> None:
+        self._node = node
+        self._options = options
+        self._configuration: Configuration | None = None
+        self._node_addresses: Mapping[Address, NodeAddress] = {}
+        self._nodes: Mapping[str, Node] = {}
+        self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
+        self._ads: dict[tuple[L2Advertisement, ...], int] = {}
+        """The sets of L2Advertisements that select Services, and their indexes in `_selections`."""
+        self._selections: list[NodeSelection] = []
+        self._groups: dict[tuple[int, Zones], int] = {}
+        """For each index in `_selections` and the zones of the addresses, the index of the `NodeGroup`."""
+        self._annotated_nodes = AnnotatedNodes()
+        self._metallb_election = False
+        self._vips = VipTable()
+        self._room = VipRoom()
+        self._left_out: frozenset[str] = frozenset()
+        """Services that the plan leaves out, because their VIPs do not fit into the message."""
+        self._plan = L2Plan()
+        self._planned: int | None = None
+        """`ClusterView.number` of the view that was planned last; None if there is none."""
+
+    def plan(self, view: ClusterView) -> L2Plan:
+        """Return the plan for the present state of the cluster.
+
+        Returns the same object as before if nothing has changed.
+        """
+        changed = view.changed_services(self._planned)
+        self._planned = view.number
+        if changed is None:
+            changed = view.services.keys() | self._plan.services.keys()
+        changed = changed | self._annotated_nodes.update(changed, view.services)
+        if self._take_configuration(view) | self._take_election(view):
+            changed = view.services.keys() | self._plan.services.keys()
+        updates: dict[str, PlannedService | None] = {}
+        nodes = self._nodes.keys()
+        has_new_nodes = self._take_nodes(view, updates)
+        again = self._left_out | self._find_services_naming(nodes ^ self._nodes.keys())
+        for key in changed | again:
+            service, known = view.services.get(key), updates.get(key) or self._plan.services.get(key)
+            if service is None:
+                if known is not None:
+                    updates[key] = None
+                continue
+            slices = view.slices.get(key, ())
+            placed_on = "" if self._metallb_election else self._annotated_nodes.find(key)
+            if known is None or key in again or not _is_about(known, service, slices, placed_on):
+                planned = self._plan_service(service, slices, placed_on)
+                if known is not None or planned is not None:
+                    updates[key] = planned
+        if updates or has_new_nodes:
+            self._plan = self._make_plan(updates)
+        return self._plan
+
+    def _find_services_naming(self, nodes: AbstractSet[str]) -> set[str]:
+        """Return the Services that are placed on one of these nodes, or need their endpoints there."""
+        if not nodes:
+            return set()
+        return {
+            key
+            for key, planned in self._plan.services.items()
+            if planned.placed_on in nodes
+            or not nodes.isdisjoint(find_only_nodes(planned.service, planned.slices) or ())
+        }
+
+    def _leave_out_excess(self, updates: dict[str, PlannedService | None]) -> None:
+        """Plan no VIPs for the Services whose VIPs do not fit into the message to the data plane."""
+        for key, planned in updates.items():
+            self._room.put(key, planned.vips if planned else (), planned.service.created if planned else "")
+        self._left_out = frozenset(self._room.find_excess())
+        for key in self._left_out:
+            planned = updates.get(key) or self._plan.services[key]
+            updates[key] = PlannedService(
+                planned.service, planned.slices, planned.placed_on, planned.addresses, Limit.TOO_MANY_VIPS
+            )
+            self._room.put(key, ())
+
+    def _make_plan(self, updates: dict[str, PlannedService | None]) -> L2Plan:
+        """Return the plan after changes of some Services.  None removes a Service."""
+        self._leave_out_excess(updates)
+        services = dict(self._plan.services)
+        for key, planned in updates.items():
+            before = services.pop(key, None)
+            self._vips.replace(key, before.vips if before else (), planned.vips if planned else ())
+            if planned is not None:
+                services[key] = planned
+        self._vips.finish()
+        selected = (self._selections[ads].within(zones) for ads, zones in self._groups)
+        groups = tuple(
+            NodeGroup(each.tiers, each.interfaces, each.restriction, each.lan) for each in selected
+        )
+        grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
+        return L2Plan(grouped, services if updates else self._plan.services, tuple(self._selections))
+
+    def _take_configuration(self, view: ClusterView) -> bool:
+        """Forget all Services if the configuration or the nodes' addresses changed.
+
+        Returns whether they changed.
+        """
+        if view.configuration is self._configuration and view.node_addresses == self._node_addresses:
+            return False
+        self._configuration, self._node_addresses = view.configuration, view.node_addresses
+        self._ads.clear()
+        self._selections.clear()
+        self._groups.clear()
+        self._plan, self._vips, self._room = L2Plan(), VipTable(), VipRoom()
+        self._left_out = frozenset()
+        return True
+
+    def _take_election(self, view: ClusterView) -> bool:
+        """Return whether MetalLB's election begins or ends."""
+        before, self._metallb_election = self._metallb_election, view.metallb_election
+        return before != self._metallb_election
+
+    def _take_nodes(self, view: ClusterView, updates: dict[str, PlannedService | None]) -> bool:
+        """Select the nodes for each set of L2Advertisements again if a node or its subnets changed.
+
+        Returns whether something changed.  If there is another subnet, or if other VIPs are drained, adds all
+        Services to `updates`.
+        """
+        subnets = {} if view.metallb_election else view.subnets
+        if view.nodes == self._nodes and subnets == self._subnets:
+            return False
+        self._nodes, self._subnets = view.nodes, subnets
+        before, self._selections = self._selections, [self._select_nodes(ads) for ads in self._ads]
+        if any(
+            old.draining != new.draining or not old.subnets.locates_like(new.subnets)
+            for old, new in zip(before, self._selections, strict=True)
+        ):
+            self._groups.clear()
+            for key, known in self._plan.services.items():
+                if known.objection is None and (planned := self._assign_groups(known)) != known:
+                    updates[key] = planned
+        return True
+
+    def _select_nodes(self, ads: tuple[L2Advertisement, ...]) -> NodeSelection:
+        return select_nodes(ads, self._nodes, self._node, self._options, self._subnets)
+
+    def _plan_service(
+        self, service: Service, slices: tuple[EndpointSlice, ...], placed_on: str
+    ) -> PlannedService | None:
+        """Plan the VIPs of a Service.  Return None if it has another loadBalancerClass.
+
+        The order of the checks is MetalLB's, so that the first objection is the one that MetalLB logs.
+        """
+        located = locate_pool(service, self._configuration, self._node_addresses, self._options.lb_class)
+        objection: Obstacle | L2Objection
+        if located is NotAnnounceable.OTHER_CLASS:
+            return None
+        if not isinstance(located, tuple):
+            objection = located
+        elif not any(serving_endpoints(slices)):
+            objection = L2Objection.NO_ENDPOINT
+        else:
+            assert self._configuration is not None
+            ips, pool = located
+            if ads := self._configuration.advertisements(pool, service):
+                if ads not in self._ads:
+                    self._ads[ads] = len(self._selections)
+                    self._selections.append(self._select_nodes(ads))
+                ips = tuple(dict.fromkeys(ips))
+                texts = canonical_texts(ips)
+                # Users can write any names into annotations and EndpointSlices.  Those of no node have no
+                # effect.
+                place = placed_on if placed_on in self._nodes else ""
+                local = find_only_nodes(service, slices)
+                only_on = None if local is None else tuple(sorted(self._nodes.keys() & local))
+                vips = (GroupedVip(text, (service.key,), 0, texts[0], place, only_on) for text in texts)
+                return self._assign_groups(
+                    PlannedService(service, slices, placed_on, texts, None, ips, self._ads[ads], tuple(vips))
+                )
+            objection = L2Objection.NO_ADVERTISEMENT
+        texts = canonical_texts(addresses(service) or ())
+        return PlannedService(service, slices, placed_on, texts, objection)
+
+    def _assign_groups(self, planned: PlannedService) -> PlannedService:
+        """Set the fields of the Service's VIPs that depend on subnets and on drained VIPs."""
+        selection = self._selections[planned.ads]
+        zones = selection.subnets.locate(planned.ips, planned.placed_on)
+        group = self._groups.setdefault((planned.ads, zones), len(self._groups))
+        not_on = selection.find_draining(planned.addresses)
+        vips = [
+            msgspec.structs.replace(
+                vip, group=group, not_on=not_on, in_subnet=selection.subnets.is_certain(zone)
+            )
+            for vip, zone in zip(planned.vips, zones, strict=True)
+        ]
+        return msgspec.structs.replace(planned, vips=tuple(vips))
+
+
+def _is_about(
+    planned: PlannedService, service: Service, slices: tuple[EndpointSlice, ...], placed_on: str
+) -> bool:
+    """Return True if this part of the plan is about this Service with these EndpointSlices and this node."""
+    return (
+        planned.placed_on == placed_on
+        # `is` is faster than comparing all fields, and most objects have not changed
+        and (planned.service is service or planned.service == service)
+        and (planned.slices is slices or planned.slices == slices)
+    )

@@ -1,0 +1,1 @@
+"""Publishes the addresses and subnets of this node in its Lease."""

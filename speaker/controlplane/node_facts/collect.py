@@ -1,0 +1,68 @@
+"""Collects the facts that this speaker publishes about its node, and decides in which objects it does so."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from crier.election.cluster_state import Configuration
+from crier.kube.model.addresses import Address, parse_address
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status.configuration_state import Annotations, make_annotations
+from speaker.ipc.dataplane_state import DataPlaneState
+
+
+class NodeFacts:
+    def __init__(
+        self,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        configuration: Callable[[], Configuration | None],
+        bgp_sessions: Callable[[], str],
+    ) -> None:
+        """`configuration` returns the one in use.  `bgp_sessions`: see `BGP_SESSIONS_ANNOTATION`."""
+        self._node = dataplane.hello.node
+        self._dataplane, self._watches = dataplane, watches
+        self._configuration, self._bgp_sessions = configuration, bgp_sessions
+
+    def collect(self) -> Annotations | None:
+        """Return the facts as values of annotations; None while they are not known."""
+        addresses, configuration = self._dataplane.addresses, self._configuration()
+        if addresses is None or configuration is None:
+            return None
+        return make_annotations(
+            addresses,
+            configuration.pools,
+            in_minority=self._dataplane.is_in_minority(self._watches.speaker_nodes()),
+            bgp_sessions=self._bgp_sessions(),
+        )
+
+    def list_addresses(self) -> Iterator[Address]:
+        """Yield all addresses of this node's interfaces."""
+        found = self._dataplane.addresses
+        return (parse_address(entry.address) for entry in (found.addresses if found is not None else ()))
+
+    def annotate(self, *, is_needed: bool) -> Annotations | None:
+        """Return the annotations of the ConfigurationState; None while they are not known.
+
+        It has some only while another program needs them, because it does not read the Leases.
+        `is_needed`: True if that is known already.
+        """
+        facts = self.collect()
+        if facts is None or not self._dataplane.joined:
+            return None
+        if self._dataplane.hello.membership:
+            is_needed |= self._dataplane.has_older_speaker(self._watches.nodes.objects)
+        else:
+            is_needed |= bool(self._watches.speakers_without_record() - {self._node})
+        return facts if is_needed else dict.fromkeys(facts)
+
+    def find_claimed(self, plan: L2Plan) -> tuple[str, ...]:
+        """Return the VIPs that other nodes claim to have, and that this speaker should check on the LAN."""
+        claimed = (
+            str(address)
+            for address, user in self._watches.claimed_addresses.items()
+            if user.node != self._node
+        )
+        reports = self._dataplane.reports_vip
+        return tuple(sorted(address for address in claimed if any(map(reports, plan.find_vips(address)))))

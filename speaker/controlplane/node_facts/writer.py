@@ -1,0 +1,158 @@
+"""Publishes the facts about this speaker's node: its addresses and subnets, and whether it reaches others.
+
+They are in a Lease (`crier/kube/model/node_record.py`).  While a program runs that does not read the Lease,
+the speaker also writes them to the annotations of its ConfigurationState.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import trio
+
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import Forbidden, NotFound
+from crier.kube.model.addresses import Address
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.lease import CONTROLLER_LEASE, Lease
+from crier.kube.model.names import speaker_name
+from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
+from crier.kube.model.node_record import NodeRecord, record_document
+from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
+from crier.ops import logs
+from crier.ops.clock import unix_time
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.node_facts.collect import NodeFacts
+from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import VipStatus
+from speaker.settings import Settings
+
+log = logs.get(__name__)
+
+FIELD_MANAGER: Final = "crier-node-record"
+FORMER_TIME: Final = 600.0
+"""Seconds for which an address that the node has lost stays in the record.  keepalived or kube-vip may bring
+it back."""
+CONTROLLER_INTERVAL: Final = 30.0
+"""Seconds between two reads of the controller's Lease, which shows whether it needs the annotations."""
+USED: Final = frozenset({"answered_twice", "answered_by_wrong_host"})
+"""Values of `VipStatus.anomaly` that confirm that another host has the address."""
+
+
+def find_former(before: NodeRecord | None, present: Iterable[Address], now: float) -> dict[Address, float]:
+    """Return the addresses that the node has lost, and the Unix time of each loss.
+
+    `before`: the record as it is in the API.  `present`: all addresses that the node has.
+    """
+    if before is None:
+        return {}
+    lost = dict.fromkeys(parse_annotation(before.node_addresses), float(int(now))) | dict(before.former)
+    has = frozenset(present)
+    return {address: at for address, at in lost.items() if address not in has and abs(now - at) < FORMER_TIME}
+
+
+def find_confirmed(node: str, records: Iterable[NodeRecord], vips: Iterable[VipStatus]) -> frozenset[Address]:
+    """Return the addresses of other nodes that this speaker has found in use.
+
+    An address stays confirmed until the other node no longer claims it, because no speaker checks it then.
+    `vips`: the results of the data plane's queries.
+    """
+    records = tuple(records)
+    claimed = find_node_addresses((), (record for record in records if record.node != node))
+    if not claimed:
+        return frozenset()
+    known = next((record.confirmed for record in records if record.node == node), frozenset())
+    texts = {str(address): address for address in claimed}
+    found = {
+        texts[vip.address]
+        for vip in vips
+        if vip.address in texts
+        and vip.anomaly in USED
+        and vip.owner != claimed[texts[vip.address]].node
+        and claimed[texts[vip.address]].node in vip.answered_by
+    }
+    return frozenset(known & claimed.keys() | found)
+
+
+class NodeRecordWriter(Writer):
+    """Writes the Lease with the record of this node."""
+
+    kind = resources.LEASES.kind
+
+    def __init__(
+        self,
+        api: Api,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        facts: NodeFacts,
+        *,
+        on_change: Callable[[], None],
+        on_error: Callable[[str], None],
+    ) -> None:
+        """`on_change` is called if `needs_annotations` has changed."""
+        super().__init__(api, settings, on_error)
+        self._records, self._nodes = watches.node_records, watches.nodes
+        self._dataplane, self._facts = dataplane, facts
+        self._on_change = on_change
+        self._refused = False
+        """True if the API refuses to write the Lease, because Crier's roles or MetalLB's are older."""
+        self._has_old_controller = False
+        self._controller_read_at = -math.inf
+
+    @property
+    def needs_annotations(self) -> bool:
+        """True if the facts must also be in the ConfigurationState, even if no older speaker runs."""
+        cannot_read = not self._records.synced and bool(self._records.problem)
+        return self._refused or cannot_read or self._has_old_controller
+
+    async def write(self) -> float:
+        before = self.needs_annotations
+        try:
+            await self._read_controller()
+            return await self._write()
+        except Forbidden:
+            self._refused = True
+            raise
+        finally:
+            if self.needs_annotations != before:
+                self._on_change()
+
+    async def _read_controller(self) -> None:
+        """Find out whether the leading controller reads the records."""
+        if trio.current_time() < self._controller_read_at + CONTROLLER_INTERVAL:
+            return
+        try:
+            raw = await self._api.get(resources.LEASES, CONTROLLER_LEASE, namespace=self._namespace)
+            self._has_old_controller = not Lease.decode(raw).reads_records
+        except (NotFound, DecodeError):  # there is no leader election, or another program's
+            self._has_old_controller = False
+        self._controller_read_at = trio.current_time()
+
+    async def _write(self) -> float:
+        """Write the record if it differs from the one in the API.  Return the time of the next check."""
+        check_at = self._controller_read_at + CONTROLLER_INTERVAL * random.uniform(1.0, 1.2)
+        facts, node = self._facts.collect(), self._nodes.objects.get(self._node)
+        if facts is None or node is None or not self._records.synced:
+            return check_at
+        records, now = self._records.objects, unix_time()
+        existing = records.get(f"{self._namespace}/{speaker_name(self._node)}")
+        former = find_former(existing, self._facts.list_addresses(), now)
+        confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
+        wanted = (dict(facts), former, confirmed)
+        found = existing and (existing.facts, existing.former, existing.confirmed)
+        if found != wanted or self._refused:
+            log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
+            lease = record_document(self._node, node.uid, facts, former, confirmed)
+            await self._api.apply(
+                resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
+            )
+            self._refused = False
+            return min(check_at, trio.current_time() + WATCH_TIMEOUT)  # the watch must show what was written
+        oldest = min(former.values(), default=math.inf)
+        return min(check_at, trio.current_time() + max(oldest + FORMER_TIME - now, 1.0))

@@ -1,0 +1,278 @@
+"""Makes the JSON documents `/status`, `/why` and `/routes`, for `crier`, the status page and people.
+
+The whole `/status` and `/why` list the nodes for each VIP, which can be 100 MB.  So they are made in pieces.
+`crier` asks for views without these lists; see `crier/inspect/short_documents.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from functools import cached_property
+from heapq import nlargest
+from itertools import chain, islice
+from math import ceil
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from bgp_lite.prefix import Prefix
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
+from crier.diagnosis.obstacles import find_obstacle
+from crier.election.candidate_list import Tiers
+from crier.inspect.speaker_documents import (
+    BgpPlacement,
+    CandidateGroup,
+    CandidateRule,
+    DataPlaneStatus,
+    HinderedServices,
+    LanAnswer,
+    RoutesDocument,
+    ServicePlacement,
+    SpeakerDocument,
+    SpeakerMember,
+    SpeakerRoute,
+    SpeakerVip,
+    WhyDocument,
+    digest,
+)
+from crier.ops.clock import unix_time
+from speaker.connections.shares import Weights, find_portions
+from speaker.controlplane.bgp.reasons import find_unrouted
+from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import DataPlaneHealth, GroupedVip, MemberStatus, NodeGroup, VipStatus
+
+MAX_UNUSUAL: Final = 32
+"""Limit for the members that a speaker does not reach, and for other nodes' VIPs with a fault, in the view
+`own`."""
+ANSWERS: Final = 16
+"""Number of the LAN's answers for each VIP in the views `own` of all speakers, on average.  Each speaker asks
+for random VIPs, so one VIP in nine million gets none."""
+
+_GAP: Final = msgspec.Raw(b"\0")
+"""Marks a place in a document.  JSON never contains this byte."""
+
+
+def describe_dataplane(dataplane: DataPlaneState, pid: int) -> DataPlaneStatus:
+    health = dataplane.health or DataPlaneHealth(0.0, 0.0, 0.0, 0, 0)
+    return DataPlaneStatus(
+        pid=pid,
+        uptime=health.uptime,
+        loop_late_max=health.loop_late_max,
+        loop_late_p99=health.loop_late_p99,
+        health=health.health,
+        controlplane_starts=dataplane.hello.controlplane_starts,
+        failure_timeouts=health.gossip.failure_timeouts if health.gossip is not None else {},
+        gossip_problem=dataplane.members.problem if dataplane.members is not None else "",
+    )
+
+
+class Snapshot:
+    """The state from which one document is made.  `dataplane` must not change meanwhile."""
+
+    def __init__(
+        self,
+        dataplane: DataPlaneState,
+        plan: L2Plan,
+        find_weights: Callable[[str], Weights] = lambda _: Weights(),
+    ) -> None:
+        """`find_weights` returns the nodes that serve a Service with `--balance`."""
+        self._dataplane, self._plan, self._find_weights = dataplane, plan, find_weights
+        self._node = dataplane.hello.node
+        self._shareless: dict[tuple[Tiers, bytes], tuple[str, ...] | None] = {}
+
+    @cached_property
+    def _states(self) -> dict[str, VipStatus]:
+        return {state.address: state for state in self._dataplane.vip_statuses}
+
+    # --------------------------------------------------------------------------------------------- /status
+
+    def status(
+        self,
+        head: SpeakerDocument,
+        view: str = "",
+        speakers: AbstractSet[str] = frozenset(),
+        routes: Routes | None = None,
+    ) -> Iterator[bytes]:
+        """Yield the pieces of `/status`.
+
+        Args:
+            head: the fields that are not about VIPs and members.
+            view: `all`, `own`, or anything else for the whole document.
+            speakers: the nodes that have a speaker's pod.
+            routes: the plan for BGP.
+        """
+        decisions = routes.decisions if routes else {}
+        head = replace(head, joined=self._dataplane.joined, time=unix_time(), view=view)
+        vips: Iterable[GroupedVip] = self._plan.grouped.vips
+        if view == "own":
+            head = self._add_unusual_members(head, speakers)
+            count = max(1, len(speakers), len(self._dataplane.member_statuses))
+            head, vips = replace(head, answers=self._list_answers(count)), self._choose_own()
+            unrouted = [each for each in decisions.values() if each.is_local]
+        else:
+            unannounced = yield from self._find_unannounced(has_bgp=bool(head.bgp))
+            emptied = set() if view == "all" else self._find_emptied()
+            members = tuple(_member(each, emptied) for each in self._dataplane.member_statuses)
+            groups = tuple(map(self._group, self._plan.grouped.groups)) if view == "all" else ()
+            head = replace(head, members=members, unannounced=unannounced, groups=groups)
+            unrouted = [decisions[key] for each in unannounced for key in each.services if key in decisions]
+        head = replace(head, unrouted=find_unrouted(unrouted, self._node))
+        reports = (self._vip(vip, view) for vip in filter(self._plan.find_candidates, vips))
+        yield from _fill(replace(head, vips=_GAP), b"[]", map(msgspec.json.encode, reports))
+
+    def _add_unusual_members(self, head: SpeakerDocument, speakers: AbstractSet[str]) -> SpeakerDocument:
+        """Add this member, and the speakers that it does not reach."""
+        known = {each.name: each for each in self._dataplane.member_statuses}
+        if self._node not in known:
+            return head
+        others = (known.get(name) or MemberStatus(name, "", 0, "", False) for name in sorted(speakers))
+        unusual = [each for each in others if not each.reachable and each.name != self._node]
+        members = tuple(map(_member, (known[self._node], *unusual[:MAX_UNUSUAL])))
+        lacks = len(unusual) > MAX_UNUSUAL
+        return replace(head, members=members, reaches_others=not lacks, lacks_members=lacks)
+
+    def _choose_own(self) -> list[GroupedVip]:
+        """Return the VIPs of this node, and some of the others that have a fault."""
+        states = self._dataplane.vip_statuses
+        faulty = (each for each in states if each.anomaly or each.claimed_by or len(each.answered_by) > 1)
+        chosen = {each.address for each in states if each.answering or each.owner == self._node}
+        chosen.update(each.address for each in islice(faulty, MAX_UNUSUAL))
+        return [vip for vip in self._plan.grouped.vips if vip.address in chosen]
+
+    def _list_answers(self, speakers: int) -> tuple[LanAnswer, ...]:
+        """Return the newest answers that this node has got for the VIPs of others."""
+        states = self._dataplane.vip_statuses
+        good = (each for each in states if each.owner != self._node and len(each.answered_by) == 1)
+        newest = nlargest(ceil(ANSWERS * len(states) / speakers), good, key=attrgetter("answered_at"))
+        return tuple(
+            LanAnswer(each.address, each.owner, each.answered_by[0], each.answered_at) for each in newest
+        )
+
+    def _find_emptied(self) -> set[str]:
+        """Return the nodes that own no VIP, although some are placed there."""
+        vips = (vip for vip in self._plan.grouped.vips if vip.address in self._states)
+        placed = {vip.placed_on for vip in vips if self._plan.find_candidates(vip).has_placed_node_first}
+        return placed - {state.owner for state in self._states.values()}
+
+    def _find_unannounced(self, *, has_bgp: bool) -> Generator[bytes, None, tuple[HinderedServices, ...]]:
+        """Return the Services with an address that no node may announce in layer 2, by the reason."""
+        plan = self._plan
+        known: dict[object, HinderedServices | None] = {}
+        causes: dict[HinderedServices, list[str]] = {}
+        for key in sorted(plan.services):
+            yield b""
+            planned = plan.services[key]
+            if planned.addresses and not any(map(plan.find_candidates, planned.vips)):
+                kind = (planned.objection, *((vip.group, vip.only_on, vip.not_on) for vip in planned.vips))
+                if kind not in known:
+                    known[kind] = find_obstacle(plan.decisions[key], has_bgp=has_bgp)
+                if (cause := known[kind]) is not None:
+                    causes.setdefault(cause, []).append(key)
+        return tuple(replace(cause, services=tuple(keys)) for cause, keys in causes.items())
+
+    def _group(self, group: NodeGroup) -> CandidateGroup:
+        nodes = self._dataplane.availability
+        unable = frozenset(node for node in nodes.unable if not nodes.has_interface(node, group.restriction))
+        return CandidateGroup(group.tiers, unable)
+
+    def _vip(self, vip: GroupedVip, view: str) -> SpeakerVip:
+        group, candidates = self._plan.grouped.groups[vip.group], self._plan.find_candidates(vip)
+        state = self._states.get(vip.address) or VipStatus(vip.address, None, False, (), False, 0, 0, 0)
+        report = SpeakerVip(
+            services=vip.services,
+            tiers=tuple(map(len, candidates.tiers)) if candidates.placed_on else (),
+            has_interface=self._dataplane.availability.has_interface(self._node, group.restriction),
+            wanted_interfaces=group.interfaces or (),
+            **asdict(state),
+        )
+        weights = next(filter(None, map(self._find_weights, vip.services)), Weights())
+        if view not in ("all", "own"):
+            return replace(report, candidates=tuple(candidates), shares=find_portions(weights))
+        if weights and state.owner == self._node:  # only the owner's shares count
+            without = self._find_shareless(candidates.tiers, weights)
+            report = replace(
+                report, shares_without=without, shares=find_portions(weights) if without is None else {}
+            )
+        rule = CandidateRule(vip.group, vip.hashed, candidates.placed_on, vip.only_on, vip.not_on)
+        return replace(report, rule=rule) if view == "all" else report
+
+    def _find_shareless(self, tiers: Tiers, weights: Weights) -> tuple[str, ...] | None:
+        """Return the candidates without a share, if they are few and the others have equal shares."""
+        key = tiers, weights.table
+        if key not in self._shareless:
+            without = tuple(sorted({*chain(*tiers)}.difference(name for name, _ in weights)))
+            is_short = len({weight for _, weight in weights}) == 1 and len(without) < len(weights)
+            self._shareless[key] = without if is_short else None
+        return self._shareless[key]
+
+    # ------------------------------------------------------------------------------------------------ /why
+
+    def why(self, head: WhyDocument, routes: Routes, query: Mapping[str, str]) -> Iterator[bytes]:
+        """Yield the pieces of `/why`: the candidates for each Service, and why other nodes are none.
+
+        `query` can have `service` (one Service, with its VIPs), `only` (see `ReadOptions.why_only`; commas
+        separate several) and `view`.
+        """
+        keys = sorted(self._plan.services)
+        if "service" in query:
+            keys = [key for key in keys if key == query["service"]]
+            vips = (vip for vip in self._plan.grouped.vips if query["service"] in vip.services)
+            found = tuple(self._vip(vip, "") for vip in filter(self._plan.find_candidates, vips))
+            head = replace(head, vips=found)
+        elif only := set(filter(None, query.get("only", "").split(","))):
+            names = ((key, *key.partition("/")) for key in keys)
+            keys = [key for key, space, _, name in names if not only.isdisjoint((key, name, f"{space}/"))]
+        is_own = query.get("view") == "own"
+        entries = (msgspec.json.encode({key: self._place(key, routes, is_own=is_own)})[1:-1] for key in keys)
+        yield from _fill(replace(head, time=unix_time(), services=_GAP), b"{}", entries)
+
+    def _place(self, key: str, routes: Routes, *, is_own: bool) -> ServicePlacement:
+        decision, routed = self._plan.decisions[key], routes.decisions.get(key)
+        objection = (routed.objection or routed.root) if routed else None
+        owners = {state.owner for state in map(self._states.get, decision.addresses) if state}
+        return ServicePlacement(
+            addresses=decision.addresses,
+            candidates=() if is_own else decision.candidates,
+            objection=decision.objection.text if decision.objection else None,
+            nodes={} if is_own else {name: why.text for name, why in sorted(decision.excluded.items())},
+            here=reason.text if (reason := decision.why_not(self._node)) else None,
+            bgp=BgpPlacement(routed.peers if routed else (), objection.text if objection else None),
+            shares={} if is_own and self._node not in owners else find_portions(self._find_weights(key)),
+            digest=digest(decision.candidates) if is_own else 0,
+        )
+
+
+def _member(member: MemberStatus, emptied: Container[str] = ()) -> SpeakerMember:
+    return SpeakerMember(
+        **asdict(member), yields=member.name in emptied and (member.reachable or member.away)
+    )
+
+
+def _fill(document: msgspec.Struct, brackets: bytes, entries: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the JSON of a document, with the entries of a list or an object in the place of `_GAP`."""
+    before, _, after = msgspec.json.encode(document).partition(bytes(_GAP))
+    yield before + brackets[:1]
+    for number, entry in enumerate(entries):
+        yield b"," + entry if number else entry
+    yield brackets[1:] + after
+
+
+def routes(node: str, sent: Mapping[str, Mapping[Prefix, Path]] | None) -> RoutesDocument:
+    """Return the `/routes` document: the routes that were sent over each established BGP session.
+
+    `sent`: the routes by peer; None if the backend cannot show them.
+    """
+    found: dict[Prefix, tuple[list[str], list[str]]] = {}
+    for peer, table in sorted((sent or {}).items()):
+        for prefix, path in table.items():
+            peers, graceful_shutdown = found.setdefault(prefix, ([], []))
+            peers.append(peer)
+            if GRACEFUL_SHUTDOWN in path.communities:
+                graceful_shutdown.append(peer)
+    listed = (SpeakerRoute(str(prefix), (*peers,), (*asked,)) for prefix, (peers, asked) in found.items())
+    return RoutesDocument(node, sent is not None, tuple(listed))

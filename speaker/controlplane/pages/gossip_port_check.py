@@ -1,0 +1,129 @@
+"""Checks whether the gossip port of another speaker answers over TCP and UDP, and has the same key.
+
+The checks send a ping of the memberlist protocol.  Every gossip member answers it, also a MetalLB speaker.
+The ping does not change any membership state.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Container
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trio
+
+from crier.net.tcp_check import connect, explain, find_family
+from speaker.ipc.messages import MemberStatus
+from speaker.settings import Settings
+
+TIMEOUT: Final = 1.2
+"""Longest time in seconds for one attempt."""
+PINGS: Final = 3
+"""Number of pings over UDP, because packets may be lost.  The client of `/host` waits for all of them."""
+PING_TIMEOUT: Final = 0.8
+"""Seconds to wait for the answer to each of them."""
+SERIES: Final = 20
+"""Number of further pings that measure the loss."""
+SERIES_TIMEOUT: Final = 0.03
+"""Seconds after which the next of them is sent.  A later answer still counts."""
+MAX_SECRET: Final = 65536
+MAX_DATAGRAM: Final = 65536
+
+
+class UdpResult(NamedTuple):
+    problem: str = ""
+    """Why no ping was answered; "" if one was."""
+    pings: int = 0
+    """Number of pings up to the last one that was answered.  A member that is only slow loses none."""
+    lost: int = 0
+
+
+async def check_tcp(member: MemberStatus) -> str:
+    """Return "" if the port accepts a connection, or the reason why not."""
+    return explain(await connect(member.address, member.port, TIMEOUT))
+
+
+async def has_other_key(member: MemberStatus, settings: Settings) -> bool:
+    """Return True if the member answers, but has another gossip key than this node's key file.
+
+    The two sides refuse each other's messages then.  Over UDP they would only be silent.
+    """
+    # imported here, because the control plane needs no gossip code for anything else
+    from memberlist.driver.tcp import exchange
+    from memberlist.errors import MemberlistError
+    from memberlist.wire.keyring import Keyring
+    from memberlist.wire.messages import Error, Ping
+    from memberlist.wire.packet import Wire
+    from memberlist.wire.stream import Refused
+
+    try:
+        keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
+        answer = await exchange(
+            (member.address, member.port), Ping(0, ""), Wire(keyring), timeout=TIMEOUT / 2
+        )
+    except Refused:
+        return True
+    except (OSError, ValueError, MemberlistError):
+        return False
+    return isinstance(answer, Error) and "crypt" in answer.error
+
+
+async def check_udp(member: MemberStatus, settings: Settings) -> UdpResult:
+    """Ping the member over UDP, and if it answers, count how many of some more pings get lost."""
+    # imported here, because the control plane needs no gossip code for anything else
+    from memberlist.errors import MemberlistError
+    from memberlist.wire import codec
+    from memberlist.wire.keyring import NONCE_SIZE, Keyring
+    from memberlist.wire.messages import Ack, Ping
+    from memberlist.wire.packet import Wire
+
+    try:
+        keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
+        wire = Wire(keyring)
+    except (OSError, ValueError, MemberlistError) as problem:
+        return UdpResult(str(problem))
+    target, first = (member.address, member.port), random.getrandbits(30)
+    answered: set[int] = set()
+
+    async def ping(sock: trio.socket.SocketType, number: int, form: int) -> None:
+        message = codec.encode(Ping(first + number, member.name))
+        await sock.sendto(wire.seal([message], crc=False, nonce=os.urandom(NONCE_SIZE), form=form), target)
+
+    async def receive(sock: trio.socket.SocketType, numbers: Container[int], timeout: float) -> int | None:
+        """Note all answers until one has one of these numbers, and return it."""
+        with trio.move_on_after(timeout):
+            while True:
+                datagram, _ = await sock.recvfrom(MAX_DATAGRAM)
+                with suppress(MemberlistError):  # encrypted with another key, or not memberlist
+                    for number in (m.seq_no - first for m in wire.open(datagram) if isinstance(m, Ack)):
+                        answered.add(number)
+                        if number in numbers:
+                            return number
+        return None
+
+    with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
+        try:
+            for _ in range(PINGS):  # the number of the answer says which form of the key the member has
+                forms = {SERIES + form: form for form in wire.choose_forms(target, trio.current_time())}
+                for number, form in forms.items():
+                    await ping(sock, number, form)
+                if known := await receive(sock, range(SERIES, 2 * SERIES), PING_TIMEOUT):
+                    break
+            else:
+                return UdpResult(f"no answer within {PINGS * PING_TIMEOUT:.1f} s")
+            for number in range(SERIES):
+                await ping(sock, number, known - SERIES)
+                await receive(sock, (number,), SERIES_TIMEOUT)
+        except OSError as problem:
+            return UdpResult(explain(problem))
+    series = answered.intersection(range(SERIES))
+    pings = max(series, default=-1) + 1
+    return UdpResult("", pings, pings - len(series))
+
+
+def _read_secret(file: Path) -> bytes:
+    with file.open("rb") as opened:
+        return opened.read(MAX_SECRET)

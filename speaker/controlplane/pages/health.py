@@ -1,0 +1,111 @@
+"""Answers the kubelet's probes `/healthz` and `/readyz`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from crier.ops.http.server import Handler, Response
+from crier.ops.text import printable
+from speaker.controlplane.active_config import ActiveConfig
+from speaker.controlplane.bgp.controller import BgpController
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.ipc.dataplane_state import DataPlaneState
+
+READY_TIMEOUT: Final = 3.0
+"""Seconds after which /readyz reports that the speaker is not ready."""
+READY_INTERVAL: Final = 0.1
+KEY_TIMEOUT: Final = 15.0
+"""Seconds for which /healthz waits for the gossip key after the start.  The kubelet fills the Secret's volume
+when the startup probe succeeds, and then only after up to 90 s.  So the controller should have created the
+Secret before."""
+BGP_TIMEOUT: Final = 30.0
+"""Seconds after the start for which /readyz waits for the BGPPeers.  Layer 2 works without them."""
+
+
+class Probes:
+    def __init__(
+        self,
+        gossip_key_file: Path | None,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        config: ActiveConfig,
+        bgp: BgpController,
+        plan: Callable[[], L2Plan],
+    ) -> None:
+        self._plan = plan
+        self._key_file = gossip_key_file
+        self._dataplane, self._watches, self._config, self._bgp = dataplane, watches, config, bgp
+        self._started_at = trio.current_time()
+        self._was_ready = False
+
+    def handlers(self) -> dict[str, Handler]:
+        return {"/healthz": self._healthy, "/readyz": self._ready}
+
+    async def _healthy(self) -> Response:
+        """Answer "ok", but in a new cluster give the controller time to create the gossip key."""
+        while True:
+            if not self._awaits_key() or trio.current_time() >= self._started_at + KEY_TIMEOUT:
+                return Response.text("ok")
+            await trio.sleep(READY_INTERVAL)
+
+    async def _ready(self) -> Response:
+        """Answer as soon as the speaker is ready, so that the kubelet reports no failure during its start."""
+        deadline = trio.current_time() + READY_TIMEOUT
+        while True:
+            awaited = self._awaited()
+            if not awaited:
+                self._was_ready = True
+                return Response.text("ok")
+            if trio.current_time() >= deadline:
+                return Response.text(f"waiting for {', '.join(awaited)}\n", 503)
+            await trio.sleep(READY_INTERVAL)
+
+    def _awaited(self) -> list[str]:
+        """Return the resources and files that the speaker still needs before it can work."""
+        awaited = list(self._watches.unsynced)
+        if self._awaits_key():
+            awaited.append(f"the gossip key {self._key_file}")
+        elif self._dataplane.members is not None and self._dataplane.members.problem:
+            awaited.append(f"gossip: {self._dataplane.members.problem}")
+        if not self._was_ready and not awaited:
+            awaited += self._find_missing()
+        # A mistake makes no speaker unready that works.  But a rollout must not go on if it would end VIPs.
+        if not self._was_ready and (unusable := self._find_unusable()):
+            awaited.append(f"a valid configuration: {printable(unusable)}")
+        # If it were ready without the passwords, a rollout would go on and end the BGP sessions of all nodes.
+        may_wait = self._watches.bgp_synced or trio.current_time() < self._started_at + BGP_TIMEOUT
+        if may_wait and not self._was_ready:
+            awaited += self._bgp.awaited
+        return awaited
+
+    def _find_missing(self) -> list[str]:
+        """Return what this speaker lacks to answer for any VIP."""
+        node, state = self._dataplane.hello.node, self._dataplane
+        if node not in self._watches.nodes.objects:
+            return [f"the Node {node}: check --node-name"]
+        has_no_link = state.addresses is not None and not state.links
+        plan = self._plan()
+        if has_no_link and any(node in plan.find_candidates(vip) for vip in plan.grouped.vips):
+            return [
+                "an Ethernet interface that is up and not excluded, or L2Advertisements without this node"
+            ]
+        return []
+
+    def _find_unusable(self) -> str:
+        """Return the errors because of which this speaker cannot do what others do; "" if it can."""
+        services = self._watches.services.objects.values()
+        return self._config.unusable or self._bgp.unusable or self._config.find_lost_service(services)
+
+    def _awaits_key(self) -> bool:
+        """Return whether gossip waits for its key.
+
+        A member has its key, even if the Secret was deleted later.
+        """
+        file = self._key_file
+        is_expected = self._dataplane.hello.membership and not self._dataplane.member_statuses
+        return bool(is_expected and file and not file.exists())

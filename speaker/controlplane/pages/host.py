@@ -1,0 +1,200 @@
+"""Makes the JSON document `/host` for `crier doctor`: the node's kernel settings, interfaces and clock,
+kube-proxy's mode, and whether the other speakers' gossip ports answer.
+
+Values that cannot be read are left out.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+import struct
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from operator import itemgetter
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from crier.ops.clock import unix_time
+from crier.ops.settings.flags import SettingsError
+from speaker.controlplane.kube_proxy import kube_proxy_mode
+from speaker.controlplane.pages import path_check
+from speaker.controlplane.pages.gossip_port_check import check_tcp, check_udp, has_other_key
+from speaker.controlplane.pages.kernel_routes import read_routes
+from speaker.excluded_interfaces import read_patterns
+from speaker.ipc.messages import MemberStatus
+from speaker.settings import Settings
+
+SYSCTLS: Final = ("rp_filter", "arp_ignore", "arp_announce", "forwarding")
+KERNEL: Final = (
+    *(f"net.{family}.neigh.default.gc_thresh{number}" for family in ("ipv4", "ipv6") for number in (1, 2, 3)),
+    "net.core.rmem_max",
+    "net.ipv6.conf.all.forwarding",
+)
+"""Settings for the whole node.  Only the host's network namespace has the first ones."""
+PATIENCE: Final = 4.0
+"""Longest time in seconds for all checks.  The server ends a request after 5 s."""
+MAX_INTERFACES: Final = 512
+ALL_UP_TO: Final = 16
+"""If there are more other speakers, only some are checked."""
+NEIGHBOURS: Final = 3
+"""Number of speakers before and after this one, in the order of names, that are checked then."""
+MAX_DOUBTED: Final = 4
+"""Largest number of further speakers, which live but are not reachable."""
+_SIOCGIFFLAGS: Final = 0x8913
+_SIOCGIFMTU: Final = 0x8921
+_SIOCGIFHWADDR: Final = 0x8927
+_IFF_UP: Final = 0x1
+_IFF_RUNNING: Final = 0x40
+_SYS: Final = Path("/proc/sys")
+_CONF: Final = _SYS / "net/ipv4/conf"
+
+
+async def document(
+    settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str] | None = None
+) -> dict[str, Any]:
+    """Return the `/host` document, after at most four seconds.
+
+    `speakers`: the address of each node's speaker, as Kubernetes knows it.  Gossip forgets a dead member.
+    """
+    found: dict[str, Any] = {
+        "node": settings.node_name,
+        "interfaces": interfaces(),
+        "sysctls": sysctls(),
+        "kernel": read_numbers({name: _SYS / name.replace(".", "/") for name in KERNEL}),
+        "exclude_l2": [],
+        "exclude_l2_problem": "",
+        "routes": read_routes(),
+        "realtime_refused": settings.realtime and not is_realtime(os.getppid()),
+        "kube_proxy": "",
+        "gossip": [],
+    }
+    try:
+        found["exclude_l2"] = read_patterns(settings.exclude_l2_file)
+    except SettingsError as problem:  # a change since the start
+        found["exclude_l2_problem"] = str(problem)
+
+    async def read_kube_proxy_mode() -> None:
+        found["kube_proxy"] = await kube_proxy_mode()
+
+    async def check(member: MemberStatus) -> None:
+        entry = {"name": member.name, "address": member.address, "port": member.port}
+        await _check_speaker(member, settings, entry)
+        found["gossip"].append(entry)
+
+    with trio.move_on_after(PATIENCE):  # on a busy node, the document lacks what takes longer
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read_kube_proxy_mode)
+            for member in _others(settings, members, speakers or {}):
+                nursery.start_soon(check, member)
+    macs = path_check.neighbours()
+    for entry in found["gossip"]:
+        entry["mac"] = macs.get(entry["address"], "")
+    found["gossip"].sort(key=itemgetter("name"))
+    found["time"] = unix_time()  # last: `crier` compares it with its own clock when the answer arrives
+    return found
+
+
+def _others(
+    settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str]
+) -> list[MemberStatus]:
+    """Return the other speakers to check, with their addresses.
+
+    In a large cluster, not all pairs can be checked.  These neighbours check this node, too.
+    """
+    others = {member.name: member for member in members if member.port}
+    for name, address in speakers.items() if settings.membership else ():
+        if name not in others:
+            port = settings.ml_bind_port
+            others[name] = MemberStatus(name, address, port, "dead", reachable=False)
+    others.pop(settings.node_name, None)
+    ring = sorted(others.values(), key=lambda each: (each.name < settings.node_name, each.name))
+    if len(ring) <= ALL_UP_TO:
+        return ring
+    doubted = [each for each in ring[NEIGHBOURS:-NEIGHBOURS] if each.state == "alive" and not each.reachable]
+    return [*ring[:NEIGHBOURS], *doubted[:MAX_DOUBTED], *ring[-NEIGHBOURS:]]
+
+
+async def _check_speaker(member: MemberStatus, settings: Settings, entry: dict[str, Any]) -> None:
+    """Add to `entry` what arrives between this node and another speaker; see `PortCheck` in crier.inspect."""
+    entry.update(tcp="", udp="", other_key=False, node_answers=True, lost_size=0)
+    entry.update(is_heard=False, is_neighbour=False)
+
+    def look() -> None:
+        """Look for signs of the other node in the kernel.  They come and go while it tries to connect."""
+        entry["is_heard"] |= member.address in path_check.half_open(member.port)
+        entry["is_neighbour"] |= member.address in path_check.neighbours()
+
+    async def over_tcp() -> None:
+        entry["tcp"] = await check_tcp(member)
+        if not entry["tcp"]:
+            entry["other_key"] = await has_other_key(member, settings)
+            entry["lost_size"] = await path_check.find_lost_size(member.address)
+            return
+        look()
+        entry["node_answers"] = "refused" in entry["tcp"] or await path_check.answers_at_all(
+            member.address, settings.metrics_port or path_check.CLOSED_PORT
+        )
+
+    async def over_udp() -> None:
+        entry["udp"], entry["pings"], entry["lost_pings"] = await check_udp(member, settings)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(over_tcp)
+        nursery.start_soon(over_udp)
+    if entry["tcp"]:
+        look()
+
+
+def interfaces() -> list[dict[str, Any]]:
+    """Return name, hardware address and MTU of each interface, and whether it is up and has carrier.
+
+    Reads them from a socket, because /sys may show another network namespace than the speaker's.
+    """
+    found = []
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        for _, name in sorted(socket.if_nameindex(), key=lambda pair: pair[1])[:MAX_INTERFACES]:
+            request = struct.pack("256s", name.encode()[:15])
+            with suppress(OSError):  # the interface was removed meanwhile
+                flags = struct.unpack_from("H", fcntl.ioctl(sock, _SIOCGIFFLAGS, request), 16)[0]
+                mac = fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[18:24].hex(":")
+                mtu = struct.unpack_from("i", fcntl.ioctl(sock, _SIOCGIFMTU, request), 16)[0]
+                up = bool(flags & _IFF_UP and flags & _IFF_RUNNING)
+                found.append({"name": name, "up": up, "mac": mac, "mtu": mtu})
+    return found
+
+
+def sysctls(root: Path = _CONF) -> dict[str, dict[str, int]]:
+    """Return the values of `SYSCTLS` for each interface, and for `all` and `default`."""
+    found: dict[str, dict[str, int]] = {}
+    with suppress(OSError):
+        for path in sorted(root.iterdir())[:MAX_INTERFACES]:
+            found[path.name] = read_numbers({name: path / name for name in SYSCTLS})
+    return found
+
+
+def read_numbers(files: Mapping[str, Path]) -> dict[str, int]:
+    """Return the number in each file that has one."""
+    values = {}
+    for name, file in files.items():
+        with suppress(ValueError):
+            values[name] = int(_text(file))
+    return values
+
+
+def is_realtime(pid: int) -> bool:
+    """Return True if the process has a real-time priority (SCHED_FIFO)."""
+    with suppress(OSError):
+        return os.sched_getscheduler(pid) & ~os.SCHED_RESET_ON_FORK == os.SCHED_FIFO
+    return False
+
+
+def _text(file: Path) -> str:
+    try:
+        with file.open(encoding="utf-8", errors="replace") as opened:
+            return opened.read(65536).strip()
+    except OSError:
+        return ""

@@ -1,0 +1,134 @@
+"""Connects to a Service for `crier why` as a client does: over the LAN, to other nodes that serve it.
+
+A connection through this node's kernel would never leave it, because kube-proxy sends it to a pod at once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing, suppress
+from ipaddress import ip_address
+from itertools import islice, product
+from typing import Final
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from crier.election.reasons import Obstacle
+from crier.inspect.lan_document import MAX_TARGETS, SYNS, LanConnection, LanDocument
+from crier.kube.client import Api
+from crier.kube.errors import ApiError
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.service import Service
+from crier.kube.resources import SERVICES
+from crier.net.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_address
+from crier.ops.http.server import Queried, Response
+from speaker.connections.ruleset import Signal
+from speaker.controlplane.l2.plan import L2Plan, PlannedService
+from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
+from speaker.ipc.dataplane_state import DataPlaneState
+
+QUERIES: Final = 3
+QUERY_TIMEOUT: Final = 0.3
+SYN_TIMEOUT: Final = 1.0
+
+
+class LanCheck:
+    """Answers `/why?service=NAMESPACE/NAME&to=NODE,NODE`, and passes other requests on to `why`."""
+
+    def __init__(
+        self, why: Queried, api: Api, dataplane: DataPlaneState, plan: Callable[[], L2Plan], *, balance: bool
+    ) -> None:
+        self._why, self._api, self._dataplane, self._plan, self._balance = why, api, dataplane, plan, balance
+        self._one_at_a_time = trio.Lock()
+        self.handler = Queried(why.page, self._answer)
+
+    async def _answer(self, query: Mapping[str, str]) -> Response:
+        if "to" not in query:
+            return await self._why.answer(query)
+        found: list[LanConnection] = []
+        if planned := self._plan().services.get(query.get("service", "")):
+            with suppress(ApiError, DecodeError):  # the speaker's own copy may lack the ports
+                data = await self._api.get(
+                    SERVICES, planned.service.name, namespace=planned.service.namespace
+                )
+                planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
+                async with self._one_at_a_time:
+                    found = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
+        return Response.json(msgspec.to_builtins(LanDocument(self._dataplane.hello.node, tuple(found))))
+
+
+def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:
+    """Return what to test.  If that is too much, each node gets at least the first port."""
+    if isinstance(planned.objection, Obstacle):  # then its addresses need not be of a pool
+        return []
+    ports = [port.port for port in planned.service.ports if port.protocol == "TCP"]
+    every = product(ports, planned.addresses, dict.fromkeys(nodes))
+    return [LanConnection(node, address, port) for port, address, node in islice(every, MAX_TARGETS)]
+
+
+async def check_nodes(
+    dataplane: DataPlaneState, planned: PlannedService, nodes: Sequence[str], *, balance: bool
+) -> list[LanConnection]:
+    """Send SYNs for a Service to those of these nodes that gossip knows.  Takes at most two seconds."""
+    members = {each.name: each.address for each in dataplane.member_statuses if each.address}
+    members.pop(dataplane.hello.node, None)
+    owners = {each.address: each.owner for each in dataplane.vip_statuses}
+    routes = parse_routes(read_routes())
+    ways: dict[tuple[str, str], dict[LanConnection, str]] = {}
+    for target in find_targets(planned, [node for node in nodes if node in members]):
+        found = (find_route(ip_address(each), routes) for each in (target.address, members[target.node]))
+        interface = next((route.interface for route in found if route and not route.gateway), "")
+        # Clients ask for the VIP.  Routers, and nodes that pass a connection on, know the node itself.
+        hop = target.address if owners.get(target.address) == target.node else members[target.node]
+        ways.setdefault((interface, target.address), {})[target] = hop
+    results: list[LanConnection] = []
+
+    async def check(interface: str, address: str, hops: Mapping[LanConnection, str]) -> None:
+        # With --balance, a usual TTL would let the node pass the SYN on, perhaps to this one.
+        results.extend(await connect(interface, address, hops, Signal.TAKE if balance else USUAL_TTL))
+
+    async with trio.open_nursery() as nursery:
+        for (interface, address), hops in ways.items():
+            nursery.start_soon(check, interface, address, hops)
+    return results
+
+
+async def connect(
+    interface: str, address: str, hops: Mapping[LanConnection, str], ttl: int = USUAL_TTL, syns: int = SYNS
+) -> list[LanConnection]:
+    """Test targets with one address, each at the host that answers for its hop.  Return the results."""
+    with suppress(OSError), closing(SynSender(interface, ip_address(address))) as sender:
+        macs = await _find_macs(interface, set(hops.values()))
+        sent = [target for target, hop in hops.items() if hop in macs] * syns
+        places = [(macs[hops[target]], target.port) for target in sent]
+        replies = await sender.send(places, hardware_address(interface), SYN_TIMEOUT, ttl)
+        outcomes = [(sent[reply.place], reply.accepted) for reply in replies]
+        return [
+            replace(
+                target,
+                sent=sent.count(target),
+                accepted=outcomes.count((target, True)),
+                refused=outcomes.count((target, False)),
+            )
+            for target in hops
+        ]
+    return list(hops)
+
+
+async def _find_macs(interface: str, addresses: Collection[str]) -> dict[str, str]:
+    macs: dict[str, str] = {}
+
+    async def ask(address: str) -> None:
+        with suppress(OSError), closing(AddressQuery(interface, ip_address(address))) as query:
+            for _ in range(QUERIES):
+                query.send()
+                with trio.move_on_after(QUERY_TIMEOUT):
+                    macs[address] = await query.receive()
+                    return
+
+    async with trio.open_nursery() as nursery:
+        for address in addresses:
+            nursery.start_soon(ask, address)
+    return macs

@@ -1,0 +1,1 @@
+"""Writes statuses and Events about Services and the configuration."""

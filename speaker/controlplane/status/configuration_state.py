@@ -1,0 +1,132 @@
+"""Decides what to write to this speaker's ConfigurationState, `speaker-<node>`.
+
+Its status says whether the speaker can use the newest configuration.  It has annotations only while older
+programs need them (`node_record.py`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from ipaddress import ip_network
+from typing import Any, Final, TypeAlias
+
+from crier.election.subnets import LOST
+from crier.kube.model import node_subnets
+from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.names import fit_label, name_annotation, speaker_name
+from crier.kube.model.node_addresses import format_annotation
+from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.pool import PoolIndex
+from crier.kube.model.states import (
+    COMPONENT_LABEL,
+    ERROR,
+    MAX_MESSAGE,
+    NODE_NAME_LABEL,
+    UNKNOWN_ERROR,
+    Condition,
+    ConfigurationState,
+    PublishedFacts,
+    find_condition,
+    judge,
+)
+from speaker.controlplane.status.service_statuses import PodReference
+from speaker.ipc.messages import NodeAddresses
+
+CONDITION: Final = "configReconcilerValid"
+FIELD_MANAGER: Final = "configReconciler"
+RESULT_FIELD_MANAGER: Final = "configurationStateReconciler"
+
+
+def with_problems(condition: Condition, problems: str) -> Condition:
+    """Return a condition that also contains these problems of the configuration, if there are any."""
+    known = condition.message.removeprefix(ERROR)
+    return find_condition(CONDITION, "; ".join(filter(None, (known, problems)))) if problems else condition
+
+
+def waiting(why: str) -> Condition:
+    """Return the condition for a valid configuration that cannot be used yet."""
+    return Condition(CONDITION, "False", UNKNOWN_ERROR, why[:MAX_MESSAGE])
+
+
+def summarize(own: Condition | None, bgp: str) -> str:
+    """Return the error summary if MetalLB's differs from the condition's text; "" otherwise.
+
+    MetalLB reports only the first error, and its tests compare the whole text.  `own`: the condition without
+    the errors of BGP objects.  `bgp`: MetalLB's text for the first of them.
+    """
+    return f"{ERROR}{bgp}" if bgp and own and own.status == "True" else ""
+
+
+def is_current(state: ConfigurationState, condition: Condition, shown: str = "") -> bool:
+    """Return True if the status has this condition, and the result and summary that follow from it.
+
+    `shown`: the result of `summarize`.
+    """
+    result, summary = judge([condition])
+    judged = (result.value, shown or summary)
+    return condition in state.conditions and (state.result, state.error_summary) == judged
+
+
+Annotations: TypeAlias = Mapping[str, str | None]
+"""Names and values of annotations; None means that there must be none."""
+
+
+def make_annotations(
+    node: NodeAddresses, pools: PoolIndex, *, in_minority: bool, bgp_sessions: str = ""
+) -> Annotations:
+    """Return the facts about a speaker's node, as values of annotations.
+
+    They list those of the node's own addresses that lie in a pool, the subnets that contain an address of a
+    pool, and the other subnets of the same interfaces.  `in_minority`: see `MINORITY_ANNOTATION`.
+    `bgp_sessions`: see `BGP_SESSIONS_ANNOTATION`.
+    """
+    interfaces: dict[Address, str] = {}
+    for entry in node.addresses:
+        address = parse_address(entry.address)
+        if pools.containing(address) is not None:
+            interfaces[address] = entry.interface
+    subnets = [NodeSubnet(ip_network(entry.subnet), entry.interface or LOST) for entry in node.subnets]
+    with_pools = {subnet.interface for subnet in subnets if pools.overlaps(subnet.network)} - {LOST}
+    return PublishedFacts(
+        node_addresses=format_annotation(interfaces),
+        node_subnets=node_subnets.format_annotation(
+            subnet for subnet in subnets if pools.overlaps(subnet.network) or subnet.interface in with_pools
+        ),
+        in_minority=in_minority,
+        bgp_sessions=bgp_sessions,
+    ).facts
+
+
+def metadata_patch(
+    state: ConfigurationState, pod: PodReference | None, wanted: Annotations | None
+) -> dict[str, Any]:
+    """Return a merge patch that corrects the owner and the annotations; {} if both are correct.
+
+    `wanted`: the annotations; None if they are not known yet.
+    """
+    metadata: dict[str, Any] = {}
+    if pod is not None and pod.uid not in state.owner_uids:
+        metadata["ownerReferences"] = [pod.to_json()]
+    existing = state.facts
+    if changed := {name: value for name, value in (wanted or {}).items() if value != existing[name]}:
+        metadata["annotations"] = changed
+    return {"metadata": metadata} if metadata else {}
+
+
+def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) -> dict[str, Any]:
+    metadata: dict[str, Any] = {
+        "name": speaker_name(node),
+        "labels": {COMPONENT_LABEL: "speaker", NODE_NAME_LABEL: fit_label(node)},
+    }
+    facts = {name: value for name, value in (wanted or {}).items() if value is not None}
+    if values := facts | name_annotation(node):
+        metadata["annotations"] = values
+    if pod is not None:
+        metadata["ownerReferences"] = [pod.to_json()]
+    return {"metadata": metadata}
+
+
+def result_patch(condition: Condition, shown: str = "") -> dict[str, Any]:
+    """Return a merge patch that sets the result and the error summary.  See `is_current`."""
+    result, summary = judge([condition])
+    return {"status": {"result": result.value, "errorSummary": shown or summary or None}}

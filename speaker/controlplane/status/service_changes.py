@@ -1,0 +1,43 @@
+"""Reports changes of the Services that this node announces, in the log and in Kubernetes Events."""
+
+from __future__ import annotations
+
+from crier.kube.model.service import Service
+from crier.ops import logs
+from speaker.controlplane.l2.announced_services import (
+    AddressUsedByNode,
+    Assigned,
+    Change,
+    LeftOut,
+    NoInterface,
+    Withdrawn,
+)
+from speaker.controlplane.status import events
+from speaker.ipc.dataplane_state import DataPlaneState
+
+log = logs.get(__name__)
+
+
+def report_change(change: Change, service: Service | None, dataplane: DataPlaneState) -> events.Event | None:
+    """Log a change.  Return its Event, or None if there is none or another speaker records it.
+
+    `service`: None if the Service was deleted.
+    """
+    match change:
+        case Assigned(key, addresses, why):
+            log.info("serviceAnnounced", service=key, ips=addresses, protocol="layer2", why=why)
+            return events.assigned(service, dataplane.hello.node, why=why) if service else None
+        case Withdrawn(key, addresses, reason, text, no_successor):
+            log.info("serviceWithdrawn", service=key, ips=addresses, reason=reason, why=text)
+            return events.not_announced(service, text) if service and no_successor else None
+        case NoInterface(key, address):
+            log.warning("announceFailed", service=key, ip=address, why="no such interface here")
+            return events.no_interface(service, address, dataplane.hello.node) if service else None
+        case AddressUsedByNode(key, used):
+            log.warning("serviceNotAnnounced", service=key, reason=used.reason, why=used.text)
+            is_ours = dataplane.reports_node(used.user.node)
+            return events.used_by_node(service, used.text) if service and is_ours else None
+        case LeftOut(key):
+            log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
+            is_ours = dataplane.reports_node("")  # one speaker for all
+            return events.left_out(service) if service and is_ours else None

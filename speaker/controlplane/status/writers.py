@@ -1,0 +1,300 @@
+"""Writes the speaker's status objects: ServiceL2Status, ServiceBGPStatus and ConfigurationState.
+
+The objects may change while a write is under way.  So each writer performs one write, and then compares
+everything again before it decides on the next write.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Any, Final, Generic
+
+import trio
+
+from crier.election.cluster_state import ObjectsByService
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.names import speaker_name
+from crier.kube.model.pod import Pod
+from crier.kube.model.states import Condition, ConfigurationState, condition_document
+from crier.kube.watch import Mirror
+from crier.kube.watch_events import Change
+from crier.ops import logs
+from crier.ops.backoff import backoff
+from crier.ops.clock import unix_time
+from crier.ops.wakeup import Wakeup
+from speaker.controlplane.status import configuration_state as configstate
+from speaker.controlplane.status.service_statuses import (
+    Create,
+    CreateBackoff,
+    Delete,
+    PodReference,
+    S,
+    StatusKind,
+    Update,
+    new_object,
+    next_action,
+    status_patch,
+)
+from speaker.settings import Settings
+
+log = logs.get(__name__)
+
+WATCH_TIMEOUT: Final = 5.0
+"""Longest time in seconds until the watch reports a write of this speaker."""
+CONFLICT_PAUSE: Final = 0.2
+"""Seconds until the next attempt after another client changed the object first."""
+SERVICES_PER_TURN: Final = 100
+"""Number of Services that are checked before other tasks may run."""
+
+
+class Writer(ABC):
+    """Base class of the status writers.  Calls `write` after each `wake`, and again after a failure."""
+
+    kind: str
+
+    def __init__(self, api: Api, settings: Settings, on_error: Callable[[str], None]) -> None:
+        """`on_error` is called with the kind of each object that could not be written."""
+        self._api = api
+        self._node = settings.node_name
+        self._namespace = settings.namespace
+        self._wakeup = Wakeup()
+        self._on_error = on_error
+        self.pod: PodReference | None = None
+        """The speaker's Pod, if it is known."""
+
+    def wake(self) -> None:
+        """Request a check of the objects, because something changed."""
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """Write the status objects until cancelled."""
+        failures = 0
+        until = math.inf
+        while True:
+            await self._wakeup.wait(until)
+            try:
+                until = await self.write()
+                failures = 0
+            except ApiError as problem:
+                failures += 1
+                self._on_error(self.kind)
+                log.warning("status_not_written", kind=self.kind, error=problem, failures=failures)
+                await trio.sleep(backoff(failures))
+                until = trio.current_time()
+
+    @abstractmethod
+    async def write(self) -> float:
+        """Write all objects that differ from the wanted ones.
+
+        Returns the time of the next check, as in `trio.current_time()`.  Raises ApiError.
+        """
+
+
+class ServiceStatusWriter(Writer, Generic[S]):
+    """Writes the ServiceL2Status or ServiceBGPStatus objects of this node."""
+
+    def __init__(
+        self,
+        api: Api,
+        settings: Settings,
+        kind: StatusKind[S],
+        mirror: Mirror[S],
+        announced: Callable[[], Mapping[str, tuple[str, ...]] | None],
+        on_error: Callable[[str], None],
+        others: Callable[[], Mapping[str, str]] = dict,
+    ) -> None:
+        """`announced` returns, for each Service that this node announces, the interfaces or peers to list.
+
+        It returns None while the announced Services are not known.  `others` returns those of the Services
+        that belong to another node, and this node.  Its speaker does not run, so this one writes the object.
+        """
+        super().__init__(api, settings, on_error)
+        self.kind = kind.resource.kind
+        self._status_kind: StatusKind[S] = kind
+        self._mirror: Mirror[S] = mirror
+        self._get_announced, self._get_others = announced, others
+        self._announced: Mapping[str, tuple[str, ...]] = {}
+        self._others: Mapping[str, str] = {}
+        self._objects: ObjectsByService[S] = ObjectsByService()
+        self._create_backoff = CreateBackoff(kind.max_create_pause)
+        self._due: set[str] = set()
+        """Services to check.  Only those that changed, because a cluster may have 10,000 Services."""
+        self._retry_at: dict[str, float] = {}
+        """Services to check again, and the time of the check, as in `trio.current_time()`."""
+
+    async def write(self) -> float:
+        now = trio.current_time()
+        retries = {service for service, at in self._retry_at.items() if at <= now}
+        self._due |= retries
+        for service in retries:
+            del self._retry_at[service]
+        checked = 0
+        while self._read() and self._due:
+            service = self._due.pop()
+            try:
+                await self._write_next(service)
+            except ApiError:
+                self._due.add(service)
+                raise
+            checked += 1
+            if checked % SERVICES_PER_TURN == 0:
+                await trio.lowlevel.checkpoint()
+        return min(self._retry_at.values(), default=math.inf)
+
+    def _read(self) -> bool:
+        """Add to `_due` the Services that have changed since the last call.
+
+        Returns False while the announced Services or the existing objects are unknown.
+        """
+        announced = self._get_announced()
+        if announced is None or not self._mirror.synced:
+            return False
+        if announced is not self._announced:
+            before, self._announced = self._announced, announced
+            self._due |= before.keys() - announced.keys()
+            self._due.update(key for key, details in announced.items() if before.get(key) != details)
+            self._create_backoff.forget_all_except(announced, trio.current_time())
+        if (others := self._get_others()) != self._others:
+            self._due.update(service for service, _ in self._others.items() ^ others.items())
+            self._others = others
+        self._due |= self._objects.update(self._mirror.take_changes(), self._mirror.objects)
+        return True
+
+    async def _write_next(self, service: str) -> None:
+        """Perform the next write for one Service.  Raises ApiError."""
+        now = trio.current_time()
+        kind, details = self._status_kind, self._announced.get(service)
+        node, pod = self._others.get(service, self._node), self.pod
+        if node != self._node:  # the object may still belong to the pod of the other speaker
+            pod = None
+        action = next_action(kind, details, self._objects.groups.get(service, ()), node, pod)
+        try:
+            match action:
+                case Create():
+                    if (ready_at := self._create_backoff.ready_at(service)) > now:
+                        self._retry_at[service] = ready_at
+                        return
+                    body = new_object(kind, service, node, self.pod)
+                    answer = await self._api.create(kind.resource, body, namespace=self._namespace)
+                    self._mirror.record_answer(answer)  # so its status is the next write
+                    self._create_backoff.record_created(service, trio.current_time())
+                    self._due.add(service)  # the watch may have reported its deletion before this answer
+                case Update(status) if details is not None:
+                    await self._update(status, status_patch(kind, service, node, details))
+                case Delete(status):
+                    await self._api.delete(
+                        kind.resource, status.name, namespace=self._namespace, uid=status.uid
+                    )
+                    self._mirror.apply(Change(status.key, None))
+        except (NotFound, Conflict) as problem:
+            log.debug("status_changed_by_another_client", service=service, error=problem)
+            self._retry_at[service] = trio.current_time() + CONFLICT_PAUSE
+
+    async def _update(self, status: S, patch: Mapping[str, Any]) -> None:
+        resource = self._status_kind.resource
+        if self.pod is not None and self.pod.uid not in status.owner_uids:
+            owned = {"metadata": {"ownerReferences": [self.pod.to_json()]}}
+            await self._api.patch(resource, status.name, owned, namespace=self._namespace)
+        answer = await self._api.patch(
+            resource, status.name, patch, namespace=self._namespace, subresource="status"
+        )
+        self._mirror.record_answer(answer)
+
+
+class ConfigurationStateWriter(Writer):
+    """Writes the ConfigurationState of this speaker."""
+
+    kind = resources.CONFIGURATION_STATES.kind
+
+    def __init__(
+        self,
+        api: Api,
+        settings: Settings,
+        states: Mirror[ConfigurationState],
+        condition: Callable[[], Condition | None],
+        summary: Callable[[], str],
+        annotations: Callable[[], configstate.Annotations | None],
+        on_error: Callable[[str], None],
+    ) -> None:
+        """`condition` returns the condition to write, or None until a configuration was checked.
+
+        `summary` returns the result of `configstate.summarize`, and `annotations` the annotations, or None
+        while they are not known.
+        """
+        super().__init__(api, settings, on_error)
+        self._states = states
+        self._condition, self._summary = condition, summary
+        self._annotations = annotations
+
+    async def write(self) -> float:
+        condition = self._condition()
+        if condition is None or not self._states.synced:
+            return math.inf
+        name = speaker_name(self._node)
+        state = self._states.objects.get(f"{self._namespace}/{name}")
+        annotations = self._annotations()
+        if state is None:
+            await self._create(annotations)
+        elif patch := configstate.metadata_patch(state, self.pod, annotations):
+            kind = resources.CONFIGURATION_STATES
+            await self._api.patch(kind, name, patch, namespace=self._namespace)
+        elif configstate.is_current(state, condition, self._summary()):
+            return math.inf
+        await self._write_status(name, self._condition() or condition)
+        return trio.current_time() + WATCH_TIMEOUT  # checks that the watch shows what was written
+
+    async def _create(self, annotations: configstate.Annotations | None) -> None:
+        body = configstate.new_object(self._node, self.pod, annotations)
+        try:
+            await self._api.create(resources.CONFIGURATION_STATES, body, namespace=self._namespace)
+        except AlreadyExists:
+            log.debug("configuration_state_exists_already")
+
+    async def _write_status(self, name: str, condition: Condition) -> None:
+        kind = resources.CONFIGURATION_STATES
+        await self._api.apply(
+            kind,
+            condition_document(name, self._namespace, condition, datetime.fromtimestamp(unix_time(), UTC)),
+            namespace=self._namespace,
+            subresource="status",
+            field_manager=configstate.FIELD_MANAGER,
+        )
+        await self._api.patch(
+            kind,
+            name,
+            configstate.result_patch(condition, self._summary()),
+            namespace=self._namespace,
+            subresource="status",
+            field_manager=configstate.RESULT_FIELD_MANAGER,
+        )
+
+
+async def find_pod(api: Api, settings: Settings) -> PodReference | None:
+    """Read the speaker's own Pod.  Repeat this until the API answers.
+
+    Return None, and log why, if there is no such Pod.
+    """
+    if not settings.pod_name:
+        why = "--pod-name (METALLB_POD_NAME) is not set, so the status objects get no owner"
+        log.warning("own_pod_unknown", why=why)
+        return None
+    failures = 0
+    while True:
+        try:
+            raw = await api.get(resources.PODS, settings.pod_name, namespace=settings.namespace)
+            pod = Pod.decode(raw)
+            return PodReference(pod.name, pod.uid)
+        except NotFound as problem:
+            why = "there is no such Pod, so the status objects get no owner"
+            log.warning("own_pod_unknown", why=why, error=problem)
+            return None
+        except (ApiError, DecodeError) as problem:
+            failures += 1
+            log.warning("own_pod_not_read", error=problem, failures=failures)
+            await trio.sleep(backoff(failures))

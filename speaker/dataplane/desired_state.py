@@ -1,0 +1,176 @@
+"""Decodes and checks the desired state a few VIPs at a time, so that the event loop is never blocked.
+
+Entries that are the same as in the previous desired state are not decoded again, unless a node has changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Final, NamedTuple
+
+import msgspec
+
+from crier.election.node_order import add_nodes, rank
+from crier.net.bpf import block
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.links import Subnet
+from speaker.dataplane.l2.subnets import parse_subnets
+from speaker.ipc.candidates import add_candidates
+from speaker.ipc.messages import (
+    LazyDesiredState,
+    LazyGroupedVips,
+    MessageError,
+    Vip,
+    decode_grouped_vip,
+    decode_vip,
+)
+
+SLICE: Final = 32
+MAX_SORTED: Final = 512
+"""After this many nodes were sorted, no further VIP is decoded at once.  Sorting them takes about a
+millisecond."""
+MAX_CANDIDATES: Final = 16384
+MAX_NAME: Final = 255
+
+
+class _Entry(NamedTuple):
+    vip: Vip | None
+    """None if it has no candidates."""
+    address: bytes
+    order: tuple[str, ...] = ()
+    """All nodes in MetalLB's order for this VIP.  Empty if the control plane has sent the candidates."""
+
+
+@dataclass(slots=True)
+class DecodedState:
+    entries: dict[str, tuple[Vip, ...]] = field(default_factory=dict)
+    """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
+    differ in candidates."""
+    texts: dict[bytes, str] = field(default_factory=dict)
+    """The text of each address, by its bytes."""
+    blocks: dict[int, set[int]] = field(default_factory=dict)
+    """Blocks of addresses (`bpf.block`), by the length of the addresses in bytes."""
+    restrictions: dict[int, dict[int, Vip]] = field(default_factory=dict)
+    """For each `Vip.restriction`, one VIP of each length in bytes.  They stand for all others, because those
+    have the same interfaces.  Contains only VIPs for which this node is a candidate."""
+    lans: set[Subnet] = field(default_factory=set)
+    """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
+    known: dict[bytes, _Entry] = field(default_factory=dict)
+    """Each encoded entry and the result.  The next desired state uses them again."""
+
+
+class DesiredStateDecoder:
+    def __init__(self, node: str) -> None:
+        self._node = node
+        self._known: dict[bytes, _Entry] = {}
+        self._cluster = LazyGroupedVips()
+        """The previous `LazyDesiredState.grouped`, without the VIPs."""
+        self._sorted: frozenset[str] = frozenset()
+        """The nodes that are in the order of every known entry.  Some may not exist any more."""
+
+    def decode(self, message: LazyDesiredState, state: DecodedState) -> Iterator[None]:
+        """Decode the message into `state`.  Raises MessageError if it is invalid.
+
+        Yields after each `SLICE` of entries, or earlier if there are many nodes, so that the caller can let
+        other tasks run.
+        """
+        cluster = msgspec.structs.replace(message.grouped, vips=())
+        has_same_nodes = cluster == self._cluster
+        if not has_same_nodes:
+            _check_cluster(cluster)
+        nodes = self._sorted | cluster.nodes
+        if len(nodes) > 2 * len(cluster.nodes):  # forget deleted nodes
+            nodes, self._known = cluster.nodes, {}
+        new_nodes = nodes - self._sorted
+        sorted_nodes = 0  # since the last `yield`
+        for number, encoded in enumerate(chain(message.vips, message.grouped.vips), 1):
+            key = bytes(encoded)
+            entry = self._known.get(key)
+            if number <= len(message.vips):
+                entry = entry or _check(decode_vip(encoded))
+            elif entry is None or not has_same_nodes:
+                entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)
+                sorted_nodes += len(nodes)
+            state.known[key] = entry
+            self._add(entry, state)
+            if number % SLICE == 0 or sorted_nodes >= MAX_SORTED:
+                sorted_nodes = 0
+                yield
+        self._known, self._cluster, self._sorted = state.known, cluster, nodes
+
+    def _add(self, entry: _Entry, state: DecodedState) -> None:
+        vip, address = entry.vip, entry.address
+        if vip is None:
+            return
+        if state.texts.setdefault(address, vip.address) != vip.address:
+            raise MessageError(f"vips: {vip.address!r} and {state.texts[address]!r} are the same address")
+        state.blocks.setdefault(len(address), set()).add(block(address))
+        state.lans.update(parse_subnets(vip.subnets))
+        before = state.entries.get(vip.address)
+        state.entries[vip.address] = (vip,) if before is None else (*before, vip)
+        examples = state.restrictions.get(vip.restriction, {})
+        if len(address) not in examples and self._node in vip.candidates:
+            state.restrictions.setdefault(vip.restriction, examples)[len(address)] = vip
+
+
+def _decode_grouped(
+    encoded: msgspec.Raw,
+    cluster: LazyGroupedVips,
+    known: _Entry | None,
+    nodes: frozenset[str],
+    new_nodes: frozenset[str],
+) -> _Entry:
+    """Decode a VIP and find its candidates.
+
+    `known`: the result with the previous nodes and groups.  Its order lacks the `new_nodes`.
+    """
+    vip = decode_grouped_vip(encoded)
+    if not 0 <= vip.group < len(cluster.groups):
+        raise MessageError(f"{vip.address}: there is no group {vip.group}")
+    if known is None:
+        order = rank(vip.hashed, nodes)
+    else:
+        order = add_nodes(known.order, vip.hashed, new_nodes) if new_nodes else known.order
+    return _Entry(add_candidates(vip, cluster, order), _pack(vip.address), order)
+
+
+def _check_cluster(cluster: LazyGroupedVips) -> None:
+    """Raise MessageError if a value is out of bounds."""
+    interfaces = (name for group in cluster.groups for name in group.interfaces or ())
+    candidates = (node for group in cluster.groups for tier in group.tiers for node in tier)
+    _check_names(chain(cluster.nodes, interfaces, candidates), "groups")
+    for group in cluster.groups:
+        _check_subnets(group.subnets)
+
+
+def _check(vip: Vip) -> _Entry:
+    """Raise MessageError if a value is out of bounds."""
+    if len(vip.candidates) > MAX_CANDIDATES:
+        raise MessageError(f"{vip.address}: {len(vip.candidates)} candidates")
+    if any(size < 1 for size in vip.tiers):
+        raise MessageError(f"{vip.address}: a tier without candidates")
+    _check_names((*vip.candidates, *(vip.interfaces or ())), vip.address)
+    _check_subnets(vip.subnets)
+    return _Entry(vip if vip.candidates else None, _pack(vip.address))
+
+
+def _check_names(names: Iterable[str], where: str) -> None:
+    for name in names:
+        if not 0 < len(name) <= MAX_NAME:
+            raise MessageError(f"{where}: a name of {len(name)} characters")
+
+
+def _check_subnets(subnets: tuple[str, ...]) -> None:
+    try:
+        parse_subnets(subnets)
+    except ValueError as problem:
+        raise MessageError(f"subnets: {problem}") from None
+
+
+def _pack(address: str) -> bytes:
+    try:
+        return pack(address)
+    except ValueError:
+        raise MessageError(f"vips: {address!r} is not an IP address") from None

@@ -1,0 +1,350 @@
+"""Decides which requests each interface answers, and when it announces VIPs.  Does no I/O.
+
+A VIP is announced on an interface when the interface starts to answer for it.  This happens when the node
+takes the VIP over, and when the interface appears, changes its hardware address or gets its carrier back.  If
+this node answers with the hardware address of another node, it never announces the VIP.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from typing import Final, TypeAlias
+
+from crier.net import arp, ndp
+from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
+from speaker.dataplane.l2.links import Interfaces, Link, is_selected
+from speaker.dataplane.l2.respond import AnswerTables
+
+_IPV4: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class OpenLink:
+    """Open the sockets of an interface.  If they are already open, close them first."""
+
+    link: Link
+
+
+@dataclass(frozen=True, slots=True)
+class CloseLink:
+    link: Link
+
+
+@dataclass(frozen=True, slots=True)
+class JoinGroup:
+    index: int
+    group: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class LeaveGroup:
+    index: int
+    group: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Transmission:
+    """Frames about one address, to be sent on one interface."""
+
+    link: Link
+    address: bytes
+    frames: tuple[bytes, ...]
+
+
+LinkEffect: TypeAlias = OpenLink | CloseLink | JoinGroup | LeaveGroup
+
+
+@dataclass(slots=True)
+class VipCounters:
+    """Numbers of frames about one VIP since this node first answered for it."""
+
+    requests_received: int = 0
+    responses_sent: int = 0
+    gratuitous_sent: int = 0
+
+
+@dataclass(slots=True)
+class _Interface:
+    """One interface in use."""
+
+    link: Link
+    tables: AnswerTables
+    arp: dict[bytes, bytes]
+    """The same as `tables.arp`, but it can be changed."""
+    ndp: dict[bytes, ndp.Template]
+    groups: dict[bytes, set[bytes]] = field(default_factory=dict)
+    """For each solicited-node multicast group, the addresses that need it."""
+
+
+class Layer2:
+    """Decides what each interface answers and announces.  Addresses are bytes; `pack` converts them."""
+
+    def __init__(self) -> None:
+        self._interfaces: dict[int, _Interface] = {}
+        self._answered: dict[bytes, Interfaces] = {}
+        self._vips: set[bytes] = set()
+        self._owner_macs: dict[bytes, Mapping[str, bytes]] = {}
+        """For VIPs of other nodes, the owner's hardware address on each interface of this node."""
+        self._queried_nodes: set[bytes] = set()
+        self._probed: dict[bytes, Interfaces] = {}
+        self._own_macs: set[bytes] = set()
+        self._schedule: AnnouncementSchedule[tuple[bytes, int]] = AnnouncementSchedule()
+        self.counters: dict[bytes, VipCounters] = {}
+
+    # --------------------------------------------------------------------------------------- requests
+
+    def set_links(self, links: Iterable[Link], now: float) -> list[LinkEffect]:
+        """Apply the newest state.  `links`: the interfaces that can be used for VIPs."""
+        wanted = {link.index: link for link in links}
+        effects: list[LinkEffect] = []
+        for index, interface in list(self._interfaces.items()):
+            if wanted.get(index) != interface.link:
+                del self._interfaces[index]
+                for address in (*interface.arp, *interface.ndp):
+                    self._schedule.stop((address, index))
+                if index not in wanted:
+                    effects.append(CloseLink(interface.link))
+        for index, link in wanted.items():
+            if index not in self._interfaces:
+                interface = self._interfaces[index] = self._new_interface(link)
+                effects.append(OpenLink(link))
+                for address, interfaces in self._answered.items():
+                    self._add_answer(interface, address, interfaces, now, effects)
+        self._own_macs.clear()
+        for interface in self._interfaces.values():
+            self._own_macs.update((interface.link.mac, *interface.link.ports))
+        return effects
+
+    def set_vips(self, addresses: Iterable[bytes]) -> None:
+        """Set all VIPs of the cluster.  The driver reports when other senders use them."""
+        wanted = set(addresses)
+        self._vips.clear()  # `AnswerTables.vips` is this object
+        self._vips.update(wanted)
+        for address in [
+            known for known in self.counters if known not in wanted and known not in self._answered
+        ]:
+            del self.counters[address]
+
+    def set_queried_nodes(self, addresses: Iterable[bytes]) -> None:
+        """Set the addresses of other nodes for which this one sends queries.
+
+        The driver reports the answers.
+        """
+        self._queried_nodes.clear()
+        self._queried_nodes.update(addresses)
+
+    def start_answering(
+        self,
+        address: bytes,
+        interfaces: Interfaces,
+        now: float,
+        owner_macs: Mapping[str, bytes] | None = None,
+    ) -> list[LinkEffect]:
+        """Answer for a VIP on these interfaces, and announce it on those that are new.
+
+        `owner_macs`: if another node has the VIP, its hardware address on each interface of this node that
+        reaches it.  Answer with this address, and announce nothing.
+        """
+        effects: list[LinkEffect] = []
+        if owner_macs != self._owner_macs.get(address):
+            for interface in self._interfaces.values():
+                self._remove_answer(interface, address, effects)
+            self._owner_macs.pop(address, None)
+            if owner_macs is not None:
+                self._owner_macs[address] = owner_macs
+        self._answered[address] = interfaces
+        self._probed.pop(address, None)
+        self.counters.setdefault(address, VipCounters())
+        for interface in self._interfaces.values():
+            self._add_answer(interface, address, interfaces, now, effects)
+        return effects
+
+    def stop_answering(self, address: bytes) -> list[LinkEffect]:
+        """Stop answering and probing for an address."""
+        effects: list[LinkEffect] = []
+        self._answered.pop(address, None)
+        self._owner_macs.pop(address, None)
+        self._probed.pop(address, None)
+        for interface in self._interfaces.values():
+            self._remove_answer(interface, address, effects)
+        return effects
+
+    def stop_announcing(self, address: bytes) -> None:
+        """Stop announcing a VIP, but continue to answer for it."""
+        for index in self._interfaces:
+            self._schedule.stop((address, index))
+
+    def announce(self, address: bytes, rounds: int | None, now: float) -> None:
+        """Announce a VIP again on each interface that answers for it.
+
+        `rounds`: number of announcements.  If None, as many as for a new VIP.
+        """
+        for index, interface in self._interfaces.items():
+            is_answered = address in interface.arp or address in interface.ndp
+            if is_answered and interface.link.carrier and address not in self._owner_macs:
+                self._schedule.start((address, index), now, ROUNDS if rounds is None else rounds)
+
+    # ---------------------------------------------------------------------------------------- queries
+
+    def probe(self, address: bytes, interfaces: Interfaces) -> tuple[list[LinkEffect], list[Transmission]]:
+        """Ask whether another host has an address before this node answers for it.
+
+        From now on, probes of other hosts for the address are reported.  For IPv6, its multicast group is
+        joined first (RFC 4862 section 5.4.2).
+        """
+        self._probed[address] = interfaces
+        effects: list[LinkEffect] = []
+        sends: list[Transmission] = []
+        for interface in self._interfaces_for(address, interfaces):
+            mac = interface.link.mac
+            if len(address) == _IPV4:
+                sends.append(Transmission(interface.link, address, (arp.probe(mac, address),)))
+            else:
+                self._join(interface, address, effects)
+                sends.append(Transmission(interface.link, address, (ndp.probe(mac, address),)))
+        return effects, sends
+
+    def query(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> list[Transmission]:
+        """Ask which hosts have an address.  The query changes no neighbour table.
+
+        `receiver`: hardware address of the host to ask.  If empty, all hosts get the query.
+        """
+        sends: list[Transmission] = []
+        for interface in self._interfaces_for(address, interfaces):
+            link = interface.link
+            if len(address) == _IPV4:
+                sends.append(Transmission(link, address, (arp.probe(link.mac, address, receiver),)))
+            elif link.source:
+                frame = ndp.solicit(link.mac, link.source, address, receiver)
+                sends.append(Transmission(link, address, (frame,)))
+        return sends
+
+    def _interfaces_for(self, address: bytes, interfaces: Interfaces) -> Iterable[_Interface]:
+        for interface in self._interfaces.values():
+            link = interface.link
+            speaks = link.arp if len(address) == _IPV4 else link.ndp
+            if speaks and link.carrier and is_selected(link.name, interfaces):
+                yield interface
+
+    # ---------------------------------------------------------------------------------- announcements
+
+    def next_deadline(self) -> float:
+        return self._schedule.next_deadline()
+
+    def due(self, now: float, limit: int) -> list[Transmission]:
+        """Return at most `limit` announcements to send now, new VIPs first."""
+        sends: list[Transmission] = []
+        for address, index in self._schedule.due(now, limit):
+            link = self._interfaces[index].link
+            if len(address) == _IPV4:
+                sends.append(Transmission(link, address, arp.gratuitous(link.mac, address)))
+            else:
+                sends.append(Transmission(link, address, (ndp.unsolicited(link.mac, address),)))
+        return sends
+
+    # --------------------------------------------------------------------------------------- readings
+
+    @property
+    def links(self) -> tuple[Link, ...]:
+        return tuple(interface.link for interface in self._interfaces.values())
+
+    def tables(self, index: int) -> AnswerTables:
+        """Return the answers of an interface.  The object is replaced when the interface is opened again."""
+        return self._interfaces[index].tables
+
+    def groups(self, index: int) -> AbstractSet[bytes]:
+        """Return the multicast groups that the interface needs."""
+        return self._interfaces[index].groups.keys()
+
+    def interfaces(self, address: bytes) -> tuple[str, ...]:
+        """Return the names of the interfaces that answer for an address, sorted."""
+        interfaces = self._interfaces.values()
+        return tuple(
+            sorted(
+                interface.link.name
+                for interface in interfaces
+                if address in interface.arp or address in interface.ndp
+            )
+        )
+
+    # --------------------------------------------------------------------------------------- internals
+
+    def _new_interface(self, link: Link) -> _Interface:
+        replies: dict[bytes, bytes] = {}
+        advertisements: dict[bytes, ndp.Template] = {}
+        tables = AnswerTables(  # its fields change together with these dictionaries and sets
+            mac=link.mac,
+            arp=replies,
+            ndp=advertisements,
+            answered=self._answered.keys(),
+            vips=self._vips,
+            probed=self._probed.keys(),
+            queried_nodes=self._queried_nodes,
+            own_macs=self._own_macs,
+        )
+        return _Interface(link, tables, replies, advertisements)
+
+    def _add_answer(
+        self,
+        interface: _Interface,
+        address: bytes,
+        interfaces: Interfaces,
+        now: float,
+        effects: list[LinkEffect],
+    ) -> None:
+        link = interface.link
+        macs = self._owner_macs.get(address, {link.name: link.mac})
+        if not is_selected(link.name, interfaces) or link.name not in macs:
+            self._remove_answer(interface, address, effects)
+            return
+        if address in interface.arp or address in interface.ndp:
+            return
+        if len(address) == _IPV4:
+            if not link.arp:
+                return
+            interface.arp[address] = arp.reply_middle(link.mac, address, macs[link.name])
+        else:
+            if not link.ndp:
+                return
+            interface.ndp[address] = ndp.template(link.mac, address, ndp.SOLICITED, macs[link.name])
+            self._join(interface, address, effects)
+        if link.carrier and address not in self._owner_macs:
+            self._schedule.start((address, link.index), now)
+
+    def _remove_answer(self, interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
+        self._schedule.stop((address, interface.link.index))
+        interface.arp.pop(address, None)
+        interface.ndp.pop(address, None)
+        if len(address) != _IPV4:
+            self._leave(interface, address, effects)
+
+    @staticmethod
+    def _join(interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
+        group = ndp.solicited_node(address)
+        users = interface.groups.setdefault(group, set())
+        if not users:
+            effects.append(JoinGroup(interface.link.index, group))
+        users.add(address)
+
+    @staticmethod
+    def _leave(interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
+        group = ndp.solicited_node(address)
+        users = interface.groups.get(group)
+        if users is None or address not in users:
+            return
+        users.discard(address)
+        if not users:
+            del interface.groups[group]
+            effects.append(LeaveGroup(interface.link.index, group))
+
+
+def pack(address: str) -> bytes:
+    """Convert an IP address to bytes.  Raises ValueError if it is invalid."""
+    # This is several times faster than `ipaddress`.  A message can have 10,000 addresses.
+    try:
+        return socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, address)
+    except (OSError, ValueError, UnicodeEncodeError):
+        raise ValueError(f"{address!r} is not an IP address") from None

@@ -1,0 +1,1 @@
+"""Decides which speaker answers for each VIP.  Does no I/O."""

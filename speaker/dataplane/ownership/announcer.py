@@ -1,0 +1,442 @@
+"""Decides for which VIPs this node answers, and which of them it announces.
+
+It does no I/O: it receives the desired state, the members, frames and the time, and returns effects.
+`VipDecisions` has the rules for one VIP.
+
+A change can affect 10,000 VIPs.  Each call decides about at most `SLICE` of them.  The caller calls `tick`
+for the remaining VIPs until `busy` is False, and can do other work between the calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from typing import Final
+
+from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.ownership.actions import Actions
+from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
+from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
+from speaker.dataplane.ownership.phases import IDLE, Asked, Decide, Heard, Input, Owned, Replied
+from speaker.dataplane.ownership.probing import NewAddresses
+from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.rules import VipDecisions
+from speaker.dataplane.ownership.spare_records import SpareRecords
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.timers import NEVER, TimerQueue, WorkQueue
+from speaker.dataplane.ownership.without_records import is_older
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.messages import Vip
+from speaker.settings import ConflictPolicy
+
+SLICE: Final = 32
+"""Largest number of VIPs that one call decides about.  With the frames to send, this takes about a
+millisecond."""
+SAMPLE: Final = 128
+"""Largest number of VIPs whose next owners are determined in advance.  All of 10,000 would take 25 ms."""
+LONGEST_WAIT: Final = 5.0
+"""Longest time in seconds that a node waits for the rules that keep connections."""
+LEARN_TIME: Final = 0.2
+"""Seconds after the first contact with another member in which a speaker waits for records.  If two speakers
+start at the same time, they may know only each other, and not yet the node that has a VIP."""
+RETURN_DELAY: Final = 0.2
+"""Seconds until an owner announces a VIP again that had a second owner, for the hosts near that one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cause:
+    """The reason to decide about a VIP again."""
+
+    decide: Decide
+    returned: frozenset[str] = frozenset()
+    """Names of the members that have become reachable."""
+
+
+class Announcer:
+    """Decides for each VIP whether this node answers for it.
+
+    `membership`: False if gossip is disabled.  Then every candidate counts as reachable.
+    `probe_time`: see `NewAddresses`.
+    """
+
+    def __init__(
+        self,
+        me: str,
+        *,
+        membership: bool,
+        policy: ConflictPolicy = ConflictPolicy.DEFEND,
+        probe_time: float = 0.0,
+    ) -> None:
+        self.me = me
+        self._vips: dict[str, VipState] = {}
+        self._election, self._new = OwnerElection(me, membership=membership), NewAddresses(probe_time)
+        self._actions = Actions(self._election, self._new.interval)
+        self._decisions = VipDecisions(self._actions, policy)
+        self._announce_again = TimerQueue()
+        """For each VIP that had a second owner, the time of the next announcement."""
+        self._may_answer_at = float("inf") if membership else NEVER
+        self._waits = False
+        """True after a call of `wait`."""
+        self._complete = False
+        """True after the first complete desired state has arrived."""
+        self._unsettled: dict[str, None] = {}
+        """The VIPs that each change of the members can affect: all but those that another speaker answers."""
+        self._spare = SpareRecords()
+        self._undecided: WorkQueue[Cause] = WorkQueue()
+        self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
+
+    # ------------------------------------------------------------------------------------------ inputs
+
+    def open(self, now: float) -> None:
+        """Handle the start of gossip.  After `JOIN_TIMEOUT`, answer even if no other member was reached."""
+        if self._may_answer_at == float("inf"):
+            self._may_answer_at = now + JOIN_TIMEOUT
+
+    def wait(self, now: float) -> None:
+        """Do not answer before the next call of `joined`, the failure of another node, or `LONGEST_WAIT`."""
+        if not self.may_answer:
+            self._may_answer_at, self._waits = now + LONGEST_WAIT, True
+
+    def joined(self, now: float) -> list[Effect]:
+        """Handle the first contact with another member.  From now on, the list of members is reliable."""
+        return [] if self.may_answer else self._join(now, "this speaker has started")
+
+    def _join(self, now: float, why: str) -> list[Effect]:
+        self._decisions.may_answer, self._decisions.listens_until = True, now + LEARN_TIME
+        return self._decide_all(now, why)
+
+    def apply_changes(
+        self, changes: Mapping[str, tuple[Vip, ...]], now: float, *, more: bool = False
+    ) -> list[Effect]:
+        """Apply changes of the desired state.
+
+        `changes`: all entries of each changed address; () if it was removed.
+        `more`: True if further changes of the same desired state follow.
+        """
+        for address, entries in changes.items():
+            if self.entries(address) != entries:
+                self._changes.put(address, entries)
+            if not self._complete:
+                self._new.remember(address)
+        self._complete = self._complete or not more
+        return self._work(now)
+
+    def update_members(self, peers: PeerView, now: float) -> list[Effect]:
+        """Apply the newest state of the other speakers and their nodes."""
+        change = self._election.update(peers, now)
+        if not change:
+            return []
+        if self._waits and change.lost:
+            self._may_answer_at = now
+        concerned = self._unsettled | (self._list_held_by(change.worse) if change.worse else {})
+        # Its own VIPs come last, because perhaps no node answers for the others.
+        addresses = sorted(concerned, key=lambda address: isinstance(self._vips[address].phase, Owned))
+        self._decide_later(addresses, Cause(Decide(change.why), frozenset(change.returned)))
+        return self._work(now)
+
+    def _list_held_by(self, nodes: AbstractSet[str]) -> dict[str, None]:
+        """Return the VIPs whose record names one of these nodes.  It takes 0.3 ms for 5,000 VIPs."""
+        return {
+            vip.address: None
+            for vip in self._vips.values()
+            if (record := vip.record) is not None and (record.node in nodes or record.speaker in nodes)
+        }
+
+    def learn(self, records: Iterable[tuple[str, Record]], now: float, speaker: str = "") -> list[Effect]:
+        """Handle records of other speakers.  `speaker`: the one that has sent them, if it needs a reply."""
+        changed: list[str] = []
+        effects: list[Effect] = []
+        for address, record in records:
+            vip = self._vips.get(address)
+            is_late = speaker == record.speaker != "" and not self._election.peers.is_reachable(speaker)
+            if vip is None and record.speaker == self.me and speaker:
+                self._spare.put(address, record.release(), now)  # the sender waits for this speaker
+                effects.append(TellRecord(address, speaker))
+            elif vip is None:
+                self._spare.put(address, record, now)
+            elif record > (vip.record or NOBODY) or (is_late and record == vip.record):
+                vip.replace(record)  # it may have come from a third speaker first, which shows no return
+                vip.told_at = now if is_late else NEVER
+                changed.append(address)
+            elif speaker:
+                if record < (vip.record or NOBODY):
+                    effects.append(TellRecord(address, speaker))
+                # A second owner sends its own record when it returns, and that of the first when it stops.
+                if record.speaker in (speaker, self.me) and self._election.has_returned(speaker, now):
+                    self._announce_later(vip, now)
+        self._decide_later(changed, Cause(Decide("there is a new record")))
+        return effects + self._work(now)
+
+    def node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
+        """Apply the addresses that this node has itself.  `addresses`: the interface of each address.
+
+        The kernel answers for these addresses, so the announcer does not.
+        """
+        before, self._actions.node_addresses = self._actions.node_addresses, addresses
+        for address in before.keys() ^ addresses.keys():
+            if address in self._vips:
+                interface = addresses.get(address)
+                why = f"{interface} has the address" if interface else f"{before[address]} lost the address"
+                self._decide_later([address], Cause(Decide(f"interface {why}")))
+        return self._work(now)
+
+    def update_subnets(self, subnets: Subnets, now: float) -> list[Effect]:
+        """Apply the newest subnets of this node's interfaces, and choose the interfaces of its VIPs again."""
+        if subnets == self._decisions.subnets:
+            return []
+        self._decisions.subnets = subnets
+        used = [address for address in self._unsettled if self._vips[address].phase is not IDLE]
+        self._decide_later(used, Cause(Decide("subnets changed")))
+        return self._work(now)
+
+    def heard(self, address: str, sender: Sender, now: float, *, probing: bool = False) -> list[Effect]:
+        """Handle an ARP or neighbour message in which another sender announces or uses a VIP.
+
+        `probing`: True if the sender only asks whether another host has the address (RFC 5227 section 2.1.1).
+        """
+        effects: list[Effect] = []
+        if (vip := self._catch_up(address, now, effects)) is not None:
+            self._handle(vip, Heard(sender, probing), now, effects)
+        return effects
+
+    def asked(
+        self, addresses: Iterable[str], speaker: str, now: float, *, takes_over: bool
+    ) -> tuple[list[str] | None, list[Effect]]:
+        """Handle the question of another speaker.  Return the VIPs for which this node answers, and effects.
+
+        Return None instead of the VIPs if this speaker has just started and may not know who has them.
+        `takes_over`: False if the other speaker wants to stop answering, True if it wants to begin.
+        """
+        if takes_over and now < self._decisions.listens_until:
+            return None, []
+        question = Asked(speaker, takes_over)
+        answered: list[str] = []
+        effects: list[Effect] = []
+        for address in addresses:
+            if (vip := self._catch_up(address, now, effects)) is not None:
+                self._handle(vip, question, now, effects)
+                answered += [address] if self._decisions.confirms(vip, question) else []
+        return answered, effects
+
+    def replied(self, addresses: Iterable[str], speaker: str, now: float, *, answers: bool) -> list[Effect]:
+        """Handle the reply of another speaker that it answers for these VIPs, or that it does not."""
+        effects: list[Effect] = []
+        for address in addresses:
+            if (vip := self._catch_up(address, now, effects)) is not None:
+                self._handle(vip, Replied(speaker, answers), now, effects)
+        return effects
+
+    def count_frames(self, frames: int, now: float) -> None:
+        """Handle a reading of the number of frames that this node has received from the LAN."""
+        self._election.provisional.count(frames, now, has_majority=self._election.had_majority(now))
+
+    def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
+        """Hand all VIPs over to other nodes, and stop answering for those that no other node can take.
+
+        `staying`: True if this node keeps its VIPs, and other speakers only answer for them.
+        """
+        self._election.leave(staying=staying)
+        return self._decide_all(now, "leaving")
+
+    def tick(self, now: float) -> list[Effect]:
+        """Do all work whose time has come.  Early and repeated calls change nothing."""
+        if not self.may_answer and now >= self._may_answer_at:
+            why = (
+                "it cannot wait longer"
+                if self._waits
+                else f"no other member was reached within {JOIN_TIMEOUT:g} s"
+            )
+            return self._join(now, why)
+        effects = self._work(now)
+        for address, reason in self._actions.timers.due(now, SLICE):
+            self._handle(self._vips[address], reason, now, effects)
+        self._actions.repeats.tick(now, effects, SLICE)
+        if not effects:  # this is less urgent
+            again = self._announce_again.due(now, SLICE)
+            effects += [Announce(address, None) for address in again if self.owns(address)]
+        return effects
+
+    def next_deadline(self) -> float:
+        """Return the time at which to call `tick`: infinity if there is nothing to do."""
+        if self.busy:
+            return NEVER
+        first = min(self._actions.next_deadline(), self._announce_again.next())
+        return first if self.may_answer else min(first, self._may_answer_at)
+
+    # ----------------------------------------------------------------------------------------- queries
+
+    @property
+    def count_at(self) -> float:
+        """The time at which to call `count_frames`: infinity unless this node has just taken a VIP over."""
+        return self._election.provisional.due_at
+
+    @property
+    def peers(self) -> PeerView:
+        """The state of the other speakers with which the last decisions were made."""
+        return self._election.peers
+
+    @property
+    def may_answer(self) -> bool:
+        """True if this node may answer for VIPs.
+
+        It may answer after it has reached another member, or after `JOIN_TIMEOUT`.
+        """
+        return self._decisions.may_answer
+
+    @property
+    def answering(self) -> bool:
+        """True if this node answers for at least one VIP."""
+        return self._actions.answering > 0
+
+    def record(self, address: str) -> Record:
+        """Return the highest record of an address that this speaker knows."""
+        vip = self._vips.get(address)
+        return (vip.record if vip is not None else self._spare.get(address)) or NOBODY
+
+    def records(self) -> Iterator[tuple[str, Record]]:
+        """Yield the address and the record of each VIP that has one."""
+        return ((vip.address, vip.record) for vip in self._vips.values() if vip.record is not None)
+
+    @property
+    def decided(self) -> int:
+        """Number of decisions until now.  It also grows if only the name of an owner changes."""
+        return self._decisions.decided
+
+    @property
+    def changing(self) -> bool:
+        """True while a part of the desired state is not applied."""
+        return bool(self._changes)
+
+    @property
+    def busy(self) -> bool:
+        """True while `tick` must decide about further VIPs."""
+        return bool(self._undecided or self._changes)
+
+    def addresses(self) -> AbstractSet[str]:
+        """Return all VIPs, including those that are about to be removed."""
+        return self._vips.keys() | self._changes.keys() if self._changes else self._vips.keys()
+
+    def entries(self, address: str) -> tuple[Vip, ...]:
+        """Return the entries (`Vip`) of an address in the newest desired state."""
+        waiting = self._changes.get(address)
+        if waiting is not None:
+            return waiting
+        vip = self._vips.get(address)
+        return vip.entries if vip is not None else ()
+
+    def owns(self, address: str) -> bool:
+        """Return whether this node owns the VIP and answers for it."""
+        vip = self._vips.get(address)
+        return vip is not None and isinstance(vip.phase, Owned)
+
+    def list_successors(self, node: str) -> AbstractSet[str]:
+        """Return the nodes that would take over VIPs of this node if it failed.
+
+        With more than `SAMPLE` VIPs, a node that would get only a few of them may be missing.
+        """
+        vips = [
+            vip
+            for vip in self._vips.values()
+            if node == vip.owner or (vip.record is not None and node == vip.record.speaker)
+        ]
+        find = self._election.find_speaker
+        return {find(vip.entry, without=node) for vip in vips[:: 1 + len(vips) // SAMPLE]} - {""}
+
+    def is_witness(self, address: str) -> bool:
+        """Return whether this speaker is one of the few that check a VIP after an event."""
+        vip = self._vips.get(address)
+        return vip is None or self._election.is_witness(vip.entry)
+
+    def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
+        """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""
+        return self._decisions.select_interfaces(entries)
+
+    def vip(self, address: str) -> VipState | None:
+        """Return the state of a VIP.  The caller must not change it."""
+        return self._vips.get(address)
+
+    # ---------------------------------------------------------------------------------- work, in slices
+
+    def _decide_all(self, now: float, why: str) -> list[Effect]:
+        self._decide_later(list(self._vips), Cause(Decide(why)))
+        return self._work(now)
+
+    def _decide_later(self, addresses: Iterable[str], cause: Cause) -> None:
+        """Let `_work` decide about these VIPs."""
+        if not self._undecided:
+            self._undecided.put_all(addresses, cause)
+            return
+        for address in addresses:
+            before = self._undecided.get(address)
+            returned = cause.returned | before.returned if before is not None else cause.returned
+            self._undecided.put(address, Cause(cause.decide, returned))
+
+    def _work(self, now: float) -> list[Effect]:
+        """Decide about at most `SLICE` VIPs.
+
+        VIPs that a change of the members affects come first, because perhaps no node answers for them now.
+        """
+        effects: list[Effect] = []
+        left = SLICE
+        for address, cause in self._undecided.take(left):
+            left -= 1
+            self._decide(self._vips[address], cause, now, effects)
+        for address, entries in self._changes.take(left):
+            self._apply_entries(address, entries, now, effects)
+        return effects
+
+    def _catch_up(self, address: str, now: float, effects: list[Effect]) -> VipState | None:
+        """Decide about this VIP at once if it still waits for a decision.  Return its state."""
+        if (cause := self._undecided.pop(address)) is not None:
+            self._decide(self._vips[address], cause, now, effects)
+        if (entries := self._changes.pop(address)) is not None:
+            self._apply_entries(address, entries, now, effects)
+        return self._vips.get(address)
+
+    def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
+        self._actions.now, self._actions.effects = now, effects
+        self._decisions.handle(vip, event)
+        if vip.is_held and vip.phase is IDLE:
+            self._unsettled.pop(vip.address, None)
+        else:
+            self._unsettled[vip.address] = None
+
+    def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
+        was_owned = isinstance(vip.phase, Owned)
+        self._handle(vip, cause.decide, now, effects)
+        if cause.returned and vip.answering:
+            effects += [TellRecord(vip.address, name) for name in sorted(cause.returned)]
+            # The former owner may have answered during a partition.  Speakers without records never say so.
+            mute = {name for name in cause.returned if is_older(self._election, name)}
+            if was_owned and (vip.taken_from in cause.returned or not mute.isdisjoint(vip.entry.candidates)):
+                self._announce_later(vip, now)
+
+    def _announce_later(self, vip: VipState, now: float) -> None:
+        if isinstance(vip.phase, Owned) and vip.address not in self._announce_again:
+            self._announce_again.set(vip.address, now + RETURN_DELAY)
+
+    def _apply_entries(
+        self, address: str, entries: tuple[Vip, ...], now: float, effects: list[Effect]
+    ) -> None:
+        vip = self._vips.get(address)
+        if not entries:
+            if vip is not None:
+                self._actions.effects = effects
+                self._decisions.remove(vip)
+                self._undecided.pop(address)
+                self._unsettled.pop(address, None)
+                del self._vips[address]
+                if vip.record is not None:
+                    self._spare.put(address, vip.record.release(), now)
+            return
+        is_new = vip is None and self._new.remember(address) and self.may_answer
+        if vip is None:
+            vip = self._vips[address] = VipState(address, entries, entries[0])
+            if (record := self._spare.pop(address, now)) is not None and record != NOBODY:
+                vip.replace(record)
+        vip.entries = entries
+        self._handle(vip, Decide("the API has other candidates", is_new), now, effects)

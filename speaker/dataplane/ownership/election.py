@@ -1,0 +1,163 @@
+"""Knows which speakers and nodes work, and finds the node that should have a VIP."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Final
+
+from crier.ops.text import some
+from speaker.dataplane.ownership.provisional import ProvisionalTakeOvers
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.peers.metadata import Ability
+from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.messages import Vip
+
+WITNESSES: Final = 10
+"""Number of speakers that look after a VIP: they check it after a move, and remind the one that must act."""
+SETTLED: Final = 1.0
+"""Seconds after which a speaker that has returned counts in `OwnerElection.had_majority`."""
+
+
+@dataclass(frozen=True, slots=True)
+class MembershipChange:
+    """The difference between two states of the gossip members, as sets of names."""
+
+    lost: AbstractSet[str]
+    returned: AbstractSet[str]
+    other_interfaces: AbstractSet[str]
+    """Nodes whose working interfaces have changed."""
+    silent: AbstractSet[str]
+    """Nodes that had kept their VIPs without their speaker, and have lost them now."""
+    other_fitness: AbstractSet[str] = frozenset()
+    """Nodes for which `Availability.is_fit` may have changed."""
+
+    def __bool__(self) -> bool:
+        return bool(self.lost or self.returned or self.other_interfaces or self.silent or self.other_fitness)
+
+    @property
+    def why(self) -> str:
+        """The change as a text for logs."""
+        for text, names in (
+            ("no answer from", self.lost),
+            ("a new answer from", self.returned),
+            ("no answer from the kernel of", self.silent),
+            ("other interfaces work at", self.other_interfaces),
+            ("kube-proxy or the answers to queries have changed at", self.other_fitness),
+        ):
+            if names:
+                return f"{text} {some(sorted(names), most=5)}"
+        return ""
+
+    @property
+    def worse(self) -> AbstractSet[str]:
+        """The nodes that may have lost their VIPs."""
+        return self.lost | self.silent | self.other_interfaces
+
+
+class OwnerElection:
+    def __init__(self, me: str, *, membership: bool) -> None:
+        """`membership`: False if gossip is disabled.  Then every candidate counts as reachable."""
+        self.me = me
+        self.membership = membership
+        self.leaving = False
+        """True if this speaker is about to stop.  Then it answers for no VIP."""
+        self.staying = False
+        """True if this node keeps its VIPs while `leaving` is True."""
+        self.provisional = ProvisionalTakeOvers()
+        self.peers = PeerView(frozenset({me}) if membership else None)
+        self._since: dict[str, float] = {me: -float("inf")}
+        """The time since which each node has worked, with or without its speaker."""
+
+    def update(self, peers: PeerView, now: float) -> MembershipChange:
+        """Store which members are available."""
+        before, none = self.peers, frozenset[str]()
+        if before.reachable is None or peers.reachable is None:
+            return MembershipChange(none, none, none, none)
+        lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
+        was_away, away = before.away_macs.keys(), peers.away_macs.keys()
+        for name in lost | returned | (was_away ^ away):
+            if name in peers.reachable or name in away:
+                self._since.setdefault(name, now)
+            else:
+                del self._since[name]
+        self._set(peers)
+        return MembershipChange(
+            lost=lost,
+            returned=returned,
+            other_interfaces={name for name, _ in before.unable.items() ^ peers.unable.items()},
+            silent=was_away - away - returned,
+            other_fitness=(before.without_kube_proxy ^ peers.without_kube_proxy)
+            | {name for name, _ in before.unheard ^ peers.unheard},
+        )
+
+    def leave(self, *, staying: bool) -> None:
+        """Let this speaker answer for no further VIP.  `staying`: True if its node keeps the VIPs."""
+        self.leaving, self.staying = True, staying
+        self._set(self.peers)
+
+    def _set(self, peers: PeerView) -> None:
+        if self.leaving:
+            peers = replace(
+                peers, stopping=self.me, away=peers.away | {self.me} if self.staying else peers.away
+            )
+        self.peers = peers
+
+    def had_majority(self, now: float) -> bool:
+        """Return whether more than half of the speakers have worked for some time, or at least their nodes.
+
+        After a partition, this is only true for those that were on the larger side.
+        """
+        speakers = self.peers.abilities.keys() | {self.me}
+        return 2 * sum(not self.has_returned(name, now) for name in speakers) > len(speakers)
+
+    def can(self, speaker: str, ability: Ability) -> bool:
+        return ability in self.peers.abilities.get(speaker, Ability(0))
+
+    def has_returned(self, speaker: str, now: float) -> bool:
+        """Return whether a node has come back only a moment ago, or does not work."""
+        return now - self._since.get(speaker, now) < SETTLED
+
+    def can_answer(self, speaker: str, vip: Vip) -> bool:
+        """Return whether a speaker runs, and an interface of its node works for the VIP."""
+        return self.peers.can_answer(speaker, vip.restriction)
+
+    def works(self, node: str, vip: Vip) -> bool:
+        """Return whether a node can get the packets for the VIP, with or without its speaker."""
+        return self.peers.works(node, vip.restriction)
+
+    def has_interface(self, entries: Iterable[Vip]) -> bool:
+        """Return whether an interface of this node works for one of these entries."""
+        return any(self.peers.has_interface(self.me, entry.restriction) for entry in entries)
+
+    def list_speakers(self, vip: Vip, without: str = "") -> Iterator[str]:
+        """Yield the candidates whose speaker can answer for the VIP."""
+        return (name for name in vip.candidates if name != without and self.can_answer(name, vip))
+
+    def is_witness(self, vip: Vip) -> bool:
+        """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
+        is_small = len(self.peers.reachable or ()) <= WITNESSES
+        return is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
+
+    def find_speaker(self, vip: Vip, without: str = "") -> str:
+        """Return the first candidate whose speaker can answer for the VIP, if possible a fit one; or ""."""
+        first = ""
+        for name in self.list_speakers(vip, without):
+            if not vip.tiers or self.peers.is_fit(name, vip.restriction):
+                return name
+            first = first or name
+        return first
+
+    def find_place(self, state: VipState) -> str:
+        """Return the node that should have a VIP; "" if none can.
+
+        The first candidate replaces the node in the record if the API has named it since, or if this node has
+        the VIP only provisionally.
+        """
+        vip, node = state.entry, state.record.node if state.record is not None else None
+        moves = vip.candidates[0] != state.first_then or (
+            node == self.me and state.address in self.provisional
+        )
+        return self.peers.find_owner(vip.candidates, vip.restriction, vip.tiers, node, moves=moves) or ""

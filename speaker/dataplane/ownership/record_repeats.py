@@ -1,0 +1,62 @@
+"""Sends records again, because datagrams can be lost and speakers can forget."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from speaker.dataplane.ownership.effects import Effect, TellRecord
+from speaker.dataplane.ownership.timers import TimerQueue
+
+TELL_AGAIN: Final = (0.1, 0.2)
+"""Seconds between the messages with a new record."""
+REMIND_INTERVAL: Final = 0.5
+"""Seconds between two messages to a speaker that this one waits for."""
+
+
+class RecordRepeats:
+    def __init__(self) -> None:
+        self.due = TimerQueue()
+        """For each VIP, the time of the next message."""
+        self._pauses: dict[str, tuple[float, ...]] = {}
+        """For each VIP whose record all speakers get again, the pauses after the next message."""
+        self._awaited: dict[str, str] = {}
+
+    def tell_all(self, address: str, now: float, effects: list[Effect]) -> None:
+        """Send the record of a VIP to all other speakers, three times."""
+        effects.append(TellRecord(address))
+        self._pauses[address] = TELL_AGAIN[1:]
+        self.due.set(address, now + TELL_AGAIN[0])
+
+    def wait_for(self, address: str, speaker: str, now: float) -> None:
+        """Send the record regularly to a speaker that must answer or hand over; "" ends this.
+
+        It may know another record, or may have forgotten that it had the VIP.
+        """
+        before = self._awaited.pop(address, "")
+        if speaker:
+            self._awaited[address] = speaker
+        if speaker != before and address not in self._pauses:
+            self._schedule(address, now)
+
+    def tick(self, now: float, effects: list[Effect], limit: int) -> None:
+        """Send the messages that are due, for at most `limit` VIPs."""
+        for address in self.due.due(now, limit):
+            pauses = self._pauses.pop(address, None)
+            effects.append(TellRecord(address, self._awaited[address] if pauses is None else ""))
+            if pauses:
+                self._pauses[address] = pauses[1:]
+                self.due.set(address, now + pauses[0])
+            else:
+                self._schedule(address, now)
+
+    def stop(self, address: str) -> None:
+        """Send nothing more about a VIP."""
+        self._pauses.pop(address, None)
+        self._awaited.pop(address, None)
+        self.due.drop(address)
+
+    def _schedule(self, address: str, now: float) -> None:
+        if address in self._awaited:
+            self.due.set(address, now + REMIND_INTERVAL)
+        else:
+            self.due.drop(address)

@@ -1,0 +1,103 @@
+"""The rules for speakers that keep no records: those of MetalLB, and older ones of Crier.
+
+This speaker writes the records for them.  Older speakers of Crier answer questions.  MetalLB's do not, so
+only their frames and timeouts show what they do.
+"""
+
+from __future__ import annotations
+
+from speaker.dataplane.ownership.actions import Actions
+from speaker.dataplane.ownership.effects import QueryVip
+from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.handover import (
+    HANDOVER_TIMEOUT,
+    MIN_ASK_INTERVAL,
+    NO_TIMEOUT,
+    RETURN_TIMEOUT,
+    Questions,
+)
+from speaker.dataplane.ownership.phases import Answering, HandingOver, NextQuestion, Replied, Waiting
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.peers.metadata import Ability
+from speaker.dataplane.peers.sender import Sender
+
+
+def is_older(election: OwnerElection, speaker: str) -> bool:
+    """Return whether a speaker keeps no records."""
+    return not election.can(speaker, Ability.KEEPS_RECORDS)
+
+
+class WithoutRecords:
+    def __init__(self, actions: Actions) -> None:
+        self._do, self._election = actions, actions.election
+
+    def has(self, speaker: str) -> bool:
+        return is_older(self._election, speaker)
+
+    def _answers_questions(self, speaker: str) -> bool:
+        return self._election.can(speaker, Ability.HANDS_OVER)
+
+    def has_stopped(self, vip: VipState, speaker: str) -> bool:
+        """Return whether a speaker is MetalLB's, and has stopped because its election names another node."""
+        return not self._answers_questions(speaker) and self._election.find_place(vip) != speaker
+
+    def wait_for_replies(self, vip: VipState) -> bool:
+        """Ask them whether they answer for a VIP without a record.  Return True while a reply is missing."""
+        election = self._election
+        running = election.list_speakers(vip.entry, without=election.me)
+        older = frozenset(name for name in running if self.has(name) and self._answers_questions(name))
+        if isinstance(vip.phase, Waiting):
+            vip.phase.questions.speakers &= older
+        elif older and vip.record is None:
+            self._do.wait(vip, older, self._do.now + HANDOVER_TIMEOUT)
+        return isinstance(vip.phase, Waiting) and bool(vip.phase.questions.speakers)
+
+    def hand_over(self, vip: VipState, phase: Answering, successor: str) -> None:
+        """Start a hand-over, with a timeout if the successor never confirms it."""
+        election, confirms = self._election, self._answers_questions(successor)
+        timeout = RETURN_TIMEOUT if election.has_returned(successor, self._do.now) else HANDOVER_TIMEOUT
+        timeout = HANDOVER_TIMEOUT if election.leaving else NO_TIMEOUT if confirms else timeout
+        self._do.hand_over(vip, phase, successor, timeout)
+        if not confirms:
+            self._do.effects.append(QueryVip(vip.address, phase.interfaces))
+
+    def is_successor(self, vip: VipState, phase: HandingOver, sender: Sender) -> bool:
+        """Return whether a successor that never confirms has probably sent a frame.  Then stop soon."""
+        is_it = not sender.is_other_host and sender.speaker in (phase.successor, None)
+        if not is_it or self._answers_questions(phase.successor) or phase.questions is None:
+            return False
+        phase.questions.until = min(phase.questions.until, self._do.now + MIN_ASK_INTERVAL)
+        self._do.timers.set(vip.address, phase.questions.until, NextQuestion())
+        return True
+
+    def ask_announcer(self, vip: VipState, phase: Answering, speaker: str) -> None:
+        """Ask a speaker that has announced a VIP of this node whether it answers for it."""
+        if self._answers_questions(speaker) and not isinstance(phase, HandingOver):
+            phase.replied_at = self._do.now
+            phase.questions = Questions(frozenset({speaker}), self._do.now + HANDOVER_TIMEOUT / 2)
+            self._do.ask(vip, phase.questions)
+
+    def handle_reply(self, vip: VipState, questions: Questions, reply: Replied) -> str:
+        """Handle the reply to a question.  Return a reason to decide again, or ""."""
+        speaker = reply.speaker
+        if isinstance(vip.phase, HandingOver):
+            if reply.answers:
+                self.leave_to(vip, speaker, f"{speaker} answers")
+            return ""
+        questions.speakers -= {speaker}
+        if isinstance(vip.phase, Waiting):
+            if reply.answers:
+                vip.replace(Record(1, speaker, speaker))
+                return f"{speaker} answers"
+            return "" if questions.speakers else "no other speaker has it"
+        if reply.answers and speaker < self._election.me:  # of two owners, the first by name remains
+            self.leave_to(vip, speaker, f"{speaker} answers, too")
+        return ""
+
+    def leave_to(self, vip: VipState, speaker: str, why: str) -> None:
+        """Stop answering, and write the record for the speaker that answers now."""
+        self._do.stop(vip, "handed_over", why)
+        if speaker and not self._election.leaving:
+            self._do.write(vip, speaker, speaker)
+            vip.is_held, vip.owner = True, speaker

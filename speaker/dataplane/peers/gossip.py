@@ -1,0 +1,270 @@
+"""Makes this node a member of the gossip cluster, after it has received the first desired state."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Final, Protocol
+
+import trio
+
+from crier.ops import logs
+from crier.ops.wakeup import Wakeup
+from memberlist import (
+    Config,
+    ConfigError,
+    Delegate,
+    Event,
+    JoinError,
+    Member,
+    MemberlistError,
+    Node,
+    Statistics,
+    Timeout,
+    open_member,
+)
+from speaker.dataplane.peers.metadata import Ability, find_abilities
+
+log = logs.get(__name__)
+
+REOPEN_INTERVAL: Final = 0.5
+"""Seconds between attempts to open the port while the previous speaker still has it."""
+ADDRESS_TIMEOUT: Final = 10.0
+"""Seconds for which gossip waits for its address at the start.  The node may just be getting it."""
+SETTLE_TIME: Final = 0.02
+"""Seconds in which the kernel reports the loss of all addresses of an interface, one after another."""
+
+LEAVE_TIMEOUT: Final = 1.0
+LIST_TIMEOUT: Final = 0.5
+"""Longest time in seconds from the first contact with another member until one sends its list of members."""
+MAX_STATES: Final = 16
+"""Largest number of lists of records that wait to be read."""
+UPDATE_TIMEOUT: Final = 0.1
+"""Longest time in seconds to wait until gossip has sent new metadata.  After that, newer metadata may replace
+it."""
+
+
+class Hooks(Protocol):
+    """Connects gossip with the data plane."""
+
+    def reconnecting(self, address: str) -> None:
+        """See `Delegate`."""
+
+    def inform_first(self, name: str) -> Collection[str]:
+        """See `Delegate`."""
+
+    def get_state(self, *, join: bool) -> bytes:
+        """Return what another member must know after a push/pull.  `join`: one of both has just started."""
+
+    async def merge_state(self, state: bytes) -> None:
+        """Receive the same from another member."""
+
+
+class _GossipDelegate(Delegate):
+    """Provides this node's metadata to memberlist, and receives its calls."""
+
+    def __init__(self, hooks: Hooks) -> None:
+        self.metadata: bytes | None = None
+        self.got_list = trio.Event()
+        """Set when another member has sent its list of members."""
+        self._hooks = hooks
+        self._states: deque[bytes] = deque(maxlen=MAX_STATES)
+        self._got_state = Wakeup()
+
+    def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `member_metadata` keeps the limit
+        return self.metadata
+
+    def refuse_merge(self, nodes: tuple[Node, ...]) -> str | None:  # noqa: ARG002
+        self.got_list.set()
+        return None
+
+    def reconnecting(self, address: str) -> None:
+        self._hooks.reconnecting(address)
+
+    def inform_first(self, name: str) -> Collection[str]:
+        return self._hooks.inform_first(name)
+
+    def local_state(self, join: bool) -> bytes:
+        return self._hooks.get_state(join=join)
+
+    def merge_remote_state(self, state: bytes, join: bool) -> None:  # noqa: ARG002
+        # later, because gossip must not wait for decisions about thousands of VIPs
+        if state not in self._states:
+            self._states.append(state)
+            self._got_state.set()
+
+    async def merge_states(self) -> None:
+        while True:
+            await self._got_state.wait()
+            while self._states:
+                await self._hooks.merge_state(self._states.popleft())
+
+    def decrypts_all_forms(self, node: Node) -> bool:
+        return Ability.ALL_KEY_FORMS in find_abilities(node.meta)
+
+
+class Gossip:
+    def __init__(
+        self,
+        config: Config,
+        *,
+        opened: Callable[[], None],
+        joined: Callable[[], None],
+        on_event: Callable[[Event], None],
+        hooks: Hooks,
+        failed: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`on_event` is called for each event of memberlist, `joined` when the other members are known, and
+        `failed` when there is another `problem`."""
+        self.problem = "it has not started yet"
+        """Why gossip does not run; "" if it runs."""
+        self._failed = failed
+        self._interface = ""
+        """The interface that has the address of gossip, or had it last."""
+        self.lost_address = ""
+        """Says how the node has lost this address for good; "" if it has not."""
+        self._address_lost = Wakeup()
+        self._config = config
+        self._opened, self._joined, self._on_event = opened, joined, on_event
+        self._wanted = trio.Event()
+        self._member: Member | None = None
+        self._seeds: tuple[str, ...] = ()
+        self._members_changed = Wakeup()
+        self._delegate = _GossipDelegate(hooks)
+        self._metadata_changed = Wakeup()
+
+    # --------------------------------------------------------------------------------------- requests
+
+    def open(self) -> None:
+        """Let `run` join the cluster.  Further calls have no effect."""
+        self._wanted.set()
+
+    def set_seeds(self, addresses: tuple[str, ...]) -> None:
+        """Stay connected with the speakers at these addresses (`ip` or `ip:port`)."""
+        self._seeds = addresses
+        if self._member is not None:
+            self._keep_joined(self._member)
+
+    def set_metadata(self, metadata: bytes) -> None:
+        """Replace this node's metadata and send it to all members at once."""
+        self._delegate.metadata = metadata
+        self._metadata_changed.set()
+
+    def set_node_addresses(self, addresses: Mapping[str, str]) -> None:
+        """Notice if another address has replaced that of gossip.  `addresses`: the interface of each.
+
+        An address that is only missing may return, for example with the carrier.
+        """
+        own = self._config.bind[0]
+        self._interface = addresses.get(own, self._interface)
+        new = [
+            each
+            for each, name in addresses.items()
+            if name == self._interface and (":" in each) == (":" in own)
+        ]
+        self.lost_address = ""
+        if new and own not in addresses:
+            self.lost_address = f"{self._interface} has the address {new[0]} instead of {own}"
+            self._address_lost.set()
+
+    async def wait_for_lost_address(self) -> str:
+        """Wait until gossip cannot work any more, because the node lacks its address.  Return the details."""
+        while not self.lost_address:
+            await self._address_lost.wait()
+            await trio.sleep(SETTLE_TIME)
+        return self.lost_address
+
+    def send(self, names: Iterable[str], payload: bytes) -> None:
+        """Send a user message to each of these members in one datagram, which can be lost."""
+        if self._member is not None:
+            with contextlib.suppress(MemberlistError):  # it has just ended
+                self._member.send_many(names, payload)
+
+    def node(self, name: str) -> Node | None:
+        """Return a member, also a dead one; None if gossip does not know it."""
+        return self._member.node(name) if self._member is not None else None
+
+    def nodes(self) -> tuple[Node, ...]:
+        """Return all known members, including dead members and members that have left."""
+        return self._member.nodes() if self._member is not None else ()
+
+    @property
+    def health(self) -> int:
+        return self._member.health if self._member is not None else 0
+
+    def statistics(self) -> Statistics | None:
+        """Return the counters of gossip, or None while gossip is not open."""
+        return self._member.statistics() if self._member is not None else None
+
+    async def leave(self) -> None:
+        """Announce to the other members that this node leaves.  It still answers pings until `run` ends."""
+        if self._member is not None:
+            try:
+                await self._member.leave(LEAVE_TIMEOUT)
+            except Timeout as problem:
+                log.info("leave_unconfirmed", why=str(problem))
+
+    # ------------------------------------------------------------------------------------------ tasks
+
+    async def run(self) -> None:
+        """Wait for `open`, then be a member until cancelled.  Retry while another program has the port."""
+        await self._wanted.wait()
+        began = trio.current_time()
+        while True:
+            try:
+                await self._be_member()
+            except ConfigError as problem:
+                if self.problem != str(problem):
+                    log.error("gossip_not_open", error=problem, retry_every=REOPEN_INTERVAL)
+                    self.problem = str(problem)
+                    self._failed()
+                cause = problem.__context__
+                is_missing = isinstance(cause, OSError) and cause.errno == errno.EADDRNOTAVAIL
+                if is_missing and trio.current_time() >= began + ADDRESS_TIMEOUT:
+                    self.lost_address = f"this node does not have the address {self._config.bind[0]}"
+                    self._address_lost.set()
+                await trio.sleep(REOPEN_INTERVAL)
+
+    async def _be_member(self) -> None:
+        self._metadata_changed = Wakeup()
+        async with open_member(self._config, delegate=self._delegate) as member:
+            self._member, self.problem = member, ""
+            host, port = member.address
+            log.info("gossip_open", address=host, port=port, encrypted=bool(self._config.keyring))
+            try:
+                member.observe(self._forward_event)
+                self._opened()
+                self._keep_joined(member)
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._send_metadata, member)
+                    nursery.start_soon(self._delegate.merge_states)
+                    nursery.start_soon(self._report_joined, member)
+            finally:
+                self._member = None
+
+    def _keep_joined(self, member: Member) -> None:
+        try:
+            member.keep_joined(self._seeds)
+        except JoinError as problem:
+            log.error("seeds_refused", error=problem)
+
+    async def _report_joined(self, member: Member) -> None:
+        while not any(node.reachable and node.name != self._config.name for node in member.members()):
+            await self._members_changed.wait()
+        # Members that ping this one become known one after another.  With only some of them, it could ask the
+        # wrong one whether a VIP is free.
+        with trio.move_on_after(LIST_TIMEOUT):
+            await self._delegate.got_list.wait()
+        self._joined()
+
+    async def _send_metadata(self, member: Member) -> None:
+        while True:
+            await self._metadata_changed.wait()
+            with contextlib.suppress(Timeout):  # gossip goes on sending it
+                await member.update(UPDATE_TIMEOUT)
+
+    def _forward_event(self, event: Event) -> None:
+        self._on_event(event)
+        self._members_changed.set()

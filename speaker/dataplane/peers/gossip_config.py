@@ -1,0 +1,143 @@
+"""Creates the gossip configuration from the settings, the key file and MetalLB's optional file of timings."""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from crier.ops import logs
+from crier.ops.settings.duration import parse_duration
+from crier.ops.settings.flags import SettingsError
+from memberlist import Config, ConfigError, Keyring
+from speaker.settings import Settings
+
+log = logs.get(__name__)
+
+MAX_FILE: Final = 65536
+"""Largest number of bytes that are read from the key file or the file of timings."""
+
+_DURATIONS: Final[Mapping[str, str | None]] = {
+    "TCPTimeout": "tcp_timeout",
+    "PushPullInterval": "push_pull_interval",
+    "ProbeTimeout": "probe_timeout",
+    "ProbeInterval": "probe_interval",
+    "GossipInterval": "gossip_interval",
+    "GossipToTheDeadTime": "gossip_to_the_dead_time",
+    "QueueCheckInterval": None,
+}
+"""The memberlist setting for each of MetalLB's settings.  None: the setting has no effect in Crier."""
+
+_NUMBERS: Final[Mapping[str, str | None]] = {
+    "IndirectChecks": "indirect_checks",
+    "RetransmitMult": "retransmit_mult",
+    "SuspicionMult": "suspicion_mult",
+    "SuspicionMaxTimeoutMult": "suspicion_max_timeout_mult",
+    "AwarenessMaxMultiplier": "awareness_max",
+    "GossipNodes": "gossip_nodes",
+    "UDPBufferSize": "udp_buffer_size",
+    "HandoffQueueDepth": None,
+}
+_SWITCHES: Final[Mapping[str, str]] = {
+    "DisableTcpPings": "tcp_pings",
+    "GossipVerifyIncoming": "verify_incoming",
+    "GossipVerifyOutgoing": "verify_outgoing",
+    "EnableCompression": "compress",
+}
+
+
+def make(settings: Settings) -> Config:
+    """Return the configuration of gossip, which must be enabled.
+
+    Raises SettingsError if a value is invalid.  The text names the setting or the file.
+    """
+    assert settings.ml_bind_addr is not None
+    ours: dict[str, Any] = {
+        "name": settings.node_name,
+        "bind": (str(settings.ml_bind_addr), settings.ml_bind_port),
+        "keyring": _keyring(settings),
+        "watch": settings.ml_watch,
+        "ping_hosts": settings.ml_watch,
+    }
+    if settings.ml_bind_addr.is_unspecified:
+        ours["advertise"] = (settings.host, settings.ml_bind_port)
+    timings = _timings(settings.ml_config_file)
+    # The file takes precedence over the flag, and changes the LAN profile.
+    profile = Config.wan if settings.ml_wan_config and timings is None else Config.lan
+    try:
+        return profile(**{**(timings or {}), **ours})
+    except ConfigError as problem:
+        where = f"{settings.ml_config_file}: " if timings is not None else ""
+        raise SettingsError(f"{where}{problem}") from None
+
+
+def _keyring(settings: Settings) -> Keyring | None:
+    """Return None if gossip is not encrypted, and an empty keyring if the key does not exist yet."""
+    file = settings.gossip_key_file
+    if file is None:
+        return None
+    try:
+        secret = read(file)
+    except FileNotFoundError as problem:
+        if file.parent.is_dir():
+            return Keyring()
+        raise SettingsError(f"--ml-secret-key-path: {file.parent}: {problem.strerror}") from None
+    except OSError as problem:
+        raise SettingsError(f"--ml-secret-key-path: {file}: {problem.strerror}") from None
+    return Keyring.metallb(secret)
+
+
+def _timings(file: Path) -> dict[str, Any] | None:
+    """Read MetalLB's file of timings, and return settings of memberlist; None if the file does not exist.
+
+    As in MetalLB, upper and lower case are the same in a key, null is a missing value, and unknown keys have
+    no effect.
+    """
+    try:
+        text = read(file)
+    except FileNotFoundError:
+        return None
+    except OSError as problem:
+        raise SettingsError(f"{file}: {problem.strerror}") from None
+    try:
+        decoded = msgspec.json.decode(text.removeprefix(codecs.BOM_UTF8), type=dict[str, Any])
+    except msgspec.MsgspecError as problem:
+        raise SettingsError(f"{file}: {problem}") from None
+    names = {name.lower(): name for name in (*_DURATIONS, *_NUMBERS, *_SWITCHES)}
+    unknown = sorted(key for key in decoded if key.lower() not in names)
+    if unknown:
+        log.warning("gossip_settings_unknown", file=str(file), settings=unknown[:10])
+    given = {names.get(key.lower(), key): value for key, value in decoded.items() if value is not None}
+    timings: dict[str, Any] = {}
+    for key, field in _DURATIONS.items():
+        value = given.get(key)
+        if not isinstance(value, str):
+            raise SettingsError(f'{file}: {key}: a duration such as "200ms" is required')
+        try:
+            seconds = parse_duration(value)
+        except ValueError as problem:
+            raise SettingsError(f"{file}: {key}: {value!r}: {problem}") from None
+        if field:
+            timings[field] = float(seconds)
+    # Missing values are zero and false, as in MetalLB.
+    for key, field in _NUMBERS.items():
+        value = given.get(key, 0)
+        if not isinstance(value, int) or isinstance(value, bool):
+            raise SettingsError(f"{file}: {key}: {value!r} is not a whole number")
+        if field:
+            timings[field] = value
+    for key, field in _SWITCHES.items():
+        value = given.get(key, False)
+        if not isinstance(value, bool):
+            raise SettingsError(f"{file}: {key}: {value!r} is neither true nor false")
+        timings[field] = value != key.startswith("Disable")
+    return timings
+
+
+def read(file: Path) -> bytes:
+    """Read at most `MAX_FILE` bytes of a file.  Raises OSError if it cannot be read."""
+    with file.open("rb") as opened:
+        return opened.read(MAX_FILE)

@@ -1,0 +1,110 @@
+"""Finds the speaker that uses a hardware address.
+
+Crier's speakers report their hardware addresses in their gossip metadata.  MetalLB's speakers do not.  But if
+they are on the same network as this node, the kernel's ARP table has their hardware addresses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from crier.net.ethernet import render_mac
+from speaker.dataplane.peers.sender import Sender
+
+ARP_TABLE: Final = Path("/proc/net/arp")
+MAX_SIZE: Final = 1 << 20
+"""Largest number of bytes that are read from the kernel's ARP table."""
+CACHE_TIME: Final = 1.0
+"""Seconds until the ARP table may be read again, so that a flood of frames does not cause many readings."""
+
+MAX_REMEMBERED: Final = 4096
+"""Largest number of IP addresses of speakers that are remembered, including dead speakers."""
+
+_MIN_COLUMNS: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class MemberMacs:
+    """The hardware addresses of another member of the gossip cluster."""
+
+    name: str
+    address: str
+    macs: tuple[bytes, ...]
+    """The member's hardware addresses; empty if its speaker does not report them."""
+    has_left: bool = False
+
+
+@dataclass(slots=True)
+class MacTable:
+    path: Path = ARP_TABLE
+    has_gossip: bool = True
+    """False if no speaker can report its hardware addresses.  Then any sender may be one."""
+    _names: Mapping[bytes, str] = field(default_factory=dict)
+    _macs: dict[str, tuple[bytes, ...]] = field(default_factory=dict)
+    """The hardware addresses of each speaker, by its IP address.  Contains dead speakers even after gossip
+    has removed them."""
+    _reported: frozenset[str] = frozenset()
+    _unreported: tuple[MemberMacs, ...] = ()
+    _resolved: Mapping[bytes, str] = field(default_factory=dict)
+    """Names of the speakers that were found in the ARP table, by hardware address."""
+    _all_resolved: bool = False
+    _read_at: float = -float("inf")
+
+    def update(self, peers: Iterable[MemberMacs]) -> None:
+        """Apply the current members of the gossip cluster."""
+        peers = tuple(peers)
+        self._names = {mac: peer.name for peer in peers for mac in peer.macs}
+        self._macs.update((peer.address, peer.macs) for peer in peers if peer.macs)
+        while len(self._macs) > MAX_REMEMBERED:
+            del self._macs[next(iter(self._macs))]
+        self._reported = frozenset(map(render_mac, self._names))
+        self._unreported = tuple(peer for peer in peers if not peer.macs)
+        self._read_at = -float("inf")
+
+    def macs(self, address: str) -> tuple[bytes, ...]:
+        """Return the hardware addresses that a speaker at this IP address reported last."""
+        return self._macs.get(address, ())
+
+    def is_speaker(self, mac: str) -> bool:
+        """Return whether a member reports this hardware address."""
+        return mac in self._reported
+
+    def identify(self, mac: bytes, now: float) -> Sender:
+        """Return the speaker or other host that uses this hardware address."""
+        name = self._names.get(mac)
+        if name is not None or not self._unreported:
+            return Sender(render_mac(mac), name, certain=self.has_gossip)
+        if now - self._read_at >= CACHE_TIME:
+            self._resolve()
+            self._read_at = now
+        name = self._resolved.get(mac)
+        return Sender(render_mac(mac), name, certain=name is not None or self._all_resolved)
+
+    def _resolve(self) -> None:
+        try:
+            with self.path.open("rb") as file:
+                table = parse_arp_table(file.read(MAX_SIZE).decode("ascii", "replace"))
+        except OSError:
+            table = {}
+        macs = [(table.get(peer.address), peer) for peer in self._unreported]
+        self._resolved = {bytes.fromhex(mac.replace(":", "")): peer.name for mac, peer in macs if mac}
+        self._all_resolved = all(mac for mac, peer in macs if not peer.has_left)
+
+
+def parse_arp_table(text: str) -> dict[str, str]:
+    """Return the hardware addresses by IPv4 address from `/proc/net/arp` (proc(5))."""
+    macs: dict[str, str] = {}
+    for line in text.splitlines()[1:]:
+        columns = line.split()
+        if len(columns) < _MIN_COLUMNS or len(columns[3]) != len(render_mac(bytes(6))):
+            continue
+        try:
+            mac = bytes.fromhex(columns[3].replace(":", ""))
+        except ValueError:
+            continue
+        if any(mac):  # zero until the neighbour has answered
+            macs[columns[0]] = render_mac(mac)
+    return macs

@@ -1,0 +1,176 @@
+"""Knows the other speakers and their nodes, from gossip and the answers of their kernels.  Does no I/O.
+
+An event only marks a member as changed.  `Peers.refresh` then reads these members, and no others.  So many
+events cause one decision, and an event costs nearly the same in each cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+from memberlist import Node, State
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
+from speaker.dataplane.peers.mac_table import MemberMacs
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.ipc.availability import ALL_BUT, Availability
+
+Value = TypeVar("Value")
+
+_SORTED_BY: Final = (Ability.KEEPS_RECORDS, Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY)
+
+
+@dataclass(frozen=True, slots=True)
+class PeerView(Availability):
+    """The state of all nodes at one moment.  A node runs a speaker, is away, or has failed."""
+
+    away_macs: Mapping[str, Mapping[str, bytes]] = field(default_factory=dict)
+    """For each node that is away: the interfaces of this node that reach it, and its MAC address there."""
+    abilities: Mapping[str, Ability] = field(default_factory=dict)
+    """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
+    keepers: AbstractSet[str] = frozenset()
+    """The other speakers that keep records, also those that hang or are cut off at the moment."""
+    members: Mapping[str, Node] = field(default_factory=dict)
+    macs: Mapping[str, MemberMacs] = field(default_factory=dict)
+    """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
+
+
+class Peers:
+    def __init__(
+        self, me: str, look_up: Callable[[str], Node | None], stand_in_time: float, *, balances: bool = False
+    ) -> None:
+        """`look_up` returns a member as gossip knows it now.  `balances`: True with `--balance`."""
+        self._me, self._look_up, self._balances = me, look_up, balances
+        self.kernels = AwayNodes(me, stand_in_time)
+        self.view = PeerView(frozenset({me}))
+        self.is_outdated = False
+        """True if `refresh` must be called soon."""
+        self.leaving: AbstractSet[str] = frozenset()
+        """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker does not run."""
+        self.minimum = 0
+        """This node answers for no VIP while fewer speakers run, this one included."""
+        self.is_disabled = False
+        """True if this node must answer for no VIP."""
+        self._changed: set[str] = set()
+        self._gone: set[str] = set()
+        """Members that are dead or have left.  Gossip removes them without an event."""
+        self._members: dict[str, Node] = {}
+        self._macs: dict[str, MemberMacs] = {}
+        self._abilities: dict[str, Ability] = {}
+        self._able: dict[Ability, set[str]] = {ability: set() for ability in _SORTED_BY}
+        self._unable: dict[str, frozenset[int]] = {}
+        self._unheard: dict[str, tuple[int, ...]] = {}
+        self._stale: AbstractSet[str] = frozenset()
+        """Nodes without a speaker whose kernel still gives shares to a node that has failed."""
+
+    def notice(self, name: str) -> None:
+        """Note that gossip has news about a member."""
+        self._changed.add(name)
+        self.is_outdated = True
+
+    def set_own(self, metadata: MemberMetadata) -> None:
+        """Store the metadata of this speaker, which gossip gets later."""
+        self._store(self._me, metadata, Ability(metadata.abilities))
+        self.is_outdated = True
+
+    def claim(self, away: Iterable[tuple[str, Target]], now: float) -> None:
+        """Note that another speaker calls these nodes away."""
+        for name, target in away:
+            self.is_outdated |= self.kernels.claim(name, target, now)
+
+    def give_up(self, name: str) -> None:
+        """Let an away node lose its VIPs, because the LAN gets no answers for them."""
+        self.kernels.give_up(name)
+        self.is_outdated = True
+
+    def tick(self, now: float) -> list[Target]:
+        """Return the queries to other kernels that are due."""
+        queries = self.kernels.tick(now)
+        self.is_outdated |= (self.kernels.present, self.kernels.nodes) != (
+            self.view.reachable,
+            self.view.away_macs,
+        )
+        return queries
+
+    def refresh(self, now: float) -> PeerView:
+        """Read the members that have changed, and return the new view."""
+        changed = [*filter(None, map(self._read, sorted(self._changed | self._gone)))]
+        self._changed.clear()
+        self.kernels.update(map(Peer.of, changed), self.leaving | self._stale, now)
+        if self._balances and self._find_stale():
+            self.kernels.update((), self.leaving | self._stale, now)
+        self.is_outdated, self.view = False, self._make_view()
+        return self.view
+
+    def _read(self, name: str) -> Node | None:
+        """Store a member as gossip knows it.  Return it if it has changed."""
+        node = self._look_up(name)
+        if node is not None and node == self._members.get(name):
+            return None
+        _put(self._members, name, node)
+        if name == self._me:
+            return None
+        (self._gone.add if node and node.state in (State.DEAD, State.LEFT) else self._gone.discard)(name)
+        if node is None:
+            self._store(name, MemberMetadata(), None)
+            self.kernels.forget(name)
+            return None
+        metadata, has_left = member_metadata.read(node.meta), node.state is State.LEFT
+        is_crier = member_metadata.is_crier(node.meta)
+        self._store(name, metadata, member_metadata.find_abilities(node.meta) if is_crier else None)
+        if has_left:
+            self._able[Ability.KEEPS_RECORDS].discard(name)
+        # Dead members stay.  A returning one announces VIPs before gossip reports its return, and the last
+        # frames of a leaving one arrive after gossip has reported that it left.
+        self._macs[name] = MemberMacs(name, node.address, metadata.macs, has_left)
+        return node
+
+    def _store(self, name: str, metadata: MemberMetadata, abilities: Ability | None) -> None:
+        _put(self._abilities, name, abilities)
+        _put(self._unable, name, frozenset(metadata.unable) or None)
+        _put(self._unheard, name, metadata.unheard or None)
+        for ability, names in self._able.items():
+            (names.add if abilities and ability in abilities else names.discard)(name)
+
+    def _find_stale(self) -> bool:
+        """Let away nodes lose their VIPs if another node fails.  Return True if that happens now."""
+        away, before = self.kernels.nodes.keys(), self._stale
+        failed = ((self.view.reachable or frozenset()) | self.view.away) - self.kernels.present - away
+        self._stale = frozenset(away if failed else away & before)
+        return not self._stale <= before
+
+    def _make_view(self) -> PeerView:
+        running, away, unable = self.kernels.present, self.kernels.nodes, dict(self._unable)
+        if len(running) < self.minimum or self.is_disabled:
+            unable[self._me] = frozenset({ALL_BUT})
+        has_kube_proxy = not running.isdisjoint(self._able[Ability.HAS_KUBE_PROXY])  # some clusters have none
+        # Gossip removes a dead member after some time, but its node may keep its VIPs for longer.  A speaker
+        # that has just started has never seen this member.
+        for name in self._macs.keys() - self._members.keys() - away.keys():
+            del self._macs[name]
+        for name, macs in away.items():
+            self._macs.setdefault(name, MemberMacs(name, "", tuple(macs.values())))
+        return PeerView(
+            running,
+            unable,
+            frozenset(away),
+            without_kube_proxy=running & self._able[Ability.LACKS_KUBE_PROXY]
+            if has_kube_proxy
+            else frozenset(),
+            unheard=frozenset((name, one) for name, each in self._unheard.items() for one in each),
+            away_macs=away,
+            abilities=dict(self._abilities),
+            keepers=self._able[Ability.KEEPS_RECORDS] - {self._me},
+            members=dict(self._members),
+            macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
+        )
+
+
+def _put(values: dict[str, Value], name: str, value: Value | None) -> None:
+    if value is None:
+        values.pop(name, None)
+    else:
+        values[name] = value

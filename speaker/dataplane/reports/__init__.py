@@ -1,0 +1,1 @@
+"""Tells the control plane and the log what the data plane does."""

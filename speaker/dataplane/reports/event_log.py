@@ -1,0 +1,66 @@
+"""Logs the data plane's events and sends them to the control plane, without delaying ARP replies."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from typing import Final
+
+import trio
+
+from crier.ops import fairness, logs
+from crier.ops.wakeup import Wakeup
+from memberlist import Died, Joined, Left, Reachable, Unreachable
+from speaker.dataplane.reports.outbox import Outbox
+from speaker.ipc.messages import DataPlaneEvent
+
+log = logs.get(__name__)
+
+MAX_WAITING: Final = 65536
+_CHUNK: Final = 16
+"""Number of events that are logged before other tasks run."""
+
+MEMBER_EVENTS: Final = {
+    Joined: "member_joined",
+    Left: "member_left",
+    Died: "member_died",
+    Unreachable: "member_unreachable",
+    Reachable: "member_reachable",
+}
+"""The names of memberlist's events in `DataPlaneEvent.what`."""
+
+
+class EventLog:
+    """A queue of events.
+
+    It is needed because thousands of events can happen at once, and a log line takes as long as ten ARP
+    replies.
+    """
+
+    def __init__(self, outbox: Outbox) -> None:
+        self._outbox = outbox
+        self._waiting: deque[DataPlaneEvent] = deque(maxlen=MAX_WAITING)
+        self._wakeup = Wakeup()
+
+    def report(self, what: str, subject: str, why: str, mac: str = "") -> None:
+        """Add an event to the queue.  See `DataPlaneEvent` for the arguments."""
+        if len(self._waiting) == MAX_WAITING:
+            self._outbox.lost += 1
+        self._waiting.append(DataPlaneEvent(time.time(), what, subject, why, mac))
+        self._wakeup.set()
+
+    def forward(self, limit: int) -> None:
+        """Log at most `limit` events and pass them to the control plane."""
+        for _ in range(min(limit, len(self._waiting))):
+            event = self._waiting.popleft()
+            log.info(event.what, subject=event.subject, why=event.why)
+            self._outbox.add_event(event)
+
+    async def run(self) -> None:
+        """Forward events.  Never returns."""
+        while True:
+            if not self._waiting:
+                await self._wakeup.wait()
+            began = trio.current_time()
+            self.forward(_CHUNK)
+            await fairness.yield_after(began)

@@ -1,0 +1,66 @@
+"""Describes the members of gossip for the control plane."""
+
+from __future__ import annotations
+
+import msgspec
+
+from memberlist import Node, State
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.dataplane.peers.view import PeerView
+from speaker.ipc.messages import MemberStatus
+
+
+class MemberReport:
+    """Reads the metadata only of members that have changed."""
+
+    def __init__(self, me: str) -> None:
+        self._me = me
+        self._known: dict[str, tuple[Node, MemberStatus, tuple[bytes, ...]]] = {}
+
+    def make(
+        self, peers: PeerView, own: MemberMetadata
+    ) -> tuple[tuple[MemberStatus, ...], dict[str, tuple[bytes, ...]]]:
+        """Return `Members.members` and `Members.macs`.  `own`: this node's newest metadata."""
+        before, self._known = self._known, {}
+        for name, node in peers.members.items():
+            known = before.get(name)
+            if known is None or known[0] is not node or name == self._me:
+                metadata = own if name == self._me else member_metadata.read(node.meta)
+                known = node, _describe(node, metadata), metadata.macs
+            self._known[name] = known
+        statuses = {name: status for name, (_, status, _) in self._known.items()}
+        # Gossip does not know all away nodes: it forgot them, or this speaker started after they had failed.
+        statuses |= {name: MemberStatus(name, "", 0, "dead", False) for name in peers.away - statuses.keys()}
+        for name in statuses.keys() & (statuses.keys() - (peers.reachable or ()) | peers.without_kube_proxy):
+            statuses[name] = msgspec.structs.replace(
+                statuses[name],
+                reachable=peers.is_reachable(name),
+                away=name in peers.away,
+                lacks_kube_proxy=name in peers.without_kube_proxy,
+            )
+        members = tuple(statuses[name] for name in sorted(statuses))
+        return members, {status.name: macs for _, status, macs in self._known.values()}
+
+
+def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
+    abilities, is_member = Ability(metadata.abilities), node.state not in (State.DEAD, State.LEFT)
+    is_older = member_metadata.is_crier(node.meta) and Ability.READS_RECORDS not in abilities
+    return MemberStatus(
+        name=to_text(node.name),
+        address=node.address,
+        port=node.port,
+        state=node.state.name.lower(),
+        reachable=True,
+        unable=metadata.unable,
+        metallb_election=is_member and not metadata.follows_placement,
+        balances=Ability.BALANCES in abilities,
+        keeps=Ability.KEEPS_CONNECTIONS in abilities,
+        needs_annotations=is_member and is_older,
+        unheard=metadata.unheard,
+    )
+
+
+def to_text(name: str) -> str:
+    """Replace invalid UTF-8 in a member's name, which can contain any bytes."""
+    return name.encode("utf-8", "surrogateescape").decode("utf-8", "replace")

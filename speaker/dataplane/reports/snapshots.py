@@ -1,0 +1,283 @@
+"""Creates the reports to the control plane: events, and snapshots of members, VIPs and health."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+import trio
+
+from crier.ops import logs
+from memberlist import Statistics
+from speaker.dataplane.bfd import Sessions
+from speaker.dataplane.l2.answers import Layer2, pack
+from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.l2.links import Subnet
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.phases import Answering, Owned
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.peers.gossip import Gossip
+from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.peers.metadata import MemberMetadata
+from speaker.dataplane.reports.event_log import EventLog
+from speaker.dataplane.reports.loop_latency import LoopLatency
+from speaker.dataplane.reports.members import MemberReport, to_text
+from speaker.dataplane.reports.outbox import Outbox
+from speaker.dataplane.self_check.monitor import VipMonitor
+from speaker.ipc.messages import (
+    MAX_LINKS,
+    MAX_NODE_ADDRESSES,
+    MAX_NODE_SUBNETS,
+    MAX_WATCHED,
+    PROTOCOL,
+    DataPlaneHealth,
+    EncodedVipStatuses,
+    GossipStatus,
+    Hello,
+    InterfaceAddress,
+    InterfaceSubnet,
+    LanLink,
+    Members,
+    NodeAddresses,
+    VipChanges,
+    VipStatus,
+    encode_vip_status,
+)
+
+log = logs.get(__name__)
+
+HEALTH_INTERVAL: Final = 2.0
+"""Seconds between two reports of the data plane's health."""
+COUNTERS_EVERY: Final = 3
+"""Number of health reports between two reports of changed counters and query results."""
+VIPS_EVERY: Final = 30
+"""Number of health reports after which the VIPs are reported even without a change.  Otherwise an expired
+`claimed_by` would stay in the last report."""
+CLAIM_LIFETIME: Final = 120.0
+"""Seconds for which `claimed_by` reports that another host has used a VIP."""
+_CHUNK: Final = 64
+"""Number of VIPs that are encoded before other tasks run.  If more counters have changed, all VIPs are
+reported."""
+
+
+class VipReport:
+    """Creates the snapshot of all VIPs, a few at a time.  It encodes only the VIPs that have changed."""
+
+    def __init__(
+        self, announcer: Announcer, layer2: Layer2, monitor: VipMonitor | None, macs: MacTable
+    ) -> None:
+        self._announcer = announcer
+        self._layer2 = layer2
+        self._monitor = monitor
+        self._macs = macs
+        self._epoch = time.time() - trio.current_time()
+        """Unix time at which the clock of the event loop was 0."""
+        self._encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
+
+    async def make(self, generation: int) -> EncodedVipStatuses:
+        """Return the state of every VIP in this generation of the desired state, sorted by address."""
+        if abs(epoch := time.time() - trio.current_time() - self._epoch) > 1:  # the machine's clock was set
+            self._epoch += epoch
+        encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
+        for number, address in enumerate(sorted(self._announcer.addresses())):
+            if number % _CHUNK == 0:
+                await trio.lowlevel.checkpoint()
+            vip = self._announcer.vip(address)
+            if vip is None:
+                continue  # removed during the checkpoint, or not decided yet
+            status = self._status(vip)
+            known = self._encoded.get(address)
+            encoded[address] = known if known and known[0] == status else (status, encode_vip_status(status))
+        self._encoded = encoded
+        return EncodedVipStatuses(generation=generation, vips=tuple(raw for _, raw in encoded.values()))
+
+    def make_changes(self, addresses: Iterable[str]) -> VipChanges:
+        """Return the state of these VIPs."""
+        vips = map(self._announcer.vip, sorted(addresses))
+        return VipChanges(tuple(self._status(vip) for vip in vips if vip is not None))
+
+    def _status(self, vip: VipState) -> VipStatus:
+        address = pack(vip.address)
+        interfaces = self._layer2.interfaces(address) if vip.answering else ()
+        counters = self._layer2.counters.get(address)
+        answered_by, anomaly = self._monitor.state(vip.address) if self._monitor is not None else ((), "")
+        answered_at = self._monitor.answered_at(vip.address) if self._monitor is not None else None
+        return VipStatus(
+            address=vip.address,
+            owner=vip.owner,
+            answering=vip.answering,
+            interfaces=interfaces,
+            missing_interfaces=isinstance(vip.phase, Owned) and not interfaces,
+            requests_received=counters.requests_received if counters else 0,
+            responses_sent=counters.responses_sent if counters else 0,
+            gratuitous_sent=counters.gratuitous_sent if counters else 0,
+            claimed_by=self._claimed_by(vip),
+            answered_by=answered_by,
+            answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
+            anomaly=anomaly,
+            stand_in_for=vip.stand_in_for,
+            announces=self._announced_services(vip),
+            why=vip.phase.why if isinstance(vip.phase, Answering) else "",
+        )
+
+    def _announced_services(self, vip: VipState) -> tuple[str, ...]:
+        me = self._announcer.me
+        if not vip.answering or vip.owner != me:
+            return ()
+        return tuple(service for entry in vip.entries if me in entry.candidates for service in entry.services)
+
+    def _claimed_by(self, vip: VipState) -> str:
+        """Return the hardware address of another host that has used the VIP recently; "" if there is none."""
+        if trio.current_time() - vip.claimed_at >= CLAIM_LIFETIME or self._macs.is_speaker(vip.claimed_by):
+            return ""
+        if self._monitor is not None and self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
+            return ""
+        return vip.claimed_by
+
+
+@dataclass(slots=True)
+class OwnState:
+    """The state of the data plane itself.  The reports only read it."""
+
+    generation: int = 0
+    """Generation of the desired state that is in use."""
+    knows_members: bool = False
+    """True after gossip has received the list of members."""
+    metadata: MemberMetadata = field(default_factory=MemberMetadata)
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The interface of each IP address that this node has."""
+
+
+class StatusReports:
+    """Creates all messages to the control plane.  `outbox.mark` requests a new snapshot."""
+
+    def __init__(
+        self,
+        own: OwnState,
+        announcer: Announcer,
+        l2: Layer2Driver,
+        gossip: Gossip | None,
+        bfd: Sessions,
+        *,
+        monitor: VipMonitor | None,
+        macs: MacTable,
+    ) -> None:
+        self._own, self._announcer, self._l2, self._gossip, self._bfd = own, announcer, l2, gossip, bfd
+        self._node = announcer.me
+        self._member_report = MemberReport(announcer.me)
+        self._query_results: set[str] = monitor.changed if monitor is not None else set()
+        """VIPs for which the result of the monitor's queries has changed."""
+        self._started_at = trio.current_time()
+        self._vip_report = VipReport(announcer, l2.layer2, monitor, macs)
+        self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
+        """The subnets of this node's interfaces that can announce VIPs."""
+        self.links: tuple[LanLink, ...] = ()
+        self.latency = LoopLatency()
+        self.outbox = Outbox(
+            {
+                "bfd": bfd.snapshot,
+                "members": self._members,
+                "addresses": self._addresses,
+                "vips": self._vips,
+                "vip_changes": self._vip_changes,
+                "health": self._health,
+            }
+        )
+        self.events = EventLog(self.outbox)
+
+    async def run(self) -> None:
+        """Report health every two seconds, and counters and query results less often.  Never returns."""
+        for number in itertools.count(1):
+            await trio.sleep(HEALTH_INTERVAL)
+            self.outbox.mark("health")
+            if self._bfd:
+                self.outbox.mark("bfd")
+            if number % VIPS_EVERY == 0:
+                self.outbox.mark("vips")
+            elif number % COUNTERS_EVERY == 0 and (self._l2.counted or self._query_results):
+                self.outbox.mark("vip_changes")
+
+    def update_links(self) -> None:
+        """Report the interfaces and their subnets if they have changed."""
+        on_lan = sorted(link for link in self._l2.layer2.links if link.leads_to_lan)[:MAX_LINKS]
+        links = tuple(
+            LanLink(link.index, to_text(link.name), link.mac, link.kind == "bridge") for link in on_lan
+        )
+        if (self.subnets, self.links) != (state := (self._l2.subnets.pairs(), links)):
+            self.subnets, self.links = state
+            self.outbox.mark("addresses")
+
+    def hello(self, starts: int) -> Hello:
+        """Return the first message to a new control plane.  `starts`: number of control planes until now."""
+        return Hello(
+            protocol=PROTOCOL,
+            node=self._node,
+            generation=self._own.generation,
+            membership=self._gossip is not None,
+            controlplane_starts=starts,
+        )
+
+    async def _members(self) -> Members:
+        peers, joined = self._announcer.peers, self._announcer.may_answer
+        members, macs = self._member_report.make(peers, self._own.metadata)
+        problem = self._gossip.problem if self._gossip is not None else ""
+        return Members(members, joined, joined or self._own.knows_members, macs, problem)
+
+    async def _addresses(self) -> NodeAddresses:
+        addresses = (InterfaceAddress(address, name) for address, name in self._own.addresses.items())
+        subnets = (InterfaceSubnet(str(subnet), name) for subnet, name in self.subnets)
+        return NodeAddresses(
+            tuple(sorted(addresses)[:MAX_NODE_ADDRESSES]),
+            tuple(sorted(subnets)[:MAX_NODE_SUBNETS]),
+            self.links,
+        )
+
+    async def _vips(self) -> EncodedVipStatuses:
+        self._l2.counted.clear()
+        self._query_results.clear()
+        return await self._vip_report.make(self._own.generation)
+
+    async def _vip_changes(self) -> VipChanges | EncodedVipStatuses:
+        """Return the VIPs whose counters or query results have changed, or all VIPs if these are many."""
+        if len(self._l2.counted) + len(self._query_results) > _CHUNK:
+            return await self._vips()
+        changed = self._query_results | {str(ip_address(address)) for address in self._l2.counted}
+        self._l2.counted.clear()
+        self._query_results.clear()
+        return self._vip_report.make_changes(changed)
+
+    async def _health(self) -> DataPlaneHealth:
+        return DataPlaneHealth(
+            uptime=trio.current_time() - self._started_at,
+            loop_late_max=self.latency.take_worst(),
+            loop_late_p99=self.latency.p99(),
+            health=self._gossip.health if self._gossip is not None else 0,
+            events_lost=self.outbox.lost,
+            gossip=_gossip_status(self._gossip.statistics()) if self._gossip is not None else None,
+        )
+
+
+def _gossip_status(statistics: Statistics | None) -> GossipStatus | None:
+    if statistics is None:
+        return None
+    watched = tuple(itertools.islice(sorted(statistics.watched.items()), MAX_WATCHED))
+    return GossipStatus(
+        watched={to_text(name): suspected for name, suspected in watched},
+        isolated=statistics.isolated,
+        queued=statistics.queued,
+        probes=statistics.probes,
+        probes_failed=statistics.probes_failed,
+        late=statistics.late_count,
+        packets={
+            "received": statistics.packets_received,
+            "dropped": statistics.packets_dropped,
+            "sent": statistics.packets_sent,
+            "unsent": statistics.packets_unsent,
+        },
+        failure_timeouts={to_text(name): round(statistics.failure_timeouts[name], 3) for name, _ in watched},
+    )

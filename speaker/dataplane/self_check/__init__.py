@@ -1,0 +1,1 @@
+"""Asks the LAN which hosts really answer for the VIPs."""

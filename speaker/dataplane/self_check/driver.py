@@ -1,0 +1,126 @@
+"""Sends the queries of `vip_monitor`, which check that the LAN gets the right answers for each VIP."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable
+from typing import Final
+
+import trio
+
+from crier.ops.wakeup import Wakeup
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, Finding, Query, VipMonitor
+
+FEW_VIPS: Final = 1000
+"""If there are more VIPs, new ones wait for their turn."""
+ASK_TIME: Final = 10.0
+"""Seconds for which `ask` waits for a result."""
+
+
+class VipChecks:
+    def __init__(
+        self,
+        monitor: VipMonitor,
+        announcer: Announcer,
+        l2: Layer2Driver,
+        found: Callable[[Finding, str | None], None],
+    ) -> None:
+        """`found` is called with each finding and the node that should answer for the VIP."""
+        self._monitor, self._announcer, self._l2, self._found = monitor, announcer, l2, found
+        self._asked: dict[str, float] = {}
+        """The VIPs of `ask` without a result, and when they were asked for."""
+        self.answered: Callable[[], None] = lambda: None
+        """Called when there is a result for a VIP of `ask`."""
+        self.evaluated: Callable[[], None] = lambda: None
+        """Called after each round of answers."""
+        self._check_soon = Wakeup()
+        self._claimed: frozenset[str] = frozenset()
+        self._owners: dict[str, str | None] = {}
+        """The owner of each VIP at the last round."""
+
+    async def run(self) -> None:
+        """Check with queries which hosts answer for the VIPs, and report faults, until cancelled."""
+        while True:
+            next_round_at = trio.current_time() + self._monitor.pause()
+            await self._check_soon.wait(next_round_at)
+            now = trio.current_time()
+            if now < next_round_at:
+                continue  # the pause is shorter now
+            for finding in self._monitor.evaluate(now, self._expected_owner):
+                self._found(finding, self._expected_owner(finding.address))
+            self.evaluated()
+            for address, asked_at in [*self._asked.items()]:
+                if (self._monitor.answered_at(address) or 0.0) > asked_at:
+                    self.answered()
+                elif now < asked_at + ASK_TIME:
+                    continue
+                del self._asked[address]
+            self._check_moved(now)
+            if self._announcer.may_answer:
+                speakers = len(self._announcer.peers.reachable or ()) or 1
+                addresses, is_mine = self._announcer.addresses(), self._announcer.is_witness
+                for address in self._monitor.choose(addresses, now, speakers, is_mine):
+                    self._query(address, now)
+
+    def check_stand_in(self, owner: str, now: float) -> None:
+        """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
+        vips = filter(None, map(self._announcer.vip, self._announcer.addresses()))
+        if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
+            self._check_as_witness(vip.address, now)
+
+    def _check_as_witness(self, address: str, at: float) -> None:
+        if self._announcer.is_witness(address):
+            self._monitor.check_soon(address, at)
+            self._check_soon.set()
+
+    def check_claimed(self, addresses: Iterable[str], now: float) -> None:
+        """Check soon which hosts answer for those of these VIPs that the last call did not contain."""
+        before, self._claimed = self._claimed, frozenset(addresses)
+        for address in sorted(self._claimed - before):
+            self._check_as_witness(address, now)
+
+    def _check_moved(self, now: float) -> None:
+        """Check soon who answers for VIPs that are new or have moved, unless these are many."""
+        addresses = self._announcer.addresses()
+        if len(addresses) > FEW_VIPS:
+            return
+        vips = {address: self._announcer.vip(address) for address in addresses}
+        owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
+        moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
+        self._owners = owners
+        for address in moved if len(moved) <= MAX_QUERIES else ():
+            if self._announcer.is_witness(address):
+                self._monitor.check_soon(address, now + RECHECK_AFTER)
+
+    def ask(self, addresses: Iterable[str], now: float) -> None:
+        """Check soon which hosts answer for these VIPs, because a user wants to know."""
+        for address in itertools.islice(addresses, MAX_QUERIES):
+            if self._announcer.vip(address) is not None:
+                self._asked[address] = now
+                self._monitor.check_soon(address, now)
+                self._check_soon.set()
+
+    def _query(self, address: str, now: float) -> None:
+        owner = self._expected_owner(address)
+        if owner is None:
+            return
+        entries = self._announcer.entries(address)
+        candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
+        here = [entry for entry in entries if self._announcer.me in entry.candidates]
+        if self._l2.query(pack(address), self._announcer.select_interfaces(here or entries)):
+            self._monitor.sent(Query(address, owner, candidates), now)
+
+    def _expected_owner(self, address: str) -> str | None:
+        """Return the node that should answer for a VIP.
+
+        Return None while this node takes the VIP over or hands it over, and while it answers in place of the
+        owner's speaker.
+        """
+        vip = self._announcer.vip(address)
+        if vip is None or vip.stand_in_for:
+            return None
+        is_owner = vip.owner == self._announcer.me
+        return vip.owner if is_owner is self._announcer.owns(address) else None

@@ -1,0 +1,263 @@
+"""Checks with ARP and NDP queries which hosts answer for each VIP.  Does no I/O.
+
+Each VIP is queried about once per interval, less often in a large cluster.  The queries are ARP
+probes or neighbour solicitations that change no neighbour table.  The owner also queries its own VIPs, and
+then no host should answer.  A fault is reported if two queries in a row find it while the owner is the same.
+The time between them is longer than a hand-over takes.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import deque
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.peers.sender import Sender
+
+ROUND: Final = 5.0
+"""Seconds between two rounds of queries, plus or minus 20 %.  Each round wakes up all speakers of the
+cluster, so it has many queries."""
+SHORT_ROUND: Final = 0.7
+"""Replaces `ROUND` while answers are awaited, or a VIP must be queried soon."""
+ANSWER_TIME: Final = 0.5
+"""Seconds that hosts have to answer.  It is shorter than the shortest pause between two rounds."""
+MAX_RATE: Final = 5.0
+"""Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
+process."""
+MAX_ASKING: Final = 10
+"""More speakers share the regular queries of this many."""
+MAX_QUERIES: Final = int(MAX_RATE * ROUND)
+"""Largest number of queries in one round."""
+MAX_LOOKS: Final = 512
+"""Largest number of VIPs among which one round looks for those of which this speaker is a witness."""
+RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
+"""Seconds until a VIP with a possible fault is queried again."""
+CONFIRMATIONS: Final = 2
+"""Number of queries in a row that must find a fault before it is reported."""
+MAX_ANSWERS: Final = 8
+"""Largest number of answers that are kept for one query."""
+
+
+class CheckResult(Enum):
+    """The result of the queries for a VIP.  The values are the names of the reported events."""
+
+    OK = "answered_well"
+    UNANSWERED = "unanswered"
+    TWICE = "answered_twice"
+    WRONG_HOST = "answered_by_wrong_host"
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """A VIP and the node that should answer for it."""
+
+    address: str
+    owner: str
+    candidates: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A result of the queries for a VIP that differs from the last reported one."""
+
+    address: str
+    result: CheckResult
+    why: str
+    mac: str = ""
+    """Hardware address of a host that should not have answered."""
+
+
+@dataclass(slots=True)
+class _OpenQuery:
+    query: Query
+    until: float
+    answers: list[Sender] = field(default_factory=list)
+
+
+@dataclass(slots=True)
+class _History:
+    """Earlier results of the queries for one VIP."""
+
+    answered_by: tuple[str, ...] = ()
+    answered_at: float = 0.0
+    """Time at which the answers to the last query were evaluated."""
+    reported: CheckResult = CheckResult.OK
+    latest: CheckResult = CheckResult.OK
+    count: int = 0
+    """Number of queries in a row with the result `latest`."""
+
+
+class VipMonitor:
+    """Chooses the VIPs to query, and evaluates the answers.
+
+    `interval`: seconds in which each VIP is queried once, greater than 0.
+    """
+
+    def __init__(self, me: str, interval: float, rng: random.Random) -> None:
+        self._me = me
+        self._interval = interval
+        self._rng = rng
+        self._waiting: deque[str] = deque()
+        """VIPs in random order that are still to be queried in this interval."""
+        self._round = min(max(interval / 12, 1.0), ROUND)
+        self._credit = 0.0
+        """Number of queries that may be sent now, so that each VIP is queried once per interval."""
+        self._credited_at = -math.inf
+        self._open: dict[str, _OpenQuery] = {}
+        self._recheck_at: dict[str, float] = {}
+        self._histories: dict[str, _History] = {}
+        self.changed: set[str] = set()
+        """VIPs that were queried since the set was last cleared."""
+        self.unanswered: list[Query] = []
+        """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
+
+    def pause(self) -> float:
+        """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
+        seconds = SHORT_ROUND if self._open or self._recheck_at else self._round
+        return seconds * self._rng.uniform(0.8, 1.2)
+
+    def choose(
+        self,
+        addresses: AbstractSet[str],
+        now: float,
+        speakers: int = 1,
+        is_mine: Callable[[str], bool] = bool,
+    ) -> list[str]:
+        """Return the VIPs to query in this round, suspected faults first.
+
+        `speakers`: how many run.  `is_mine` returns whether this one is a witness of a VIP.
+        """
+        chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
+        for address in chosen:
+            del self._recheck_at[address]
+        elapsed = min(now - self._credited_at, 2 * ROUND)
+        if elapsed < self._round / 2:
+            return chosen
+        self._credited_at = now
+        rate = min(len(addresses) / self._interval, MAX_RATE) * min(1, MAX_ASKING / speakers)
+        self._credit = min(self._credit + rate * elapsed, MAX_QUERIES)
+        for _ in range(MAX_LOOKS):
+            if self._credit < 1 or len(chosen) >= MAX_QUERIES or not addresses:
+                break
+            if not self._waiting:
+                self._begin_interval(addresses)
+            if is_mine(address := self._waiting.popleft()):
+                self._credit -= 1
+                if address not in self._open and address not in chosen:
+                    chosen.append(address)
+        return chosen
+
+    def _begin_interval(self, addresses: AbstractSet[str]) -> None:
+        shuffled = sorted(addresses)
+        self._rng.shuffle(shuffled)
+        self._waiting.extend(shuffled)
+        for address in self._histories.keys() - addresses:
+            del self._histories[address]
+            self._recheck_at.pop(address, None)
+
+    def check_soon(self, address: str, now: float) -> None:
+        """Request a query for this VIP in the next round."""
+        self._recheck_at[address] = now
+
+    def sent(self, query: Query, now: float) -> None:
+        """Record that the query was sent."""
+        self._open[query.address] = _OpenQuery(query, now + ANSWER_TIME)
+
+    def answered(self, address: str, sender: Sender) -> None:
+        """Record the answer of a host that has the address, if a query waits for answers."""
+        query = self._open.get(address)
+        if query is not None and sender not in query.answers and len(query.answers) < MAX_ANSWERS:
+            query.answers.append(sender)
+
+    def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
+        """Evaluate the queries for which the time to answer has ended."""
+        findings: list[Finding] = []
+        self.unanswered = []
+        for address, waiting in [*self._open.items()]:
+            if waiting.until <= now:
+                del self._open[address]
+                if owner_of(address) == waiting.query.owner:
+                    self._evaluate(waiting.query, waiting.answers, now, findings)
+                else:  # the VIP has moved since the query
+                    self._histories.pop(address, None)
+        return findings
+
+    def state(self, address: str) -> tuple[tuple[str, ...], str]:
+        """Return the hosts that answered the last query, and the reported fault or "".
+
+        The hosts are sorted.  A speaker appears by its name, and another host by its hardware address.
+        """
+        history = self._histories.get(address)
+        if history is None:
+            return (), ""
+        return history.answered_by, "" if history.reported is CheckResult.OK else history.reported.value
+
+    def answered_at(self, address: str) -> float | None:
+        """Return the time of the last query for a VIP; None if there was none."""
+        history = self._histories.get(address)
+        return None if history is None else history.answered_at
+
+    def refutes(self, address: str, mac: str, since: float) -> bool:
+        """Return True if a query after `since` was answered, but not by the host with the address `mac`."""
+        history = self._histories.get(address)
+        if history is None or history.answered_at <= since + ANSWER_TIME:
+            return False
+        return bool(history.answered_by) and mac not in history.answered_by
+
+    def _evaluate(self, query: Query, answers: list[Sender], now: float, findings: list[Finding]) -> None:
+        address, owner = query.address, query.owner
+        result = self._result(query, answers)
+        if result is None:
+            return
+        history = self._histories.setdefault(address, _History())
+        own_answer = {self._me} if owner == self._me else set()
+        answered_by = tuple(sorted(own_answer | {sender.name for sender in answers}))
+        history.answered_by, history.answered_at = answered_by, now
+        self.changed.add(address)
+        if result is history.latest:
+            history.count += 1
+        else:
+            history.latest, history.count = result, 1
+        if result is CheckResult.UNANSWERED and history.count >= CONFIRMATIONS:
+            self.unanswered.append(query)
+        if result is not CheckResult.OK and history.count < CONFIRMATIONS:
+            self._recheck_at[address] = now + RECHECK_AFTER
+        elif result is not history.reported:
+            history.reported = result
+            wrong = [s.mac for s in answers if s.speaker != owner and result is not CheckResult.OK]
+            why = _explain(result, owner, answered_by)
+            findings.append(Finding(address, result, why, wrong[0] if wrong else ""))
+
+    def _result(self, query: Query, answers: list[Sender]) -> CheckResult | None:
+        """Return the result of one query.  None: it shows nothing."""
+        names = {sender.name for sender in answers}
+        if query.owner == self._me:
+            return CheckResult.TWICE if names else CheckResult.OK
+        if not names:
+            # A node that is not a candidate may be on another network, where it receives no answer.
+            return CheckResult.UNANSWERED if self._me in query.candidates else None
+        if len(names) > 1:
+            return CheckResult.TWICE
+        sender = answers[0]
+        return (
+            CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST
+        )
+
+
+def _explain(result: CheckResult, owner: str, answered_by: tuple[str, ...]) -> str:
+    names = " and ".join(answered_by)
+    match result:
+        case CheckResult.UNANSWERED:
+            return f"no host answers; {owner} should"
+        case CheckResult.TWICE:
+            return f"answered by {names}; only {owner} should"
+        case CheckResult.WRONG_HOST:
+            return f"answered by {names}; {owner} should"
+        case CheckResult.OK:
+            return f"answered by {names} alone again"

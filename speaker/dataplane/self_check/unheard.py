@@ -1,0 +1,103 @@
+"""Decides whether this node gives VIPs away because other speakers do not hear its answers.  Does no I/O.
+
+Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only other speakers can notice
+that (`vip_monitor`), and each may be the deaf one itself.  So the owner decides, and needs two witnesses.
+If the fault is that of the whole LAN, no move helps.  So another node's VIP must get answers meanwhile, if
+there is one, and fewer than half of the speakers give up.
+
+Nothing tests a node without VIPs.  So the decision holds until the speaker ends, and no VIP moves back and
+forth.  The node still answers for a VIP until another one does (`Availability.is_fit`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from typing import Final
+
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.peers.metadata import MAX_UNHEARD
+from speaker.dataplane.self_check.monitor import VipMonitor
+
+WITNESSES: Final = 2
+MAX_ASKED: Final = 4
+"""Largest number of speakers that are asked to send queries, and of other nodes whose VIP is queried."""
+DOUBT_TIME: Final = 15.0
+"""Seconds from the first report in which the evidence must be complete."""
+ADVICE: Final = (
+    "other speakers get no answers from this node, so others get its VIPs.  Let it answer for addresses that"
+    " are not its own (Wi-Fi: ip link set wlan0 promisc on), and restart this speaker"
+)
+
+
+@dataclass(slots=True)
+class _Doubt:
+    address: str
+    since: float
+    compared: tuple[str, ...]
+    """VIPs of other nodes on the same LAN."""
+    witnesses: set[str] = field(default_factory=set)
+
+
+class UnheardOwner:
+    def __init__(self, announcer: Announcer, monitor: VipMonitor) -> None:
+        self._announcer, self._monitor = announcer, monitor
+        self._doubts: dict[int, _Doubt] = {}
+        self.restrictions: tuple[int, ...] = ()
+        """See `MemberMetadata.unheard`."""
+
+    def reported(self, address: str, witness: str, speakers: AbstractSet[str], now: float) -> list[str]:
+        """Handle a report that a VIP of this node gets no answer.  Return who should send queries, too.
+
+        `speakers`: those that run.
+        """
+        vip = self._announcer.vip(address)
+        # Without a common subnet, the witnesses may be on another LAN than this node and its clients.
+        if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
+            return []
+        others = [name for name in vip.entry.candidates if name in speakers and name != self._announcer.me]
+        restriction = vip.entry.restriction
+        if witness not in others or restriction in self.restrictions:
+            return []
+        doubt = self._doubts.get(restriction)
+        if doubt is not None and now < doubt.since + DOUBT_TIME:
+            doubt.witnesses.add(witness)
+            return []
+        doubt = self._doubts[restriction] = _Doubt(address, now, self._list_similar(vip), {witness})
+        for each in doubt.compared:
+            self._monitor.check_soon(each, now)
+        return [name for name in others if name != witness][:MAX_ASKED]
+
+    def _list_similar(self, vip: VipState) -> tuple[str, ...]:
+        """Return one VIP for each of some other nodes, with the same LAN and IP version."""
+        found = {
+            other.owner: other.address
+            for other in filter(None, map(self._announcer.vip, self._announcer.addresses()))
+            if other.owner not in (None, self._announcer.me)
+            and other.entry.restriction == vip.entry.restriction
+            and (":" in other.address) == (":" in vip.address)
+        }
+        return tuple(found.values())[:MAX_ASKED]
+
+    def decide(self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float) -> str:
+        """Return the VIP because of which `restrictions` has grown; "" if it has not.
+
+        `unheard`: see `Availability.unheard`.
+        """
+        for restriction, doubt in tuple(self._doubts.items()):
+            given_up = sum((name, restriction) in unheard for name in speakers)
+            is_allowed = 2 * (given_up + 1) < len(speakers) and len(self.restrictions) < MAX_UNHEARD
+            if now >= doubt.since + DOUBT_TIME:
+                del self._doubts[restriction]
+            elif is_allowed and len(doubt.witnesses) >= WITNESSES and self._are_others_heard(doubt):
+                del self._doubts[restriction]
+                self.restrictions += (restriction,)
+                return doubt.address
+        return ""
+
+    def _are_others_heard(self, doubt: _Doubt) -> bool:
+        return not doubt.compared or any(
+            self._monitor.state(address)[0] and (self._monitor.answered_at(address) or 0.0) > doubt.since
+            for address in doubt.compared
+        )

@@ -1,0 +1,138 @@
+"""Keeps the newest state that the data plane has reported, for example of VIPs and gossip members."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+
+from speaker.ipc.availability import Availability
+from speaker.ipc.messages import (
+    BfdStatuses,
+    DataPlaneHealth,
+    Hello,
+    InterfaceAddress,
+    LanLink,
+    Members,
+    MemberStatus,
+    NodeAddresses,
+    Vip,
+    VipChanges,
+    VipStatus,
+    VipStatuses,
+)
+
+
+@dataclass(slots=True)
+class DataPlaneState:
+    """The newest reports of the data plane.  A field is None until its first report arrives."""
+
+    hello: Hello
+    members: Members | None = None
+    vips: VipStatuses | None = None
+    bfd: BfdStatuses | None = None
+    health: DataPlaneHealth | None = None
+    addresses: NodeAddresses | None = None
+    availability: Availability = field(init=False)
+    """The nodes that can answer for VIPs."""
+
+    def __post_init__(self) -> None:
+        self.availability = Availability(frozenset() if self.hello.membership else None)
+        if self.members is not None:
+            self.record(self.members)
+
+    def record(
+        self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
+    ) -> None:
+        match message:
+            case Members():
+                self.members = message
+                if self.hello.membership:
+                    self.availability = Availability.of(message.members)
+            case NodeAddresses():
+                self.addresses = message
+            case VipStatuses():
+                self.vips = message
+            case VipChanges():
+                if self.vips is not None:
+                    changed = {status.address: status for status in message.vips}
+                    merged = tuple(changed.get(status.address, status) for status in self.vips.vips)
+                    self.vips = VipStatuses(self.vips.generation, merged)
+            case BfdStatuses():
+                self.bfd = message
+            case DataPlaneHealth():
+                self.health = message
+
+    @property
+    def joined(self) -> bool:
+        """True if the data plane may answer for VIPs.
+
+        Before that it waits until it reaches another gossip member, or until a timeout.
+        """
+        return not self.hello.membership or (self.members is not None and self.members.joined)
+
+    @property
+    def knows_members(self) -> bool:
+        """True if the data plane knows all gossip members.  It may still wait before it answers for VIPs."""
+        return self.joined or (self.members is not None and self.members.complete)
+
+    def has_metallb_election(self, nodes: Container[str]) -> bool:
+        """Return whether all speakers must elect owners as MetalLB does, because one cannot do otherwise.
+
+        Without gossip, this speaker does not know the others.  Members that are not `nodes` of the cluster do
+        not count: they are tools such as `memberlist join`, and would move most VIPs.
+        """
+        return not self.hello.membership or any(
+            member.metallb_election and member.name in nodes for member in self.member_statuses
+        )
+
+    def has_older_speaker(self, nodes: Container[str]) -> bool:
+        """Return whether a speaker runs that needs the annotations; see `MemberStatus.needs_annotations`."""
+        return any(
+            member.needs_annotations and member.name in nodes and member.name != self.hello.node
+            for member in self.member_statuses
+        )
+
+    def is_in_minority(self, speakers: AbstractSet[str]) -> bool:
+        """Return whether this speaker reaches half of these speakers or less.  It reaches itself."""
+        if not self.hello.membership or not self.joined:
+            return False
+        reached = (self.availability.reachable or frozenset()) | self.availability.away | {self.hello.node}
+        return 2 * len(speakers & reached) <= len(speakers) > 0
+
+    @property
+    def member_statuses(self) -> tuple[MemberStatus, ...]:
+        return self.members.members if self.members is not None else ()
+
+    @property
+    def links(self) -> tuple[LanLink, ...]:
+        return self.addresses.links if self.addresses is not None else ()
+
+    @property
+    def own_addresses(self) -> tuple[InterfaceAddress, ...]:
+        return self.addresses.addresses if self.addresses is not None else ()
+
+    @property
+    def vip_statuses(self) -> tuple[VipStatus, ...]:
+        return self.vips.vips if self.vips is not None else ()
+
+    def reports_vip(self, vip: Vip) -> bool:
+        """Return True if this speaker should report a problem with a VIP.
+
+        All speakers see the problem, but only two report it: the owner of the VIP, and the candidate that
+        would take over, because the owner may be the cause.
+        """
+        owners = {state.owner for state in self.vip_statuses if state.address == vip.address}
+        others = [name for name in vip.candidates if name not in owners]
+        return self.hello.node in owners | {self.availability.find_owner(others, vip.restriction)}
+
+    def reports_node(self, node: str) -> bool:
+        """Return True if this speaker should report a problem with a node.
+
+        All speakers see the problem, but only one reports it: the speaker of that node, or, if that speaker
+        is not reachable, the first reachable speaker by name.
+        """
+        reachable = self.availability.reachable
+        if reachable is None or node in reachable:
+            return self.hello.node == node
+        return self.hello.node == min(reachable, default="")

@@ -1,0 +1,514 @@
+"""Tests the rare cases of the allocation, as the owner of a Service sees them."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from allocator.addresses import table as ipam
+from allocator.addresses.choose import Refusal, choose
+from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR, format_former
+from allocator.addresses.reconcile import Allocator
+from allocator.addresses.request import read_request
+from allocator.addresses.table import (
+    NO_KEY,
+    AllocationTable,
+    Assignment,
+    AssignmentError,
+    Reservation,
+    SharingKey,
+)
+from allocator.events import NO_POOL
+from crier.kube.model.addresses import Address
+from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.pool import PoolObject, read_pools
+from crier.kube.model.service import Service, ServicePort
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
+
+FIRST, SECOND, SPARE, SIX = "192.0.2.0", "192.0.2.1", "198.51.100.0", "2001:db8::"
+MAIN, OTHER = pool("main", "192.0.2.0/30"), pool("other", "198.51.100.0/30")
+DUAL = pool("main", "192.0.2.0/30", "2001:db8::/126")
+SHARES = {"metallb.io/allow-shared-ip": "key"}
+ELSEWHERE = {"namespaces": ["elsewhere"]}
+
+
+def ports(*numbers: int) -> tuple[ServicePort, ...]:
+    return tuple(ServicePort("TCP", number) for number in numbers)
+
+
+def sharer(name: str, port: int, *ingress: str, **fields: Any) -> Service:
+    return service(name, "v4", *ingress, annotations=SHARES, ports=ports(port), **fields)
+
+
+def prefers_dual(name: str, *ingress: str, **fields: Any) -> Service:
+    return service(name, "dual", *ingress, ip_family_policy="PreferDualStack", **fields)
+
+
+def moved() -> SimulatedCluster:
+    """Return a cluster in which Service a has just lost its address, because the pool was removed."""
+    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).wait(KEEP_WITHOUT_POOL)
+    assert cluster.ips("a") == (SPARE,)
+    return cluster
+
+
+# ------------------------------------------------------------------------------------------ removed pools
+
+
+@pytest.mark.parametrize("how", ["deleted", "no load balancer"])
+def test_a_reserved_address_is_free_when_its_service_needs_none(how: str) -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).annotate("a", ips="nonsense")
+    cluster.wait(KEEP_WITHOUT_POOL).put(service("b", load_balancer_ip=FIRST)).set_pools(MAIN, OTHER).settle()
+    assert cluster.ips("a") == cluster.ips("b") == ()
+    (cluster.delete("a") if how == "deleted" else cluster.change("a", type="ClusterIP")).settle()
+    assert cluster.ips("b") == (FIRST,)
+
+
+def test_an_address_that_the_pool_now_avoids_is_replaced_at_once() -> None:
+    cluster = simulate([MAIN], service("a")).settle()
+    assert cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).settle().ips("a") == (SECOND,)
+
+
+def test_the_time_without_a_pool_begins_anew_with_each_removal() -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle()
+    for _ in range(2):
+        cluster.now += 1000
+        assert cluster.set_pools(OTHER).wait(KEEP_WITHOUT_POOL - 1).ips("a") == (FIRST,)
+        cluster.set_pools(MAIN, OTHER).settle()
+    assert cluster.set_pools(OTHER).wait(KEEP_WITHOUT_POOL).ips("a") == (SPARE,)
+
+
+def test_a_service_keeps_both_addresses_for_a_moment_if_one_loses_its_pool() -> None:
+    cluster = simulate([DUAL], service("a", "dual")).settle().set_pools(MAIN).settle()
+    assert cluster.ips("a") == (FIRST, SIX)
+
+
+def test_a_pool_that_was_split_gives_no_time() -> None:
+    cluster = simulate([DUAL], service("a", "dual")).settle()
+    cluster.set_pools(MAIN, pool("six", "2001:db8::/126")).settle()
+    assert (cluster.ips("a"), cluster.allocator.table.reservation("default/a")) == ((), None)
+
+
+def test_after_a_restart_an_address_that_its_pool_has_lost_is_replaced_at_once() -> None:
+    stale = service("a", "v4", SPARE, annotations={ALLOCATED_FROM: "main"})
+    assert simulate([MAIN], stale).settle().ips("a") == (FIRST,)
+
+
+@pytest.mark.parametrize(("wanted", "address"), [("", FIRST), ("main", FIRST), ("other", SPARE)])
+def test_a_service_keeps_its_address_while_its_pool_has_errors(wanted: str, address: str) -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool=wanted).set_pools(OTHER)
+    cluster.allocator.reject(["main"])
+    assert cluster.wait(2 * KEEP_WITHOUT_POOL).ips("a") == (address,)
+    assert FIRST not in cluster.set_pools(OTHER).settle().ips("a"), "the pool was deleted"
+
+
+def test_an_invalid_service_allocation_takes_no_address_away_and_gives_none() -> None:
+    selector = {"matchExpressions": [{"key": "a", "operator": "Wrong"}]}
+    broken = pool("main", "192.0.2.0/30", serviceAllocation={"serviceSelectors": [selector]})
+    cluster = SimulatedCluster().put(service("a", "v4", FIRST), service("b", load_balancer_ip=SECOND))
+    cluster.allocator.configure(read_pools([broken])[0], cluster.now)
+    assert (cluster.settle().ips("a"), cluster.ips("b")) == ((FIRST,), ())
+
+
+@pytest.mark.parametrize(
+    ("annotations", "address"),
+    [({}, FIRST), ({"pool": "other"}, SPARE), ({"ips": SPARE}, SPARE), ({"ips": "nonsense"}, SPARE)],
+)
+def test_the_former_address_returns_unless_the_service_asks_for_something_else(
+    annotations: dict[str, str], address: str
+) -> None:
+    cluster = moved().annotate("a", **annotations).settle()
+    cluster.set_pools(MAIN, OTHER).settle()
+    assert {write.addresses[0] for write in cluster.writes[1:]} == {SPARE, address}
+    assert cluster.ips("a") == (address,)
+
+
+def test_a_former_address_of_another_family_does_not_return() -> None:
+    cluster = moved().change("a", cluster_ips=("fd00::1",))
+    assert [write.addresses for write in cluster.set_pools(DUAL, OTHER).reconcile().writes] == [(SIX,)]
+
+
+def test_a_waiting_service_gets_an_address_when_its_reservation_for_another_one_ends() -> None:
+    cluster = moved().annotate("a", pool="other").put(service("b", load_balancer_ip=FIRST))
+    assert cluster.set_pools(MAIN, OTHER).wait(RESERVED_FOR - 1).ips("b") == ()
+    assert cluster.wait(1).ips("b") == (FIRST,)
+
+
+def test_a_new_service_of_the_same_name_gets_no_time_without_a_pool() -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle().set_pools(OTHER).settle()
+    assert cluster.delete("a").settle().put(service("a", "v4", FIRST)).settle().ips("a") == (SPARE,)
+
+
+# ------------------------------------------------------------------------------------------- reservations
+
+
+def test_an_address_is_reserved_for_ten_minutes() -> None:
+    cluster = simulate([MAIN], service("a")).settle().delete("a").wait(599)
+    assert cluster.put(service("b")).settle().ips("b") == (SECOND,)
+    assert cluster.wait(1).put(service("c")).settle().ips("c") == (FIRST,)
+
+
+def test_a_service_that_is_no_load_balancer_for_a_moment_gets_its_address_again() -> None:
+    cluster = simulate([MAIN], service("a")).settle().change("a", labels={"new": "label"}).settle()
+    assert not cluster.allocator.table.reservations, "it has lost nothing"
+    cluster.change("a", type="ClusterIP").settle().put(service("b")).settle()
+    cluster.change("a", type="LoadBalancer").settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((FIRST,), (SECOND,))
+
+
+def test_a_service_that_has_moved_on_request_does_not_move_back() -> None:
+    cluster = simulate([MAIN, OTHER], service("a")).settle().annotate("a", pool="other").settle()
+    assert ANNOTATION not in cluster.services["default/a"].annotations
+    assert cluster.put(service("b")).settle().ips("b") == (SECOND,), "clients may still use the first one"
+    assert cluster.annotate("a", pool="").settle().ips("a") == (SPARE,)
+
+
+@pytest.mark.parametrize(("left", "lasts"), [(-1, 0), (0, 0), (100, 100), (RESERVED_FOR + 30, RESERVED_FOR)])
+@pytest.mark.parametrize("source", ["lease", "annotation"])
+def test_a_restart_does_not_prolong_a_reservation(source: str, left: float, lasts: float) -> None:
+    cluster, addresses = SimulatedCluster(), (ip_address(FIRST),)
+    until = cluster.now + left
+    if source == "lease":
+        cluster.allocator.restore([Reservation("default/a", addresses, until, exclusive=False)], cluster.now)
+    else:
+        cluster.put(service("a", "v4", SPARE, annotations={ANNOTATION: format_former(addresses, until)}))
+    found = cluster.set_pools(OTHER).settle().allocator.table.reservation("default/a")
+    expected = Reservation("default/a", addresses, cluster.now + lasts, source == "annotation")
+    assert found == (expected if lasts else None)
+
+
+def test_the_annotation_counts_more_than_the_lease() -> None:
+    cluster = moved().restart()
+    stored = Reservation("default/a", (ip_address(SECOND),), cluster.now + 9, exclusive=False)
+    cluster.allocator.restore([stored], cluster.now)
+    assert cluster.settle().set_pools(MAIN, OTHER).settle().ips("a") == (FIRST,)
+
+
+@pytest.mark.parametrize(("addresses", "is_running"), [((FIRST,), True), ((FIRST, SECOND), False)])
+def test_a_user_cannot_reserve_addresses(addresses: tuple[str, ...], is_running: bool) -> None:
+    cluster = simulate([MAIN, OTHER])
+    if is_running:
+        cluster.settle()
+    text = format_former(map(ip_address, addresses), cluster.now + 100)
+    cluster.put(service("a", "v4", SPARE, annotations={ANNOTATION: text}), service("b")).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((SPARE,), (FIRST,))
+
+
+def test_the_limit_on_reservations_spares_those_of_removed_pools(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ipam, "MAX_RESERVATIONS", 1)
+    table = AllocationTable()
+    for name in "abc":
+        table.reserve(Reservation(name, (ip_address(FIRST),), 1.0, exclusive=name == "c"))
+    assert list(table.reservations) == ["a", "c"]
+    changes = table.reservation_changes
+    table.cancel_reservation("b")
+    table.cancel_reservation("a")
+    assert table.reservation_changes == changes + 1, "the Lease is written only after a change"
+
+
+# ---------------------------------------------------------------------------------------------- conflicts
+
+
+def test_a_lost_address_gives_no_right_to_a_new_one() -> None:
+    lost = service("b", "v4", SPARE, created="1")
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a", created="1"), lost).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((FIRST,), ())
+
+
+def test_a_service_stops_waiting_when_another_client_empties_the_old_status() -> None:
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster.change("a", type="ClusterIP").reconcile()
+    cluster.change("a", ingress_ips=(), annotations={}).finish_write("a")
+    assert cluster.settle().ips("b") == (FIRST,)
+
+
+@pytest.mark.parametrize("status", [(), (FIRST,)])
+def test_the_oldest_service_gets_or_keeps_an_address_whatever_its_name(status: tuple[str, ...]) -> None:
+    created = {"a": "3", "d": "1", "c": "1", "b": "2"}
+    cluster = simulate([MAIN], *(service(name, "v4", *status, created=at) for name, at in created.items()))
+    cluster.settle()
+    assert [cluster.ips(name) for name in "cdba"] == [(f"192.0.2.{host}",) for host in range(4)]
+
+
+def test_services_that_had_an_address_are_written_first() -> None:
+    cluster = simulate([MAIN], service("a"), service("b", "v4", FIRST, document=b"{}"))
+    writes = [(write.service, write.document) for write in cluster.reconcile().writes]
+    assert writes == [("default/b", b"{}"), ("default/a", b"")]
+
+
+def test_a_write_of_another_address_pool_or_node_is_no_repetition() -> None:
+    (write,) = simulate([MAIN], service("a")).reconcile().writes
+    others = replace(write, addresses=(SECOND,)), replace(write, pool="other"), replace(write, node="b")
+    assert all(other.content != write.content for other in others)
+    assert replace(write, resource_version="9").content == write.content
+
+
+def test_an_address_that_is_still_in_a_status_is_worth_waiting_for() -> None:
+    table, address = AllocationTable(), ip_address(FIRST)
+    table.set_leaving("a", [address])
+    table.set_node_addresses({ip_address(SECOND): NodeAddress("node")})
+    table.configure(pools(MAIN))
+    assert str(table.lowest("main", 4, "b", frozenset(), NO_KEY)) == "192.0.2.2"
+    table.configure(pools(pool("main", "192.0.2.0/31")))
+    assert table.lowest("main", 4, "b", frozenset(), NO_KEY) == address
+    assert [table.is_leaving([address], name) for name in "ab"] == [False, True]
+
+
+def test_a_change_of_the_nodes_does_not_hide_a_free_address() -> None:
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).settle()
+    cluster.change("a", type="ClusterIP").reconcile()
+    cluster.finish_write("a")
+    cluster.allocator.set_node_addresses({ip_address(SPARE): NodeAddress("node")})
+    assert cluster.settle().ips("b") == (FIRST,)
+
+
+def test_after_a_restart_the_service_with_more_addresses_keeps_them() -> None:
+    older = service("a", "v4", FIRST, "", created="1")
+    cluster = simulate([DUAL], older, service("b", "dual", FIRST, SIX, created="2")).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST, SIX))
+
+
+@pytest.mark.parametrize("before", ["nothing", "deleted", "no load balancer"])
+def test_if_both_sharers_change_the_one_that_has_had_the_address_longer_keeps_it(before: str) -> None:
+    cluster = simulate([MAIN])
+    if before != "nothing":
+        cluster.put(sharer("a", 1)).settle()
+        (cluster.delete("a") if before == "deleted" else cluster.change("a", type="ClusterIP")).settle()
+    cluster.put(sharer("b", 2, load_balancer_ip=FIRST)).settle().put(sharer("a", 1)).settle()
+    assert cluster.ips("a") == cluster.change("b", load_balancer_ip="").settle().ips("b") == (FIRST,)
+    cluster.change("a", ports=ports(3)).change("b", ports=ports(3)).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST,))
+
+
+def test_the_sharer_that_changes_loses_also_in_a_pool_that_separates_namespaces() -> None:
+    (separating,) = pools(MAIN)
+    cluster = SimulatedCluster().put(sharer("a", 1), sharer("b", 2))
+    cluster.allocator.configure([replace(separating, shares_across_namespaces=False)], cluster.now)
+    cluster.settle().change("a", ports=ports(2)).change("b", labels={"new": "label"}).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((SECOND,), (FIRST,))
+
+
+def test_two_addresses_wait_until_both_have_left_their_statuses() -> None:
+    cluster = simulate([DUAL], service("a")).settle().change("a", type="ClusterIP")
+    cluster.put(service("b", "dual")).annotate("b", ips=f"{FIRST},{SIX}")
+    assert [write.service for write in cluster.reconcile().writes] == ["default/a"]
+    assert cluster.settle().ips("b") == (FIRST, SIX)
+
+
+def test_a_service_that_keeps_one_of_its_addresses_can_share_it_at_once() -> None:
+    cluster = simulate([DUAL], service("a", "dual", annotations=SHARES)).settle()
+    cluster.change("a", cluster_ips=("10.96.0.1",), ip_family_policy="SingleStack").put(sharer("b", 2))
+    assert [write.addresses for write in cluster.reconcile().writes] == [(FIRST,), (FIRST,)]
+
+
+def test_a_status_that_another_client_has_emptied_gets_the_same_address() -> None:
+    cluster = simulate([MAIN], service("a", "v4", SECOND)).settle().change("a", ingress_ips=())
+    assert cluster.settle().ips("a") == (SECOND,)
+    cluster.change("a", ingress_ips=(SPARE,)).set_pools(pool("renamed", "192.0.2.0/30"))
+    assert cluster.settle().ips("a") == (SECOND,)
+
+
+# ----------------------------------------------------------------------------------------------- requests
+
+
+@pytest.mark.parametrize("spec", [{}, {"serviceAllocation": {"priority": 1}}])
+def test_equal_pools_are_used_in_the_order_of_their_names(spec: dict[str, Any]) -> None:
+    objects = [pool("b", "192.0.2.0/30", **spec), pool("a", "198.51.100.0/30", **spec)]
+    assert simulate(objects, service("a")).settle().ips("a") == (SPARE,)
+
+
+def test_a_former_address_that_the_pool_now_avoids_does_not_return() -> None:
+    cluster = simulate([MAIN], service("a")).settle().delete("a").settle()
+    cluster.set_pools(pool("main", "192.0.2.0/30", avoidBuggyIPs=True)).put(service("a"))
+    assert cluster.settle().ips("a") == (SECOND,)
+
+
+@pytest.mark.parametrize("wanted", [FIRST, "nonsense"])
+def test_a_service_that_names_an_address_gets_no_second_one(wanted: str) -> None:
+    cluster = simulate([DUAL], prefers_dual("a", FIRST, load_balancer_ip=wanted)).settle()
+    assert cluster.ips("a") == (FIRST,)
+
+
+@pytest.mark.parametrize(("families", "address"), [(("IPv4", "IPv6"), FIRST), (("IPv6", "IPv4"), SIX)])
+def test_one_address_of_either_family_is_enough_for_prefer_dual_stack(
+    families: tuple[str, ...], address: str
+) -> None:
+    six, wants = pool("six", "2001:db8::/126"), prefers_dual("a", ip_families=families)
+    assert simulate([MAIN, six], wants).settle().ips("a") == (address,)
+    assert simulate([MAIN], wants).settle().ips("a") == (FIRST,)
+    assert simulate([six], wants).settle().ips("a") == (SIX,)
+
+
+def test_a_service_can_name_an_address_and_its_pool_without_a_warning() -> None:
+    cluster = simulate([MAIN], service("a")).annotate("a", ips=SECOND, pool="main").settle()
+    assert (cluster.ips("a"), [event.reason for event in cluster.events]) == ((SECOND,), ["IPAllocated"])
+
+
+def test_a_waiting_service_gets_an_address_when_its_namespace_gets_the_label() -> None:
+    selective = {"namespaceSelectors": [{"matchLabels": {"team": "a"}}]}
+    cluster = simulate(
+        [pool("main", "192.0.2.0/30", serviceAllocation=selective)], service("a"), service("b")
+    )
+    assert cluster.settle().delete("b").settle().allocator.unserved == {"default/a"}
+    assert cluster.set_namespaces({"default": {"team": "a"}}).settle().ips("a") == (FIRST,)
+    assert not cluster.allocator.unserved
+
+
+def test_external_ips_count_for_a_new_service_of_the_same_name() -> None:
+    cluster = simulate([MAIN], service("a", "v4", FIRST, external_ips=(SECOND,))).settle()
+    assert cluster.ips("a") == (FIRST,)
+    cluster.delete("a").settle().put(service("a", external_ips=(SECOND,)))
+    assert cluster.settle().ips("a") == (SECOND,)
+
+
+def test_a_controller_with_a_class_empties_the_status_of_a_former_load_balancer() -> None:
+    cluster = SimulatedCluster(allocator=Allocator(lb_class="ours")).set_pools(MAIN)
+    assert cluster.put(service("a", load_balancer_class="ours")).settle().ips("a") == (FIRST,)
+    assert cluster.change("a", type="ClusterIP", load_balancer_class=None).settle().ips("a") == ()
+
+
+def test_a_write_of_the_pool_name_leaves_the_status_alone_and_repeats_no_warning() -> None:
+    old = service("a", "v6", "2001:DB8::0", annotations={"metallb.universe.tf/address-pool": "main"})
+    (write,) = simulate([DUAL], old).reconcile().writes
+    assert (write.addresses, write.pool, write.events) == (("2001:DB8::0",), "main", ())
+
+
+# ------------------------------------------------------------------------------------------------- events
+
+
+@pytest.mark.parametrize("spec", [{}, {"serviceAllocation": ELSEWHERE}])
+def test_if_the_named_pool_cannot_serve_the_remedy_changes_the_pool(spec: dict[str, Any]) -> None:
+    cluster = simulate([pool("main", "192.0.2.0/30", **spec)], service("a", "v6")).annotate("a", pool="main")
+    (event,) = cluster.settle().events
+    assert "ipaddresspool" in str(event.remedy)
+
+
+def test_a_misspelt_annotation_gets_one_warning_for_each_service() -> None:
+    typo = service("a", annotations={"metallb.io/adress-pool": "main"})
+    cluster = simulate([MAIN], typo).settle().delete("a").settle().put(typo).settle()
+    assert len(cluster.messages("UnknownAnnotation")) == 2
+
+
+def test_without_a_usable_pool_only_services_that_wait_for_crier_get_an_event() -> None:
+    cluster = SimulatedCluster().put(
+        service("a"),
+        service("b", type="ClusterIP"),
+        service("c", cluster_ips=()),
+        service("d", load_balancer_class="other"),
+        service("e"),
+    )
+    cluster.allocator.reject(["main"])
+    assert [event.service for event in cluster.delete("e").reconcile().events] == ["default/a"]
+
+
+def test_pools_with_errors_are_not_blamed_for_an_address_in_use() -> None:
+    cluster = simulate([MAIN], service("a", "v4", FIRST), service("b", load_balancer_ip=FIRST))
+    cluster.allocator.reject(["other"])
+    (message,) = cluster.settle().messages("AllocationFailed")
+    assert message.endswith("address also in use by default/a")
+
+
+@pytest.mark.parametrize(
+    ("objects", "family", "change", "name"),
+    [
+        ([pool("a", "2001:db8::/126"), pool("b", f"{FIRST}/32", "fd01::/126")], "v4", "add addresses", "b"),
+        ([pool("a", f"{FIRST}/32", serviceAllocation={"priority": 1})], "v4", "add addresses", "a"),
+        ([MAIN], "v6", "add ipv6 addresses", "main"),
+        ([MAIN], "dual", "add IPv4 and IPv6 addresses", "main"),
+        (
+            [
+                pool("a", "198.51.100.0/30", autoAssign=False, serviceAllocation=ELSEWHERE),
+                pool("b", "192.0.2.0/30", autoAssign=False),
+            ],
+            "v4",
+            "set autoAssign",
+            "b",
+        ),
+        ([pool("a", "192.0.2.0/30", serviceAllocation=ELSEWHERE)], "v4", "correct spec.service", "a"),
+    ],
+)
+def test_the_remedy_names_the_change_and_the_pool(
+    objects: list[PoolObject], family: str, change: str, name: str
+) -> None:
+    cluster = simulate(objects, service("first", "v4", FIRST), service("a", family)).settle()
+    (remedy,) = {
+        str(event.remedy) for event in cluster.events if str(event.remedy) and event.service == "default/a"
+    }
+    assert remedy.startswith(change)
+    assert name in remedy.rpartition("ipaddresspool")[2].split()
+
+
+def test_without_pools_the_remedy_is_to_create_one() -> None:
+    refusal = choose(read_request(service("a"), {}), AllocationTable())
+    assert isinstance(refusal, Refusal)
+    assert str(refusal.find_remedy("default/a", "metallb-system")) == NO_POOL
+
+
+def test_a_full_pool_is_named_once() -> None:
+    cluster = simulate([pool("main", f"{FIRST}/32")], service("a"), service("b")).annotate("b", pool="main")
+    (message,) = cluster.settle().messages("AllocationFailed")
+    assert message.endswith(": no available IPs in pool main for ipv4 IPFamily")
+
+
+@pytest.mark.parametrize(("others", "end"), [(ipam.MAX_NAMED, "s9"), (ipam.MAX_NAMED + 1, "s9,...")])
+def test_a_conflict_names_some_of_the_other_services(others: int, end: str) -> None:
+    table, address = AllocationTable(pools(MAIN)), ip_address(FIRST)
+    for name in ("me", *(f"s{number}" for number in range(others))):
+        table.assign(Assignment(name, "main", (address,), key=SharingKey("key")))
+    assert table.find_conflict(address, "me", frozenset(), NO_KEY).endswith(
+        f"in use by s0,s1,s2,s3,s4,s5,s6,s7,s8,{end}"
+    )
+
+
+# -------------------------------------------------------------------------------------------------- table
+
+
+def test_the_table_refuses_an_address_under_the_name_of_another_pool() -> None:
+    with pytest.raises(AssignmentError, match="not allowed"):
+        AllocationTable(pools(MAIN, OTHER)).assign(Assignment("a", "other", (ip_address(FIRST),)))
+
+
+def test_an_address_that_was_never_free_causes_no_new_attempts() -> None:
+    table, nodes = AllocationTable(pools(MAIN)), {ip_address(FIRST): NodeAddress("a")}
+    assert [table.set_node_addresses(each) for each in (nodes, nodes, {})] == [False, False, True]
+    assert [table.set_leaving("a", each) for each in (nodes, nodes, {})] == [False, False, True]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_the_table_finds_the_same_address_as_a_search_through_the_whole_pool(seed: int) -> None:
+    """The table keeps indexes and limits of its searches, which must follow each change."""
+    rng, names = random.Random(seed), "abcdefgh"
+    configured = pools(pool("main", "192.0.2.8/30", "192.0.2.0/30"))
+    addresses: list[Address] = [ip_address(f"192.0.2.{host}") for host in (8, 9, 10, 11, 0, 1, 2, 3)]
+    table = AllocationTable(configured)
+    for _ in range(250):
+        name, address = rng.choice(names), rng.choice([*addresses, ip_address("192.0.2.5")])
+        used, key = frozenset(ports(rng.randint(1, 2))), rng.choice([NO_KEY, *[SharingKey("key")] * 5])
+        match rng.randrange(14):
+            case 0:
+                table.release(name)
+            case 1:
+                table.reserve(Reservation(name, (address,), 1.0, exclusive=rng.random() < 0.5))
+            case 2 | 3:
+                table.cancel_reservation(name)
+            case 4:
+                table.set_node_addresses({address: NodeAddress("node")})
+            case 5 if rng.random() < 0.3:
+                assert table.configure(configured) == ()
+            case 6 | 7 | 8 if address in addresses and not table.find_conflict(address, name, used, key):
+                table.assign(Assignment(name, "main", (address,), used, key))
+        held = {each.addresses[0] for each in table.assignments.values()}
+        assert table.usage("main").ipv4 == len(held)
+        reserved = {each.addresses[0] for each in table.reservations.values()}
+        possible = [
+            each
+            for each in addresses
+            if not table.find_obstacle(each, "new") and not table.find_conflict(each, "new", used, key)
+        ]
+        best = [each for each in possible if each in held or each not in reserved]
+        found = table.lowest("main", 4, "new", used, key)
+        assert found in (best[:1] or possible) if possible else found is None

@@ -1,0 +1,59 @@
+"""Tests that the address of a deleted Service is reserved for it, also after a restart of the controller."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from allocator.addresses.former import ANNOTATION
+from allocator.addresses.former_lease import MAX_STORED, NAME, decode, encode
+from allocator.addresses.table import Reservation
+from crier.kube.model.wire import MetaWire, decode_meta
+from crier.kube.resources import LEASES, SERVICES
+from crier.kube.watch import Mirror, watch
+from tests.allocator.clusters import SYSTEM, open_controller
+from tests.allocator.conftest import Opened
+from tests.waiting import until
+
+
+async def test_a_deleted_service_gets_its_address_from_the_next_controller(opened: Opened) -> None:
+    leases = Mirror(decode_meta)
+    async with opened() as cluster, trio.open_nursery() as nursery:
+        await nursery.start(watch, cluster.api, LEASES, leases, lambda: None)
+        await cluster.add_pool("one", "192.0.2.0/29")
+        async with open_controller(cluster):
+            for name in ("a", "b", "c"):
+                await cluster.serve(name)
+            before = cluster.ips("b")
+            await cluster.api.delete(SERVICES, "b", namespace="default")
+            await until(lambda: "default/b=" in find_stored(leases))
+        async with open_controller(cluster):
+            await cluster.serve("new")
+            assert cluster.ips("new") != before
+            await cluster.serve("b")
+            assert cluster.ips("b") == before
+        nursery.cancel_scope.cancel()
+
+
+def find_stored(leases: Mirror[MetaWire]) -> str:
+    lease = leases.objects.get(f"{SYSTEM}/{NAME}")
+    return (lease.annotations or {}).get(ANNOTATION, "") if lease else ""
+
+
+def test_the_newest_reservations_are_stored() -> None:
+    found = [
+        Reservation(f"n/s{n}", (ip_address("192.0.2.1"),), 1e9 + n, exclusive=False) for n in range(2000)
+    ]
+    assert list(decode(encode(found))) == found[: -MAX_STORED - 1 : -1]
+
+
+@given(
+    st.text()
+    | st.lists(st.sampled_from(["n/s", "=", ";", "192.0.2.1", ",", " until ", "2026-01-01"])).map("".join)
+)
+def test_any_text_can_be_read(text: str) -> None:
+    for each in decode(text):
+        assert decode(encode([each]))

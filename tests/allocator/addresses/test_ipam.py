@@ -1,0 +1,201 @@
+"""Tests of allocator/addresses/table.py."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from ipaddress import ip_address
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from allocator.addresses.address_range import AddressRange
+from allocator.addresses.table import (
+    NO_KEY,
+    AllocationTable,
+    Assignment,
+    AssignmentError,
+    ServicePort,
+    SharingKey,
+)
+from allocator.status.document import MAX_INT64, capacity
+from tests.allocator.simulated_cluster import pool, pools
+
+HTTP, HTTPS = ServicePort("TCP", 80), ServicePort("TCP", 443)
+NOTHING: frozenset[ServicePort] = frozenset()
+
+
+def assignment(
+    service: str, *texts: str, key: SharingKey = NO_KEY, ports: frozenset[ServicePort] = frozenset({HTTP})
+) -> Assignment:
+    return Assignment(service, "p", tuple(ip_address(text) for text in texts), ports, key)
+
+
+@pytest.mark.parametrize(
+    ("texts", "why"),
+    [
+        (["198.51.100.1"], "is not allowed in config"),
+        (["192.0.2.0", "192.0.2.1"], "same address family"),
+        (["192.0.2.0", "2001:db8::", "2001:db8::1"], "invalid ips length 3"),
+        ([], "invalid ips length 0"),
+        (["192.0.2.0"], 'can\'t change sharing key for "me", address also in use by other'),
+    ],
+)
+def test_an_invalid_assignment_changes_nothing(texts: list[str], why: str) -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24", "2001:db8::/64")))
+    table.assign(assignment("other", "192.0.2.0"))
+    table.assign(assignment("me", "192.0.2.9"))
+    with pytest.raises(AssignmentError, match=why.replace("(", r"\(")):
+        table.assign(assignment("me", *texts))
+    assert table.get("me") == assignment("me", "192.0.2.9")
+    assert table.usage("p").ipv4 == 2
+
+
+def test_one_address_counts_once() -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
+    table.assign(assignment("a", "192.0.2.7", key=SharingKey("k")))
+    table.assign(assignment("b", "192.0.2.7", key=SharingKey("k"), ports=frozenset({HTTPS})))
+    assert table.usage("p").ipv4 == 1
+    assert table.holders(ip_address("192.0.2.7")) == ("a", "b")
+    table.release("a")
+    assert table.usage("p").ipv4 == 1
+    table.release("b")
+    assert table.usage("p").ipv4 == 0
+
+
+def test_an_assignment_moves_to_the_pool_of_its_address() -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
+    table.assign(assignment("a", "192.0.2.7"))
+    table.assign(assignment("b", "192.0.2.200"))
+    lost = table.configure(pools(pool("q", "192.0.2.0/25")))
+    assert [item.service for item in lost] == ["b"]
+    assert table.assignments["a"].pool == "q"
+
+
+@settings(deadline=None)
+@given(st.integers(0, 600), st.integers(0, 40), st.booleans(), st.integers(0, 2**32))
+def test_a_range_finds_its_lowest_free_address(start: int, size: int, skip: bool, seed: int) -> None:
+    rng = random.Random(seed)
+    address_range = AddressRange(4, start, start + size, skip_buggy=skip)
+    used: set[int] = set()
+    usable = [n for n in range(start, start + size + 1) if not (skip and n & 0xFF in (0, 255))]
+    for _ in range(100):
+        expected = min((n for n in usable if n not in used), default=None)
+        assert address_range.lowest_free() == expected
+        if used and rng.random() < 0.4:
+            number = rng.choice(sorted(used))
+            address_range.free(number)
+            used.remove(number)
+        elif free := [n for n in usable if n not in used]:
+            number = free[0] if rng.random() < 0.6 else rng.choice(free)
+            address_range.take(number)
+            used.add(number)
+
+
+def test_addresses_come_in_the_order_of_the_spec() -> None:
+    table = AllocationTable(pools(pool("p", "192.0.2.8/31", "192.0.2.0/31", "192.0.2.4-192.0.2.5")))
+    given_out = []
+    for number in range(6):
+        address = table.lowest("p", 4, f"s{number}", NOTHING, NO_KEY)
+        assert address is not None
+        table.assign(assignment(f"s{number}", str(address)))
+        given_out.append(str(address))
+    assert given_out == [f"192.0.2.{n}" for n in (8, 9, 0, 1, 4, 5)]
+    assert table.lowest("p", 4, "s", NOTHING, NO_KEY) is None
+    assert table.lowest("p", 6, "s", NOTHING, NO_KEY) is None
+
+
+class Counting(AddressRange):
+    """Counts the addresses that `lowest_free` checks."""
+
+    looked = 0
+
+    def lowest_free(self) -> int | None:
+        before = self._frontier + len(self._heap)
+        found = super().lowest_free()
+        Counting.looked += abs(self._frontier + len(self._heap) - before) + 1
+        return found
+
+
+def test_the_cost_does_not_grow_with_the_addresses_in_use() -> None:
+    """The 20,000th allocation checks as few addresses as the first one."""
+    address_range, work = Counting(4, 0, 2**24), []
+    for _ in range(20_000):
+        before = Counting.looked
+        number = address_range.lowest_free()
+        assert number is not None
+        address_range.take(number)
+        work.append(Counting.looked - before)
+    assert max(work) <= 2
+    rng = random.Random(1)
+    for number in rng.sample(range(20_000), 5_000):
+        address_range.free(number)
+    before = Counting.looked
+    freed = []
+    for _ in range(5_000):
+        number = address_range.lowest_free()
+        assert number is not None
+        address_range.take(number)
+        freed.append(number)
+    assert freed == sorted(freed)
+    assert Counting.looked - before <= 10_001
+
+
+def test_a_huge_network_costs_no_more() -> None:
+    table = AllocationTable(pools(pool("p", "2001:db8::/32")))
+    assert str(table.lowest("p", 6, "s", NOTHING, NO_KEY)) == "2001:db8::"
+
+
+@pytest.mark.parametrize(
+    ("addresses", "avoid", "expected"),
+    [
+        (["192.0.2.0/24"], False, (256, 0)),
+        (["192.0.2.0/24", "198.51.100.0/25"], False, (384, 0)),
+        (["192.0.2.0/24", "198.51.100.128/25"], True, (381, 0)),
+        (["192.0.2.0/31", "1000::/127"], True, (1, 2)),
+        (["192.0.2.0/32"], True, (0, 0)),
+        (["10.0.0.0/16"], True, (65536 - 512, 0)),
+        (["192.0.2.4-192.0.2.9"], False, (6, 0)),
+        (["2001:db8::/66"], False, (0, MAX_INT64)),
+        (["2001:db8::/67"], False, (0, 2**61)),
+        (["2001:db8::/64", "2001:db9::/67", "192.0.2.0/31"], False, (2, MAX_INT64)),
+        (["2001:db9::/67", "2001:db8::/64"], False, (0, MAX_INT64)),
+    ],
+)
+def test_capacity(addresses: list[str], avoid: bool, expected: tuple[int, int]) -> None:
+    (found,) = pools(pool("p", *addresses, avoidBuggyIPs=avoid))
+    total = capacity(found)
+    assert (total.ipv4, total.ipv6) == expected
+
+
+def test_capacity_is_what_can_be_given_out() -> None:
+    for text, avoid in itertools.product(
+        ["192.0.2.0/24", "192.0.2.128/25", "192.0.2.255/32", "192.0.1.250-192.0.3.3", "192.0.2.7/30"],
+        [True, False],
+    ):
+        (found,) = pools(pool("p", text, avoidBuggyIPs=avoid))
+        table = AllocationTable([found])
+        count = 0
+        while (address := table.lowest("p", 4, "s", NOTHING, NO_KEY)) is not None:
+            table.assign(assignment(f"s{count}", str(address)))
+            count += 1
+        assert count == capacity(found).ipv4, text
+
+
+@settings(deadline=None)
+@given(st.randoms(use_true_random=False))
+def test_the_lowest_shareable_address_is_found(rng: random.Random) -> None:
+    """The expected address comes from a search through all addresses."""
+    table = AllocationTable(pools(pool("p", "192.0.2.0/29")))
+    addresses = [ip_address(f"192.0.2.{number}") for number in range(8)]
+    for number in range(60):
+        name, key = f"s{number}", SharingKey(rng.choice(["", "k", "l"]))
+        ports = frozenset(ServicePort("TCP", port) for port in rng.sample(range(4), rng.randint(1, 2)))
+        fitting = (ip for ip in addresses if not table.find_conflict(ip, name, ports, key))
+        expected = next(fitting, None)
+        assert table.lowest("p", 4, name, ports, key) == expected
+        if expected is not None:
+            table.assign(Assignment(name, "p", (expected,), ports, key))
+        if table.assignments and rng.random() < 0.4:
+            table.release(rng.choice(sorted(table.assignments)))

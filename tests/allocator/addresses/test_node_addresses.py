@@ -1,0 +1,65 @@
+"""Tests the reservation of addresses that keepalived or kube-vip may bring back to a node."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+from allocator.addresses.node_addresses import FORMER_TIME, ReservedNodeAddresses
+from crier.kube import resources
+from crier.kube.model.addresses import Address
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.node_record import NodeRecord, record_document
+from crier.ops.clock import unix_time
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
+
+VIP = ip_address("192.0.2.0")
+NOW = 1_800_000_000.0
+
+
+def test_a_lost_address_is_reserved_for_ten_minutes() -> None:
+    reserved = ReservedNodeAddresses()
+    record = NodeRecord(node="a", former={VIP: NOW})
+    assert reserved.update([], [record], NOW + 1) == {VIP: NodeAddress("a", is_former=True)}
+    assert reserved.next_at == NOW + FORMER_TIME
+    assert reserved.update([], [record], NOW + FORMER_TIME) == {}
+    assert reserved.update([Node(name="b", internal_ips=(str(VIP),))], [record], NOW) == {
+        VIP: NodeAddress("b")
+    }
+
+
+def test_the_annotation_of_an_older_speaker_may_disappear_with_its_pod() -> None:
+    reserved = ReservedNodeAddresses()
+    record = NodeRecord(node="a", node_addresses=f"{VIP}=eth0", from_annotations=True)
+    assert reserved.update([], [record], NOW) == {VIP: NodeAddress("a", "eth0")}
+    assert reserved.update([], [], NOW + 5) == {VIP: NodeAddress("a", "eth0", is_former=True)}
+    assert reserved.update([], [record], NOW + 9) == {VIP: NodeAddress("a", "eth0")}
+    assert reserved.update([], [], NOW + 10)
+    assert reserved.update([], [], NOW + 10 + FORMER_TIME) == {}
+
+
+async def publish(cluster: Cluster, addresses: str, former: dict[Address, float]) -> None:
+    body = record_document("a", "uid", {"crier.dev/node-addresses": addresses or None}, former, ())
+    await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
+
+
+@on_virtual_clock
+async def test_no_service_gets_an_address_that_a_node_had_a_moment_ago() -> None:
+    """Also after a restart of the controller."""
+    async with open_cluster() as cluster:
+        await publish(cluster, f"{VIP}=eth0", {})
+        async with open_controller(cluster):
+            await cluster.add_pool("tiny", f"{VIP}/32")
+            await cluster.add_service("greedy")
+            await until(lambda: cluster.events_with("AllocationFailed"))
+            await publish(cluster, "", {VIP: unix_time()})
+            why = "was an address of node a a few minutes ago"
+            await cluster.patch_service("greedy", {"spec": {"loadBalancerIP": str(VIP)}})
+            await until(lambda: any(why in text for _, text, _ in cluster.events_with("AllocationFailed")))
+        async with open_controller(cluster):
+            await cluster.rest()
+            assert cluster.ips("greedy") == []
+            await publish(cluster, "", {})  # an administrator frees it
+            await until(lambda: cluster.ips("greedy") == [str(VIP)])

@@ -1,0 +1,154 @@
+"""Tests of allocator/addresses/reconcile.py with one Service at a time."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from allocator.addresses.former import RESERVED_FOR
+from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.service import ServicePort
+from tests.allocator.service_cases import BOTH, CASES, ONE, POOLS, SIX, Case
+from tests.allocator.simulated_cluster import pool, service, simulate
+
+
+def test_names_of_cases_differ() -> None:
+    assert len({case.name for case in CASES}) == len(CASES) >= 60
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+def test_one_service(case: Case) -> None:
+    cluster = simulate(case.pools, case.service).settle()
+    assert cluster.ips("s") == case.ips
+    annotation = cluster.services["default/s"].annotations.get(ALLOCATED_FROM, "")
+    if case.pool:
+        assert annotation == case.pool
+    assert bool(annotation) == bool(case.ips)
+    for reason, text in case.says.items():
+        assert any(text in message for message in cluster.messages(reason)), cluster.events
+    if case.silent:
+        assert cluster.events == []
+    if case.untouched:
+        assert cluster.writes == []
+    assert len(cluster.writes) <= 1, "one change, one write"
+
+
+def test_cases_do_not_depend_on_each_other() -> None:
+    """One controller gets all cases with the common pools, in random order."""
+    common = [case for case in CASES if case.pools is POOLS]
+    assert len(common) > 30
+    for seed in range(20):
+        rng = random.Random(seed)
+        cluster = simulate(POOLS)
+        for case in rng.sample(common, len(common)):
+            cluster.put(case.service)
+            cluster.settle(rng)
+            assert cluster.ips("s") == case.ips, f"{case.name}, seed {seed}"
+            cluster.delete("s")
+            cluster.wait(RESERVED_FOR)
+            assert not cluster.allocator.table.assignments
+
+
+def test_an_update_moves_no_service_to_its_external_address() -> None:
+    """Earlier versions ignored spec.externalIPs."""
+    known = replace(service("default/s", "v4", "192.0.2.0"), external_ips=("192.0.2.1",))
+    cluster = simulate(POOLS, known).settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+    cluster.put(replace(cluster.services["default/s"], labels={"app": "web"})).settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+    cluster.put(replace(cluster.services["default/s"], external_ips=("10.0.0.11", "192.0.2.1"))).settle()
+    assert cluster.ips("s") == ("192.0.2.1",)
+
+
+@pytest.mark.parametrize("external", [("192.0.2.0",), ("192.0.2.1", "2001:db8::")])
+def test_an_update_takes_no_address_from_a_service_that_has_one_of_its_external_ones(external) -> None:
+    held = ("192.0.2.0", "2001:db8::")
+    known = replace(service("default/s", "dual", *held), external_ips=external)
+    assert simulate([pool("one", "192.0.2.0/31", "2001:db8::/127")], known).settle().ips("s") == held
+
+
+def test_nothing_is_decided_before_pools_are_known() -> None:
+    cluster = simulate([], service("default/s", "v4", "192.0.2.0"))
+    fresh = type(cluster)()
+    fresh.put(service("default/s", "v4", "192.0.2.0")).settle()
+    assert fresh.writes == []
+    assert fresh.ips("s") == ("192.0.2.0",)
+
+
+def test_load_balancer_class() -> None:
+    cluster = simulate([ONE])
+    cluster.allocator = type(cluster.allocator)(lb_class="crier")
+    cluster.set_pools(ONE)
+    cluster.put(service("default/a"), service("default/b", load_balancer_class="crier")).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == ((), ("192.0.2.0",))
+
+
+def test_prefer_and_require_by_turns() -> None:
+    """With a single-stack pool, PreferDualStack is satisfied, and RequireDualStack is not."""
+    cluster = simulate([ONE], replace(service("default/s", "dual"), ip_family_policy="PreferDualStack"))
+    cluster.settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+    cluster.change("s", ip_family_policy="RequireDualStack").settle()
+    assert cluster.ips("s") == ()
+    cluster.change("s", ip_family_policy="PreferDualStack").settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+
+
+def test_a_second_address_waits_until_it_has_left_another_status() -> None:
+    prefers = service("s", "dual", ip_family_policy="PreferDualStack")
+    cluster = simulate([pool("one", "192.0.2.0/32", "2001:db8::/128")], service("old", "v6")).settle()
+    assert cluster.put(prefers).settle().ips("s") == ("192.0.2.0",)
+    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.now += RESERVED_FOR + 1
+    cluster.change("s").reconcile()
+    assert cluster.under_way.keys() == {"default/old"}
+    assert cluster.ips("old") == ("2001:db8::",)
+    cluster.settle()
+    assert (cluster.ips("old"), cluster.ips("s")) == ((), ("192.0.2.0", "2001:db8::"))
+
+
+def test_a_waiting_service_is_not_decided_again_while_its_write_is_under_way() -> None:
+    """The decision would rest on a version that the write replaces."""
+    cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
+    cluster.put(service("s", "v4", "203.0.113.9")).reconcile()
+    assert cluster.under_way["default/s"].addresses == ()
+    assert cluster.delete("old").reconcile().writes == ()
+    cluster.finish_write("s")
+    assert cluster.settle().ips("s") == ("192.0.2.0",)
+
+
+def test_a_service_that_is_deleted_during_its_write_blocks_no_address() -> None:
+    cluster = simulate([pool("one", "192.0.2.0/32")], service("old")).settle()
+    cluster.change("old", type="ClusterIP").reconcile()
+    cluster.delete("old").put(service("s"))
+    assert cluster.wait(RESERVED_FOR).ips("s") == ("192.0.2.0",)
+
+
+def test_prefer_is_at_rest_on_a_single_stack_service() -> None:
+    """In this case MetalLB adds and removes a second address again and again."""
+    cluster = simulate([BOTH], replace(service("default/s", "v4"), ip_family_policy="PreferDualStack"))
+    cluster.settle()
+    written = len(cluster.writes)
+    for _ in range(3):
+        cluster.put(cluster.services["default/s"]).settle()
+    assert (cluster.ips("s"), len(cluster.writes)) == (("203.0.113.0",), written)
+
+
+def test_a_refusal_is_reported_once() -> None:
+    cluster = simulate([SIX], service("default/s")).settle()
+    for _ in range(3):
+        cluster.put(cluster.services["default/s"]).settle()
+    assert len(cluster.messages("AllocationFailed")) == 1
+    cluster.set_pools(SIX, pool("other", "2001:db8:5::/64")).settle()
+    assert len(cluster.messages("AllocationFailed")) == 2, "another pool was considered"
+
+
+def test_ports_are_read_with_their_protocol() -> None:
+    tcp = service(
+        "default/tcp", annotations={"metallb.io/allow-shared-ip": "dns"}, ports=(ServicePort("TCP", 53),)
+    )
+    udp = replace(tcp, name="udp", uid="udp", ports=(ServicePort("UDP", 53),))
+    cluster = simulate([ONE], tcp, udp).settle()
+    assert cluster.ips("tcp") == cluster.ips("udp") == ("192.0.2.0",)

@@ -1,0 +1,362 @@
+"""Tests of allocator/addresses/reconcile.py: pools that change, restarts, and Services that wait."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from allocator.addresses.former import KEEP_WITHOUT_POOL, RESERVED_FOR
+from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.pool import PoolObject
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
+from tests.strict import ConfigError
+
+SMALL = pool("small", "192.0.2.0/31")
+
+
+def filled() -> SimulatedCluster:
+    return simulate(
+        [SMALL], *(service(f"default/{name}", created=f"2026-01-0{n}") for n, name in enumerate("abcd", 1))
+    ).settle()
+
+
+def test_lowest_first_oldest_first() -> None:
+    cluster = filled()
+    assert [cluster.ips(name) for name in "abcd"] == [("192.0.2.0",), ("192.0.2.1",), (), ()]
+
+
+@pytest.mark.parametrize("go", ["delete", "retype", "class"])
+def test_a_free_address_goes_to_the_oldest_waiting_service(go: str) -> None:
+    cluster = filled()
+    match go:
+        case "delete":
+            cluster.delete("a")
+        case "retype":
+            cluster.change("a", type="ClusterIP")
+        case "class":
+            cluster.change("a", load_balancer_class="other", ingress_ips=())
+    cluster.settle()
+    assert [cluster.ips(name) for name in "bcd"] == [("192.0.2.1",), ("192.0.2.0",), ()]
+
+
+def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
+    cluster = filled()
+    cluster.change("d", annotations={"metallb.io/address-pool": "new"}).settle()
+    full = "no available IPs in pool small for ipv4 IPFamily"
+    cluster.events.clear()
+    cluster.allocator.reject(["new", "worse"])
+    cluster.settle()
+    not_in_use = "; not all pools are in use, because of faults in new, worse"
+    assert cluster.messages("AllocationFailed") == [
+        f'Failed to allocate IP for "default/c": no available IPs{not_in_use} (small: {full})',
+        f'Failed to allocate IP for "default/d": unknown pool "new"{not_in_use} (small: not requested)',
+    ]
+    cluster.events.clear()
+    cluster.allocator.reject(["new", "worse"])
+    cluster.settle()
+    assert not cluster.events, "once"
+    cluster.set_pools(SMALL).settle()
+    assert (
+        'Failed to allocate IP for "default/d": unknown pool "new" (small: not requested)'
+        in cluster.messages("AllocationFailed")
+    )
+
+
+def test_waiting_services_learn_that_no_pool_is_in_force() -> None:
+    cluster = SimulatedCluster()
+    cluster.put(service("default/a"), replace(service("default/b"), ingress_ips=("192.0.2.1",)))
+    cluster.reconcile()
+    assert not cluster.events, "nothing is known yet"
+    cluster.allocator.reject(["bad"])
+    cluster.put(*cluster.services.values()).settle()
+    why = "no available IPs (no pool can be used, because of faults in bad)"
+    assert cluster.messages("AllocationFailed") == [f'Failed to allocate IP for "default/a": {why}']
+    assert cluster.ips("b") == ("192.0.2.1",), "what it has is not judged"
+    cluster.set_pools(SMALL).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
+
+
+def test_a_restart_changes_nothing() -> None:
+    """Two Services have addresses and two wait.  The order in which a new controller sees them is random."""
+    cluster = filled()
+    before, written = {name: cluster.ips(name) for name in "abcd"}, len(cluster.writes)
+    for seed in range(5):
+        names = list(cluster.services)
+        random.Random(seed).shuffle(names)
+        cluster.services = {name: cluster.services[name] for name in names}
+        cluster.restart().settle()
+    assert {name: cluster.ips(name) for name in "abcd"} == before
+    assert len(cluster.writes) == written
+
+
+def test_an_older_service_does_not_take_an_allocated_address() -> None:
+    """The oldest Service has no address.  After a restart it must not get the address of another one."""
+    cluster = simulate([SMALL])
+    cluster.put(
+        service("default/young", "v4", "192.0.2.0", created="2026-05-01"),
+        service("default/old", created="2020-01-01"),
+        service("default/greedy", "v4", "198.51.100.1", created="2020-01-01"),
+    )
+    cluster.restart().settle()
+    assert cluster.ips("young") == ("192.0.2.0",)
+    assert {cluster.ips("old"), cluster.ips("greedy")} == {("192.0.2.1",), ()}
+
+
+def test_a_second_address_is_not_taken_from_another_service() -> None:
+    dual = pool("dual", "192.0.2.0/31", "2001:db8::/127")
+    cluster = simulate(
+        [dual],
+        replace(
+            service("default/a", "dual", "192.0.2.0", created="2020-01-01"),
+            ip_family_policy="PreferDualStack",
+        ),
+        service("default/b", "v6", "2001:db8::", created="2026-01-01"),
+    ).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0", "2001:db8::1"), ("2001:db8::",))
+
+
+def test_all_pools_gone() -> None:
+    cluster = filled()
+    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    assert [cluster.ips(name) for name in "abcd"] == [()] * 4
+    assert all(ALLOCATED_FROM not in item.annotations for item in cluster.services.values())
+
+
+def test_a_pool_gone_another_there() -> None:
+    cluster = filled()
+    cluster.set_pools(pool("other", "198.51.100.0/24")).wait(KEEP_WITHOUT_POOL)
+    assert sorted(cluster.ips(name)[0] for name in "abcd") == [f"198.51.100.{n}" for n in range(4)]
+    assert len(cluster.messages("ClearAssignment")) == 2
+
+
+@pytest.mark.parametrize(
+    ("pools", "kept"),
+    [
+        ([SMALL], True),
+        ([pool("small", "192.0.2.0/24")], True),
+        ([pool("renamed", "192.0.2.0/31")], True),
+        ([pool("x", "192.0.2.0/32"), pool("y", "192.0.2.1/32")], True),
+        ([pool("small", "192.0.2.0-192.0.2.1")], True),
+        ([pool("small", "192.0.2.0/31", autoAssign=False)], True),
+        ([pool("small", "192.0.2.0/24", avoidBuggyIPs=True)], False),
+        ([pool("small", "192.0.2.1/32")], False),
+        ([pool("small", "192.0.2.0/31", serviceAllocation={"namespaces": ["x"]})], False),
+    ],
+)
+def test_a_pool_changes(pools: list[object], kept: bool) -> None:
+    cluster = filled()
+    cluster.set_pools(*pools)  # type: ignore[arg-type]
+    cluster.wait(KEEP_WITHOUT_POOL)
+    assert (cluster.ips("a") == ("192.0.2.0",)) is kept
+    if kept:
+        owner = cluster.allocator.table.pools.locate_all(cluster.statuses()["default/a"])
+        assert owner is not None
+        assert cluster.services["default/a"].annotations[ALLOCATED_FROM] == owner.name
+    else:
+        assert cluster.messages("ClearAssignment")
+
+
+def test_a_larger_pool_serves_waiting_services() -> None:
+    cluster = filled()
+    cluster.set_pools(pool("small", "192.0.2.0/30")).settle()
+    assert [cluster.ips(name) for name in "abcd"] == [(f"192.0.2.{n}",) for n in range(4)]
+
+
+def test_bad_pools_change_nothing() -> None:
+    cluster = filled()
+    with pytest.raises(ConfigError):
+        cluster.set_pools(SMALL, pool("overlapping", "192.0.2.0/24"))
+    cluster.settle()
+    assert cluster.ips("a") == ("192.0.2.0",)
+
+
+def test_prefer_dual_stack_as_pools_grow_and_shrink() -> None:
+    four, six = ("192.0.2.0/31",), ("2001:db8::/127",)
+    cluster = simulate(
+        [pool("p", *four)], replace(service("default/s", "dual"), ip_family_policy="PreferDualStack")
+    ).settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+    # A dual pool elsewhere does not move it, its own pool becoming dual tops it up.
+    other = pool("other", "198.51.100.0/31", "2001:db8:9::/127")
+    cluster.set_pools(pool("p", *four), other).settle()
+    assert cluster.ips("s") == ("192.0.2.0",)
+    cluster.set_pools(pool("p", *four, *six), other).settle()
+    assert cluster.ips("s") == ("192.0.2.0", "2001:db8::")
+    # Its pool shrinks: both go, and another pool that has both is preferred.
+    cluster.set_pools(pool("p", *four), other).wait(KEEP_WITHOUT_POOL)
+    assert cluster.ips("s") == ("198.51.100.0", "2001:db8:9::")
+
+
+def test_a_pool_that_loses_an_address_moves_its_service_soon() -> None:
+    """MetalLB's end-to-end test waits for 30 s, until the new status is written."""
+    cluster = simulate([pool("lan", "192.0.2.0/31")], service("default/s")).settle()
+    cluster.set_pools(pool("lan", "198.51.100.0/31")).wait(20.0)
+    assert cluster.ips("s") == ("198.51.100.0",)
+
+
+def test_labels_of_a_namespace_count_for_the_next_service() -> None:
+    gold = pool(
+        "gold",
+        "192.0.2.0/31",
+        serviceAllocation={"priority": 1, "namespaceSelectors": [{"matchLabels": {"tier": "gold"}}]},
+    )
+    cluster = simulate([gold, pool("plain", "198.51.100.0/31")], service("default/before"))
+    cluster.set_namespaces({"default": {}}).settle()
+    cluster.set_namespaces({"default": {"tier": "gold"}})
+    cluster.put(service("default/after")).settle()
+    assert (cluster.ips("before"), cluster.ips("after")) == (("198.51.100.0",), ("192.0.2.0",))
+    # A Service that the pool excludes now must leave it.
+    cluster.set_namespaces({"default": {}}).settle()
+    assert cluster.ips("after") == ("198.51.100.1",)
+
+
+def test_namespace_selectors_without_a_match_exclude_all() -> None:
+    """In this case MetalLB accepts explicit requests from all namespaces."""
+    gold = pool(
+        "gold", "192.0.2.0/31", serviceAllocation={"namespaceSelectors": [{"matchLabels": {"no": "body"}}]}
+    )
+    cluster = simulate([gold], replace(service("default/s"), load_balancer_ip="192.0.2.0")).settle()
+    assert cluster.ips("s") == ()
+
+
+def test_priorities_fill_up_in_order() -> None:
+    cluster = simulate(
+        [
+            pool("none", "198.51.100.0/32"),
+            pool("second", "192.0.2.1/32", serviceAllocation={"priority": 20, "namespaces": ["default"]}),
+            pool("first", "192.0.2.2/32", serviceAllocation={"priority": 10, "namespaces": ["default"]}),
+        ],
+        *(service(f"default/{name}", created=f"2026-01-0{n}") for n, name in enumerate("abcd", 1)),
+    ).settle()
+    assert [cluster.ips(name) for name in "abcd"] == [("192.0.2.2",), ("192.0.2.1",), ("198.51.100.0",), ()]
+
+
+def test_a_refusal_that_is_about_to_end_is_not_reported() -> None:
+    """The address becomes free as soon as the status of another Service is written."""
+    cluster = simulate([pool("only", "192.0.2.0/32")], service("default/a")).settle()
+    cluster.change("a", type="ClusterIP")
+    cluster.put(replace(service("default/b"), load_balancer_ip="192.0.2.0")).settle()
+    assert cluster.ips("b") == ("192.0.2.0",)
+    assert cluster.messages("AllocationFailed") == []
+
+
+def test_a_lost_write_is_decided_again() -> None:
+    cluster = simulate([SMALL], service("default/a"))
+    cluster.reconcile()
+    cluster.finish_write("a", lost=True)
+    cluster.settle()
+    assert cluster.ips("a") == ("192.0.2.0",)
+    assert len(cluster.messages("IPAllocated")) == 1, "reported after the write"
+
+
+def test_a_pool_for_a_namespace_and_a_label() -> None:
+    only = {"namespaces": ["default"], "serviceSelectors": [{"matchLabels": {"app": "web"}}], "priority": 1}
+    cluster = simulate(
+        [pool("plain", "198.51.100.0/24"), pool("pinned", "192.0.2.0/31", serviceAllocation=only)],
+        *(service(f"default/{name}", labels={"app": "web"}) for name in "abc"),
+        service("default/unlabelled"),
+        service("other/elsewhere", labels={"app": "web"}),
+    ).settle()
+    assert [cluster.ips(name) for name in ("a", "b", "c")] == [
+        ("192.0.2.0",),
+        ("192.0.2.1",),
+        ("198.51.100.0",),
+    ]
+    for name in ("unlabelled", "other/elsewhere"):
+        assert cluster.ips(name)[0].startswith("198.51.100.")
+
+
+# ---------------------------------------------------------- a pool that is missing for a while
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("meanwhile", [(), (pool("other", "198.51.100.0/24"),)])
+def test_a_replaced_pool_changes_no_address(restart: bool, meanwhile: tuple[PoolObject, ...]) -> None:
+    """`kubectl replace --force` deletes the pool and creates it again."""
+    cluster = filled()
+    written = len(cluster.writes)
+    cluster.set_pools(*meanwhile).settle()
+    if restart:
+        cluster.restart()
+    cluster.wait(KEEP_WITHOUT_POOL - 1)
+    cluster.set_pools(SMALL, *meanwhile).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
+    assert {write.service for write in cluster.writes[written:]} <= {"default/c", "default/d"}
+
+
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("meanwhile", [(), (pool("other", "198.51.100.0/24"),)])
+def test_an_address_that_exists_again_returns_to_its_service(
+    restart: bool, meanwhile: tuple[PoolObject, ...]
+) -> None:
+    cluster = filled()
+    cluster.set_pools(*meanwhile).wait(KEEP_WITHOUT_POOL)
+    assert not cluster.ips("a") or cluster.ips("a")[0].startswith("198.51.100.")
+    cluster.wait(RESERVED_FOR - 60)
+    if restart:
+        cluster.restart()
+    cluster.put(
+        service("default/older", created="2020-01-01"),
+        service("default/thief", created="2020-01-02", load_balancer_ip="192.0.2.1"),
+    )
+    cluster.set_pools(SMALL, *meanwhile).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.1",))
+    assert cluster.ips("thief") == ()
+    assert not any("former" in name for name in cluster.services["default/a"].annotations)
+
+
+@pytest.mark.parametrize("end", ["delete", "retype"])
+def test_a_reservation_ends_with_its_service(end: str) -> None:
+    cluster = filled()
+    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    if end == "delete":
+        cluster.delete("a")
+    else:
+        cluster.change("a", type="ClusterIP")
+    cluster.set_pools(SMALL).settle()
+    assert (cluster.ips("b"), cluster.ips("c")) == (("192.0.2.1",), ("192.0.2.0",))
+
+
+def test_a_reservation_ends() -> None:
+    cluster = filled()
+    cluster.set_pools().wait(KEEP_WITHOUT_POOL)
+    cluster.change("a", type="ClusterIP")
+    cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
+    assert cluster.ips("b") == ("192.0.2.1",)
+    cluster.set_pools()
+    cluster.wait(KEEP_WITHOUT_POOL + RESERVED_FOR)
+    cluster.put(service("default/older", created="2020-01-01"))
+    cluster.set_pools(pool("small", "192.0.2.1/32")).settle()
+    assert cluster.ips("older") == ("192.0.2.1",)
+
+
+@pytest.mark.parametrize("text", ["x", "192.0.2.0 until x", "192.0.2.0 until 9999-01-01T00:00:00"])
+def test_a_tenant_cannot_reserve_addresses_with_an_annotation(text: str) -> None:
+    cluster = simulate([SMALL]).settle()
+    notes = {"crier.dev/former-addresses": text}
+    cluster.put(service("default/tenant", created="2026-01-01", annotations=notes))
+    cluster.put(service("default/older", created="2020-01-01")).settle()
+    assert cluster.ips("older") == ("192.0.2.0",)
+
+
+def test_a_service_that_is_created_again_gets_its_address_back() -> None:
+    cluster = simulate([pool("p", "192.0.2.0/30")], service("default/a"), service("default/b")).settle()
+    cluster.delete("a")
+    cluster.put(service("default/new")).settle()
+    assert cluster.ips("new") == ("192.0.2.2",), "clients still use the address of the deleted Service"
+    cluster.put(service("default/a")).settle()
+    assert cluster.ips("a") == ("192.0.2.0",)
+
+
+def test_a_status_that_another_client_cleared_is_written_again() -> None:
+    """The Service keeps its address, although an older one waits for it."""
+    cluster = filled()
+    cluster.put(service("default/older", created="2020-01-01")).settle()
+    for ingress in ((), ("203.0.113.9",)):
+        cluster.change("b", ingress_ips=ingress)
+        cluster.reconcile()
+        assert cluster.allocator.next_at > cluster.now, "a controller that pauses the write must not poll"
+        cluster.settle()
+        assert (cluster.ips("b"), cluster.ips("older")) == (("192.0.2.1",), ())

@@ -1,0 +1,406 @@
+"""Tests of the controller's decisions with random histories: changes, late and lost writes, and restarts.
+
+Other clients write into statuses and annotations, too.  The speakers plan after each step.
+"""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Mapping
+from dataclasses import replace
+
+from hypothesis import settings
+from hypothesis import strategies as st
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+
+from allocator.addresses.external import resolve_external
+from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR
+from allocator.addresses.reconcile import StatusWrite, addresses_in
+from allocator.addresses.request import ports_of, read_request, sharing_key
+from crier.kube.model.addresses import parse_address
+from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.pool import PoolIndex, read_pools
+from crier.kube.model.service import Service, ServicePort
+from crier.kube.model.states import ServiceL2Status
+from speaker.controlplane.l2.plan import PlannedService
+from tests.allocator.simulated_cluster import SimulatedCluster, make_placement, pool, service
+from tests.speaker.controlplane.builders import ad_object, configuration
+from tests.speaker.controlplane.simulated_speaker import SimulatedSpeaker
+from tests.strict import ConfigError, strict
+
+# Few names and addresses, so that conflicts are frequent.
+NAMES = st.sampled_from(["a", "b", "c", "d", "e", "f"])
+POOLS = [
+    pool("one", "192.0.2.0/31", "2001:db8::/127"),
+    pool("two", "192.0.2.2-192.0.2.3"),
+    pool("three", "2001:db8::2/127", autoAssign=False),
+    pool("four", "192.0.2.4/31", "2001:db8::4/127", serviceAllocation={"priority": 5, "namespaces": ["x"]}),
+    pool("one", "192.0.2.0/32", "2001:db8::/128"),
+    pool("renamed", "192.0.2.0/31", "2001:db8::/127"),
+    pool("two", "192.0.2.0/29", avoidBuggyIPs=True),
+    pool(
+        "four",
+        "192.0.2.4/31",
+        serviceAllocation={"serviceSelectors": [{"matchLabels": {"app": "web"}}], "priority": 1},
+    ),
+]
+STATUSES = [
+    (),
+    ("",),
+    ("192.0.2.1", "192.0.2.1"),
+    ("192.0.2.1", "::ffff:192.0.2.1"),
+    ("192.0.2.0", "192.0.2.1", "2001:db8::1"),
+    ("192.0.2.3", "2001:db8::2", "example"),
+    ("10.0.0.11", "10.0.0.12"),
+    ("10.0.0.11", "2001:db9::1"),
+]
+"""Addresses in statuses that other load balancers write."""
+ANNOTATIONS = {
+    ALLOCATED_FROM: ["", "one", "renamed", "gone"],
+    ANNOTATION: [
+        "",
+        "nonsense",
+        "192.0.2.0 until 2001-09-09T01:50:00+00:00",
+        "192.0.2.0,192.0.2.1 until 2001-09-09T01:50:00+00:00",
+        "192.0.2.1,2001:db8::1 until 9999-12-31T23:59:59+00:00",
+    ],
+    NODE_ANNOTATION: ["", "a", "b", "gone", "not/a name"],
+    "metallb.io/allow-shared-ip": ["", "k"],
+    "metallb.io/loadBalancerIPs": ["", "192.0.2.1", "192.0.2.1,192.0.2.1", ","],
+}
+"""Values of annotations that users and other programs write."""
+ADDRESSES = ["192.0.2.0", "192.0.2.1", "192.0.2.3", "192.0.2.4", "2001:db8::", "2001:db8::1", "198.51.100.1"]
+OURS = (ALLOCATED_FROM, ANNOTATION)
+FAMILIES = st.sampled_from(["v4", "v4", "v6", "dual"])
+POLICIES = st.sampled_from(["SingleStack", "PreferDualStack", "RequireDualStack"])
+
+
+def may_share(one: Service, other: Service) -> bool:
+    """Return whether two Services can share an address, from their current specs."""
+    mine, theirs = sharing_key(one), sharing_key(other)
+    return bool(mine.sharing) and mine == theirs and not ports_of(one) & ports_of(other)
+
+
+def reason_to_move(world: SimulatedCluster, svc: Service) -> bool:
+    """Return whether a rule requires that the Service loses its addresses."""
+    held = addresses_in(svc)
+    index = world.allocator.table.pools
+    if not svc.is_load_balancer or not index.pools or ANNOTATION in svc.annotations:
+        return True
+    families = sorted(address.version for address in held)
+    wanted = sorted(parse_address(text).version for text in svc.cluster_ips)
+    prefer = svc.ip_family_policy == "PreferDualStack" and wanted == [4, 6]
+    if families != wanted and not (prefer and len(held) == 1):
+        return True
+    if svc.ip_family_policy == "RequireDualStack" and len(wanted) < 2:
+        return True
+    found = index.locate_all(held)
+    if found is None:
+        return True
+    namespace = world.namespaces.get(svc.namespace, {})
+    if found.allocation and found.allocation.objection(svc.namespace, namespace, svc.labels):
+        return True
+    asked = svc.annotation("address-pool")
+    named = resolve_external(read_request(svc, namespace), world.allocator.table).addresses
+    return (asked in index.pools and asked != found.name) or (bool(named) and {*named} != {*held})
+
+
+def is_in_conflict(world: SimulatedCluster, svc: Service) -> bool:
+    """Return whether the Service has an address that another one has, too, and they may not share it."""
+    held = addresses_in(svc)
+    return any(
+        other.key != svc.key and set(addresses_in(other)) & set(held) and not may_share(svc, other)
+        for other in world.services.values()
+    )
+
+
+class Cluster(RuleBasedStateMachine):
+    @initialize(seed=st.integers(0, 2**32))
+    def begin(self, seed: int) -> None:
+        self.rng = random.Random(seed)
+        self.world = SimulatedCluster(
+            audit=self.no_address_is_lost_without_reason, placement=make_placement()
+        )
+        self.world.set_namespaces({"default": {"tier": "gold"}, "x": {}})
+        if self.rng.random() < 0.8:  # else the pools come later
+            self.world.set_pools(*POOLS[:4])
+            names = self.rng.sample(["default/a", "default/b", "x/a", "x/c"], 3)
+            self.world.put(*(service(name, self.rng.choice(["v4", "v6", "dual"])) for name in names))
+        self.speaker = SimulatedSpeaker()
+        self.planned: dict[str, Service] = {}
+        """The Services that the speaker knows."""
+        self.owned: dict[str, tuple[str, ...]] = {}
+        """The addresses that the controller has written into each status."""
+        self.foreign: set[str] = set()
+        """The Services whose status another client has written last."""
+        self.edited: set[str] = set()
+        """The Services that were edited since the controller's last write to them."""
+
+    def no_address_is_lost_without_reason(self, world: SimulatedCluster, write: StatusWrite) -> None:
+        self.read_writes()
+        owned = self.owned.get(write.service, ())
+        if {*map(parse_address, owned)} - {*map(parse_address, write.addresses)}:
+            svc = replace(world.services[write.service], ingress_ips=owned)
+            pays = svc.key in self.edited and is_in_conflict(world, svc)
+            assert pays or reason_to_move(world, svc), f"{svc.key} lost {owned} without reason"
+
+    def read_writes(self) -> list[StatusWrite]:
+        """Return the writes since the last call."""
+        new = self.world.writes[getattr(self, "checked", 0) :]
+        self.checked = len(self.world.writes)
+        for write in new:
+            self.owned[write.service] = write.addresses
+            self.foreign.discard(write.service)
+            self.edited.discard(write.service)
+        return new
+
+    @rule(chosen=st.sets(st.sampled_from(range(len(POOLS)))))
+    def set_pools(self, chosen: set[int]) -> None:
+        try:
+            self.world.set_pools(*(POOLS[index] for index in sorted(chosen)))
+        except ConfigError:
+            return  # the last good ones stay
+
+    @rule(
+        name=NAMES,
+        namespace=st.sampled_from(["default", "x"]),
+        family=FAMILIES,
+        policy=POLICIES,
+        share=st.sampled_from(["", "", "k", "l"]),
+        port=st.sampled_from([80, 443]),
+        local=st.booleans(),
+        requested=st.sampled_from(["", "", "", *ADDRESSES, "192.0.2.1,2001:db8::1", "nonsense"]),
+        wanted_pool=st.sampled_from(["", "", "", "one", "two", "three", "four", "gone"]),
+        external=st.sampled_from([(), (), (), ("192.0.2.1",), ("10.0.0.11", "192.0.2.4", "2001:db8::")]),
+        labels=st.sampled_from([{}, {"app": "web"}]),
+        ingress=st.sampled_from([(), (), (), ("192.0.2.1",), ("192.0.2.1", "2001:db8::1"), ("bogus", "")]),
+    )
+    def put_service(
+        self,
+        name: str,
+        namespace: str,
+        family: str,
+        policy: str,
+        share: str,
+        port: int,
+        local: bool,
+        requested: str,
+        wanted_pool: str,
+        external: tuple[str, ...],
+        labels: dict[str, str],
+        ingress: tuple[str, ...],
+    ) -> None:
+        """Create or edit a Service."""
+        full = f"{namespace}/{name}"
+        annotations = {
+            "metallb.io/allow-shared-ip": share,
+            "metallb.io/loadBalancerIPs": requested,
+            "metallb.io/address-pool": wanted_pool,
+        }
+        kept = self.world.services.get(full)
+        self.edited.add(full)
+        made = service(full, family)
+        self.world.put(
+            replace(
+                made,
+                ip_family_policy=policy,
+                ports=(ServicePort("TCP", port),),
+                external_traffic_policy="Local" if local else "Cluster",
+                selector={"app": name} if local else {},
+                external_ips=external,
+                labels=labels,
+                annotations={
+                    **{name: value for name, value in annotations.items() if value},
+                    **(
+                        {n: v for n, v in kept.annotations.items() if "allocated" in n or "former" in n}
+                        if kept
+                        else {}
+                    ),
+                },
+                # The first Service can have any status, as if it were older than the controller.
+                ingress_ips=kept.ingress_ips if kept else (ingress if not self.world.statuses() else ()),
+            )
+        )
+
+    @precondition(lambda self: self.world.services)
+    @rule(data=st.data(), status=st.sampled_from(STATUSES))
+    def another_client_writes_the_status(self, data: st.DataObject, status: tuple[str, ...]) -> None:
+        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        self.read_writes()
+        self.foreign.add(name)
+        if self.world.allocator._restoring:
+            self.owned.pop(name, None)  # the new controller has not read the status before
+        self.world.change(name, ingress_ips=status)
+
+    @precondition(lambda self: self.world.services)
+    @rule(data=st.data(), annotation=st.sampled_from(sorted(ANNOTATIONS)))
+    def another_client_writes_an_annotation(self, data: st.DataObject, annotation: str) -> None:
+        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        value = data.draw(st.sampled_from(ANNOTATIONS[annotation]))
+        self.edited.add(name)
+        notes = {**self.world.services[name].annotations, annotation: value}
+        self.world.change(name, annotations={key: value for key, value in notes.items() if value})
+
+    @precondition(lambda self: self.world.services)
+    @rule(data=st.data(), node=st.sampled_from(["a", "b", "gone"]))
+    def a_node_announces(self, data: st.DataObject, node: str) -> None:
+        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        status = ServiceL2Status(
+            namespace="metallb-system", name=name.replace("/", "-"), service_key=name, node=node
+        )
+        assert self.world.placement is not None
+        self.world.placement.read_statuses([status.key], {status.key: status})
+        self.world.change(name)
+
+    @precondition(lambda self: self.world.services)
+    @rule(data=st.data())
+    def retype(self, data: st.DataObject) -> None:
+        name = data.draw(st.sampled_from(sorted(self.world.services)))
+        kind = "ClusterIP" if self.world.services[name].is_load_balancer else "LoadBalancer"
+        self.world.change(name, type=kind)
+
+    @precondition(lambda self: self.world.services)
+    @rule(data=st.data())
+    def delete(self, data: st.DataObject) -> None:
+        self.world.delete(data.draw(st.sampled_from(sorted(self.world.services))))
+
+    @rule(labels=st.sampled_from([{}, {"tier": "gold"}]))
+    def relabel_namespace(self, labels: dict[str, str]) -> None:
+        self.world.set_namespaces({"default": labels, "x": {}})
+
+    @rule()
+    def turn(self) -> None:
+        self.world.reconcile()
+
+    @precondition(lambda self: self.world.under_way)
+    @rule(data=st.data(), lost=st.booleans())
+    def one_write(self, data: st.DataObject, lost: bool) -> None:
+        self.world.finish_write(data.draw(st.sampled_from(sorted(self.world.under_way))), lost=lost)
+
+    @rule()
+    def restart(self) -> None:
+        self.read_writes()
+        for name in self.foreign:
+            self.owned.pop(name, None)  # the new controller cannot know them
+        self.edited |= self.world.services.keys()  # nor who has changed what
+        self.world.restart()
+
+    @rule(seconds=st.sampled_from([1.0, KEEP_WITHOUT_POOL, RESERVED_FOR]))
+    def let_time_pass(self, seconds: float) -> None:
+        self.world.now += seconds
+
+    @rule()
+    def come_to_rest(self) -> None:
+        self.world.wait(2 * RESERVED_FOR, self.rng)
+        self.check_rest()
+        # A restart changes nothing.
+        before = {name: svc.ingress_ips for name, svc in self.world.services.items()}
+        written = len(self.world.writes)
+        self.world.restart()
+        self.world.settle(self.rng)
+        assert {name: svc.ingress_ips for name, svc in self.world.services.items()} == before
+        assert len(self.world.writes) == written
+
+    def check_rest(self) -> None:
+        world = self.world
+        if not world.allocator.configured:
+            return
+        ledger = world.allocator.table
+        index = PoolIndex(strict(read_pools(world.objects.values())))
+        statuses = {
+            name: found for name, found in world.statuses().items() if world.services[name].is_load_balancer
+        }
+        assert {name: claim.addresses for name, claim in ledger.assignments.items()} == statuses
+        for name, addresses in statuses.items():
+            found = index.locate_all(addresses)
+            assert found is not None, f"{name} holds {addresses}, of no pool"
+            assert ledger.assignments[name].pool == found.name
+            assert world.services[name].annotations["metallb.io/ip-allocated-from-pool"] == found.name
+        for found in index.pools.values():
+            used = {
+                address
+                for addresses in statuses.values()
+                for address in addresses
+                if index.locate(address) is found
+            }
+            usage = ledger.usage(found.name)
+            assert (usage.ipv4, usage.ipv6) == (
+                sum(address.version == 4 for address in used),
+                sum(address.version == 6 for address in used),
+            )
+        self.check_waiting_services()
+        planned = {name: found.addresses for name, found in self.plan().items() if found.objection is None}
+        assert planned == {name: tuple(map(str, addresses)) for name, addresses in statuses.items()}
+
+    def check_waiting_services(self) -> None:
+        """Check that a Service without an address finds no free one in the pools that it can use."""
+        ledger = self.world.allocator.table
+        for name, svc in self.world.services.items():
+            is_special = svc.annotations or svc.external_ips or not svc.cluster_ips
+            if not svc.is_load_balancer or svc.ingress_ips or is_special:
+                continue
+            if svc.ip_family_policy == "RequireDualStack" and len(svc.cluster_ips) < 2:
+                continue
+            request = read_request(svc, {})
+            for found in ledger.pools.pools.values():
+                if found.allocation is None and found.auto_assign:
+                    lowest = [
+                        ledger.lowest(found.name, version, name, request.ports, request.key)
+                        for version in (
+                            (4, 6)
+                            if len(svc.cluster_ips) == 2
+                            else (parse_address(svc.cluster_ips[0]).version,)
+                        )
+                    ]
+                    assert None in lowest, f"{name} could have had {lowest}"
+
+    @invariant()
+    def the_speakers_can_plan(self) -> None:
+        if hasattr(self, "world"):
+            self.plan()
+
+    def plan(self) -> Mapping[str, PlannedService]:
+        """Return what the speaker plans."""
+        services = self.world.services
+        for name in services.keys() | self.planned.keys():
+            if services.get(name) is not self.planned.get(name):
+                self.speaker.put(name, services.get(name))
+        self.planned = dict(services)
+        pools = tuple(self.world.objects.values())
+        if pools != getattr(self, "pools", None):
+            self.pools, self.configuration = pools, configuration(ad_object(), pools=pools)
+        return self.speaker.plan(self.configuration).services
+
+    @invariant()
+    def assignments_do_not_conflict(self) -> None:
+        """Check the allocation table after each step."""
+        if not hasattr(self, "world"):
+            return
+        for (one, mine), (other, theirs) in itertools.combinations(
+            self.world.allocator.table.assignments.items(), 2
+        ):
+            if set(mine.addresses) & set(theirs.addresses):
+                assert mine.key.sharing, f"{one} and {other}"
+                assert mine.key == theirs.key, f"{one} and {other}"
+                assert not mine.ports & theirs.ports, f"{one} and {other}"
+
+    @invariant()
+    def statuses_do_not_conflict(self) -> None:
+        """Check that no address is in the statuses of two Services that cannot share it."""
+        if not hasattr(self, "world"):
+            return
+        for write in self.read_writes():
+            mine = self.world.services.get(write.service)
+            if mine is None or mine.ingress_ips != write.addresses:
+                continue
+            for other, addresses in self.world.statuses().items():
+                if other == write.service or not {parse_address(t) for t in write.addresses} & set(addresses):
+                    continue
+                theirs = self.world.services[other]
+                # The other may have been edited since, and not been looked at yet.
+                assert may_share(mine, theirs) or other in self.world._changed | self.world.under_way.keys()
+
+
+Cluster.TestCase.settings = settings(max_examples=200, stateful_step_count=40, deadline=None)
+test_any_history = Cluster.TestCase

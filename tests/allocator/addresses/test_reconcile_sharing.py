@@ -1,0 +1,335 @@
+"""Tests of allocator/addresses/reconcile.py: Services that share an address."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ipaddress import ip_address
+from typing import Any
+
+import pytest
+
+from allocator.addresses.table import AllocationTable, Assignment, SharingKey
+from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.pool import PoolObject
+from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
+from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
+from tests.strict import ConfigError
+
+PAIR = pool("pair", "192.0.2.0/31")
+ONLY = pool("only", "192.0.2.0/32")
+
+
+def sharer(name: str, *ports: int, key: str = "k", **fields: Any) -> Service:
+    made = service(
+        name if "/" in name else f"default/{name}", ports=tuple(ServicePort("TCP", port) for port in ports)
+    )
+    return replace(made, annotations={"metallb.io/allow-shared-ip": key} if key else {}, **fields)
+
+
+def local(name: str, *ports: int, selector: dict[str, str]) -> Service:
+    return sharer(name, *ports, external_traffic_policy="Local", selector=selector)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "together"),
+    [
+        (sharer("a", 80), sharer("b", 443), True),
+        (sharer("a", 80), sharer("b", 80), False),
+        (sharer("a", 80), sharer("b", 443, key="other"), False),
+        (sharer("a", 80), sharer("b", 443, key=""), False),
+        (sharer("a", 80, key=""), sharer("b", 443, key=""), False),
+        (sharer("a", 80), replace(sharer("b", 80), ports=(ServicePort("UDP", 80),)), True),
+        (sharer("a", 80), replace(sharer("b", 443), namespace="elsewhere"), True),
+        (local("a", 80, selector={"x": "1", "y": "2"}), local("b", 443, selector={"y": "2", "x": "1"}), True),
+        (local("a", 80, selector={"x": "1"}), local("b", 443, selector={"x": "2"}), False),
+        (sharer("a", 80), local("b", 443, selector={"x": "1"}), False),
+        (sharer("a", 80), local("b", 443, selector={}), False),
+        (local("a", 80, selector={}), local("b", 443, selector={}), True),
+        # The selectors are equal, but each namespace has other pods.
+        (local("a", 80, selector={"x": "1"}), local("other/b", 443, selector={"x": "1"}), False),
+        (local("a", 80, selector={}), local("other/b", 443, selector={}), False),
+        (sharer("a", 80, 81), sharer("b", 81, 82), False),
+    ],
+)
+def test_two_services(one: Service, other: Service, together: bool) -> None:
+    for first, second in ((one, other), (other, one)):
+        cluster = simulate([PAIR], first).settle()
+        cluster.put(second).settle()
+        assert cluster.ips(first.key) == ("192.0.2.0",)
+        assert cluster.ips(second.key) == (("192.0.2.0",) if together else ("192.0.2.1",))
+        refused = simulate([ONLY], first).settle()
+        refused.put(second).settle()
+        assert refused.ips(second.key) == (("192.0.2.0",) if together else ())
+
+
+def test_the_texts_of_refusals() -> None:
+    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    cluster.put(
+        replace(sharer("c", 443), load_balancer_ip="192.0.2.0"),
+        replace(sharer("d", 22, key="mine"), load_balancer_ip="192.0.2.0"),
+    ).settle()
+    assert cluster.messages("AllocationFailed") == [
+        'Failed to allocate IP for "default/c": port TCP/443 is already in use on "192.0.2.0" by default/b',
+        (
+            'Failed to allocate IP for "default/d": can\'t change sharing key for "default/d", '
+            "address also in use by default/a,default/b"
+        ),
+    ]
+
+
+def test_equal_keys_are_not_enough_if_the_policies_differ() -> None:
+    cluster = simulate([ONLY], sharer("a", 80)).settle()
+    local = replace(sharer("b", 443), external_traffic_policy="Local", selector={"app": "b"})
+    cluster.put(local).settle()
+    cluster.put(replace(local, load_balancer_ip="192.0.2.0")).settle()
+    assert "Their keys are equal, but not their policies" in cluster.messages("AllocationFailed")[-1]
+
+
+def test_a_lower_free_address_comes_before_sharing() -> None:
+    cluster = simulate([PAIR], replace(sharer("a", 80), load_balancer_ip="192.0.2.1")).settle()
+    cluster.put(sharer("b", 443)).settle()
+    assert cluster.ips("b") == ("192.0.2.0",)
+
+
+def test_both_addresses_must_be_shareable() -> None:
+    dual = pool("dual", "192.0.2.0/32", "2001:db8::/127")
+    cluster = simulate([dual], replace(sharer("six", 80), cluster_ips=("fd00::1",))).settle()
+    both = replace(sharer("both", 80), cluster_ips=("10.96.0.1", "fd00::1"))
+    cluster.put(both).settle()
+    assert cluster.ips("both") == ("192.0.2.0", "2001:db8::1")
+
+
+def test_the_only_holder_may_change_its_key_and_ports() -> None:
+    cluster = simulate([ONLY], sharer("a", 80)).settle()
+    cluster.change("a", annotations={"metallb.io/allow-shared-ip": "new"}, ports=(ServicePort("TCP", 81),))
+    cluster.settle()
+    assert cluster.ips("a") == ("192.0.2.0",)
+    cluster.put(sharer("b", 80, key="new"), sharer("c", 81, key="new"), sharer("d", 82)).settle()
+    assert (cluster.ips("b"), cluster.ips("c"), cluster.ips("d")) == (("192.0.2.0",), (), ())
+
+
+def test_an_incompatible_sharer_must_leave_and_can_return() -> None:
+    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    cluster.change("b", external_traffic_policy="Local", selector={"x": "1"}).settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ())
+    assert len(cluster.messages("ClearAssignment")) == 1
+    cluster.change("b", external_traffic_policy="Cluster").settle()
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.0",), ("192.0.2.0",))
+
+
+def test_a_waiting_service_gets_the_address_after_the_key_changes() -> None:
+    cluster = simulate([ONLY], sharer("a", 80, key="")).settle()
+    cluster.put(sharer("b", 443)).settle()
+    assert cluster.ips("b") == ()
+    cluster.annotate("a", share="k").settle()
+    assert cluster.ips("b") == ("192.0.2.0",)
+
+
+def test_a_free_port_lets_a_waiting_service_share() -> None:
+    cluster = simulate([ONLY], sharer("a", 80, 81), sharer("b", 443)).settle()
+    cluster.put(sharer("c", 81)).settle()
+    assert cluster.ips("c") == ()
+    cluster.change("a", ports=(ServicePort("TCP", 80),)).settle()
+    assert cluster.ips("c") == ("192.0.2.0",)
+
+
+def test_two_services_that_change_together_keep_sharing() -> None:
+    cluster = simulate([ONLY], sharer("a", 80), sharer("b", 443)).settle()
+    for name in ("a", "b"):
+        cluster.annotate(name, share="new")
+    cluster.settle()
+    assert cluster.ips("a") == cluster.ips("b") == ("192.0.2.0",)
+    assert cluster.messages("ClearAssignment") == []
+
+
+def test_an_address_leaves_one_status_before_it_enters_another() -> None:
+    """Two Services exchange their addresses.  At no time is an address in both statuses."""
+    cluster = simulate([PAIR], service("default/a"), service("default/b")).settle()
+
+    def watch(now: SimulatedCluster) -> None:
+        held = [text for item in now.services.values() for text in item.ingress_ips]
+        assert len(held) == len(set(held))
+
+    cluster.change("a", load_balancer_ip="192.0.2.1")
+    cluster.change("b", load_balancer_ip="192.0.2.0")
+    for _ in range(10):
+        cluster.reconcile()
+        for name in list(cluster.under_way):
+            cluster.finish_write(name)
+            watch(cluster)
+    assert (cluster.ips("a"), cluster.ips("b")) == (("192.0.2.1",), ("192.0.2.0",))
+
+
+# ------------------------------------------------------------------ several namespaces
+
+
+@pytest.mark.parametrize("changed", ["web/owner", "tenant/guest"])
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"ports": (ServicePort("TCP", 80), ServicePort("TCP", 443))},
+        {"annotations": {}},
+        {"annotations": {"metallb.io/allow-shared-ip": "other"}},
+        {"external_traffic_policy": "Local", "selector": {"x": "1"}},
+    ],
+)
+def test_the_service_whose_change_ends_the_sharing_loses_the_address(
+    changed: str, change: dict[str, Any]
+) -> None:
+    """It does not matter which Service is older, or got the address first."""
+    for created in ("2020-01-01", "2030-01-01"):
+        cluster = simulate([PAIR], sharer("web/owner", 80, created="2025-01-01")).settle()
+        cluster.put(sharer("tenant/guest", 443, created=created)).settle()
+        assert cluster.ips("web/owner") == cluster.ips("tenant/guest") == ("192.0.2.0",)
+        (other,) = cluster.services.keys() - {changed}
+        cluster.change(other, labels={"a": "new label"})  # both are decided about at the same time
+        cluster.change(changed, **change).settle()
+        assert (cluster.ips(other), cluster.ips(changed)) == (("192.0.2.0",), ("192.0.2.1",))
+        assert len(cluster.messages("ClearAssignment")) == 1
+
+
+def test_metallbs_scenario_of_changes_to_two_sharers() -> None:
+    """The same steps as in MetalLB's end-to-end test "should reconsider services when sharing the ip"."""
+    cluster = simulate([ONLY], sharer("a", 80, selector={"x": "1"}), sharer("b", 81, selector={"x": "1"}))
+
+    def ips_after(name: str, **change: Any) -> tuple[bool, bool]:
+        cluster.change(name, **change).settle()
+        return bool(cluster.ips("a")), bool(cluster.ips("b"))
+
+    assert ips_after("a") == (True, True)
+    assert ips_after("b", external_traffic_policy="Local") == (True, False)
+    assert ips_after("a", external_traffic_policy="Local") == (True, True)
+    assert ips_after("a", selector={"x": "2"}) == (False, True)
+    assert ips_after("b", selector={"x": "2"}) == (True, True)
+
+
+def test_a_change_costs_the_address_also_while_a_sharers_write_is_under_way() -> None:
+    cluster = simulate([PAIR], sharer("web/owner", 80)).settle()
+    cluster.put(sharer("tenant/guest", 443))
+    cluster.reconcile()
+    assert "tenant/guest" in cluster.under_way
+    cluster.change("web/owner", ports=(ServicePort("TCP", 443),)).settle()
+    assert (cluster.ips("web/owner"), cluster.ips("tenant/guest")) == (("192.0.2.1",), ("192.0.2.0",))
+
+
+def test_a_newcomer_gets_no_address_from_a_holder() -> None:
+    """It asks for the address while the holder changes its port to the same one, and it is older."""
+    cluster = simulate([ONLY], sharer("web/owner", 80)).settle()
+    cluster.put(replace(sharer("tenant/guest", 443, created="2020-01-01"), load_balancer_ip="192.0.2.0"))
+    cluster.change("web/owner", ports=(ServicePort("TCP", 443),)).settle()
+    assert (cluster.ips("web/owner"), cluster.ips("tenant/guest")) == (("192.0.2.0",), ())
+
+
+def test_a_refusal_names_some_of_many_sharers() -> None:
+    sharers = [sharer(f"s{number:02}", number + 1) for number in range(40)]
+    cluster = simulate([ONLY], *sharers).settle()
+    cluster.put(replace(sharer("other", 99, key=""), load_balancer_ip="192.0.2.0")).settle()
+    (message,) = cluster.messages("AllocationFailed")
+    assert message.endswith("default/s08,default/s09,...")
+
+
+def test_a_pool_can_forbid_sharing_across_namespaces() -> None:
+    def pair(value: str) -> PoolObject:
+        return replace(PAIR, share_across_namespaces=value)
+
+    cluster = simulate([pair("")], sharer("a/one", 80)).settle()
+    cluster.put(sharer("a/two", 81), sharer("b/three", 82)).settle()
+    assert {cluster.ips(name) for name in ("a/one", "a/two", "b/three")} == {("192.0.2.0",)}
+    cluster.set_pools(pair("false")).settle()
+    assert {cluster.ips(name) for name in ("a/one", "a/two")} == {("192.0.2.0",)}
+    assert cluster.ips("b/three") == ("192.0.2.1",)
+    cluster.put(replace(sharer("b/four", 83), load_balancer_ip="192.0.2.0")).settle()
+    assert cluster.ips("b/four") == ()
+    assert (
+        'pool pair does not share "192.0.2.0" with another namespace: a/one,a/two'
+        in cluster.messages("AllocationFailed")[-1]
+    )
+    with pytest.raises(ConfigError, match=r"'no' must be \"true\" or \"false\""):
+        cluster.set_pools(pair("no"))
+
+
+# ----------------------------------------------------------------------- nodes' addresses
+
+
+def test_no_service_gets_an_address_of_a_node() -> None:
+    cluster = simulate([pool("p", "192.0.2.0/30")], service("default/a"), sharer("default/b", 80)).settle()
+    addresses = {
+        ip_address("192.0.2.1"): NodeAddress("n1", "eth0"),
+        ip_address("192.0.2.2"): NodeAddress("n2"),
+    }
+    cluster.allocator.set_node_addresses(addresses)
+    cluster.put(
+        service("default/new"),
+        sharer("default/guest", 81),
+        service("default/named", load_balancer_ip="192.0.2.2"),
+    ).settle()
+    assert cluster.ips("b") == ("192.0.2.1",), "a Service keeps what it has"
+    assert {cluster.ips("new"), cluster.ips("guest")} == {("192.0.2.3",), ()}
+    assert cluster.ips("named") == ()
+    assert any(
+        '"192.0.2.2" is an address of node n2' in text for text in cluster.messages("AllocationFailed")
+    )
+    cluster.allocator.set_node_addresses({})
+    cluster.settle()
+    assert cluster.ips("named") == ("192.0.2.2",)
+
+
+@pytest.mark.parametrize(
+    ("later", "why"),
+    [
+        (NodeAddress("n2"), "is an address of node n2"),
+        (NodeAddress("n1", is_former=True), "was an address of"),
+    ],
+)
+def test_a_waiting_service_learns_that_its_address_has_left_the_node(later: NodeAddress, why: str) -> None:
+    cluster = simulate([PAIR])
+    cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
+    cluster.put(service("default/web", load_balancer_ip="192.0.2.1")).settle()
+    cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): later})
+    assert why in cluster.settle().messages("AllocationFailed")[-1]
+
+
+def test_external_addresses_of_nodes_are_no_request() -> None:
+    cluster = simulate([PAIR], service("default/web"))
+    cluster.allocator.set_node_addresses({ip_address("192.0.2.1"): NodeAddress("n1")})
+    cluster.settle()
+    cluster.change("web", external_ips=("192.0.2.1",)).settle()
+    assert cluster.ips("web") == ("192.0.2.0",)
+
+
+def test_many_ports_are_compared_quickly() -> None:
+    """The test counts the comparisons instead of measuring the time."""
+    table = AllocationTable(pools(pool("p", "192.0.2.0/24")))
+    ports = frozenset(CountedPort("TCP", number) for number in range(1, 8001))
+    key = SharingKey("k")
+    for number in range(20):
+        address = table.lowest("p", 4, f"s{number}", ports, key)
+        assert address is not None
+        table.assign(Assignment(f"s{number}", "p", (address,), ports, key))
+    assert CountedPort.compared < 20 * 8000
+
+
+class CountedPort(ServicePort):
+    compared = 0
+
+    def __lt__(self, other: object) -> bool:
+        CountedPort.compared += 1
+        return tuple(self) < other  # type: ignore[operator]
+
+
+def test_a_service_with_too_many_ports_to_compare_fails_alone() -> None:
+    many = sharer("many", *range(1, MAX_SHARED_PORTS + 2))
+    cluster = simulate([PAIR], sharer("web", 80), many).settle()
+    assert (cluster.ips("default/web"), cluster.ips("default/many")) == (("192.0.2.0",), ())
+    (message,) = cluster.messages("AllocationFailed")
+    assert f"at most {MAX_SHARED_PORTS} ports" in message
+
+
+@pytest.mark.parametrize(("first", "second"), ["ab", "ba"])
+def test_if_both_change_into_a_conflict_the_first_holder_keeps_the_address(first: str, second: str) -> None:
+    cluster = simulate([PAIR], sharer(first, 80)).settle()
+    cluster.put(sharer(second, 443)).settle()
+    for name in (first, second):
+        cluster.change(name, ports=(ServicePort("TCP", 8080),))
+    cluster.settle()
+    assert (cluster.ips(first), cluster.ips(second)) == (("192.0.2.0",), ("192.0.2.1",))

@@ -1,0 +1,474 @@
+"""Tests of allocator/leader/election.py and fence.py: there are never two leaders that may write."""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+import random
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import pytest
+
+from allocator.leader.driver import REQUEST_TIMEOUT
+from allocator.leader.election import (
+    LEASE_DURATION,
+    RENEW_DEADLINE,
+    RENEW_INTERVAL,
+    RETRY_PERIOD,
+    LeaseCandidate,
+    LeaseEffect,
+    ReadLease,
+    StartLeading,
+    StopLeading,
+    WriteLease,
+)
+from allocator.leader.fence import Fence, FencedTransport
+from crier.kube.client import Api
+from crier.kube.errors import NotFound, Unavailable
+from crier.kube.model.lease import Lease
+from crier.kube.resources import NAMESPACES
+from tests.allocator.clusters import open_cluster
+from tests.virtual import on_virtual_clock
+
+
+def lease(holder: str, version: int = 1, *, duration: int = 6, transitions: int = 0) -> Lease:
+    return Lease(
+        namespace="n",
+        name="l",
+        resource_version=str(version),
+        holder=holder,
+        duration=duration,
+        acquired="then",
+        transitions=transitions,
+    )
+
+
+def candidate(name: str = "me", now: float = 0.0) -> LeaseCandidate:
+    return LeaseCandidate(name, rng=random.Random(1), now=now)
+
+
+def leader(now: float = 0.0) -> LeaseCandidate:
+    it = candidate(now=now)
+    assert it.tick(now) == [ReadLease()]
+    (write,) = it.handle_read(None, now)
+    assert isinstance(write, WriteLease)
+    assert it.handle_written(lease("me"), now) == [StartLeading()]
+    return it
+
+
+def test_the_margins() -> None:
+    """The leader stops before another candidate takes the Lease, and has time for several attempts."""
+    assert RENEW_INTERVAL * 2 < RENEW_DEADLINE < LEASE_DURATION * 0.8
+    assert RETRY_PERIOD < RENEW_INTERVAL
+    assert REQUEST_TIMEOUT * 2 <= RENEW_DEADLINE
+
+
+def test_a_leader_survives_a_slow_api() -> None:
+    """A request without an answer, and then one that takes 2.9 s, as on a node with a load of 20."""
+    it = leader()
+    it.tick(RENEW_INTERVAL)
+    assert it.handle_failure(RENEW_INTERVAL + REQUEST_TIMEOUT) == []
+    now = it.next_deadline()
+    assert it.tick(now) != []
+    assert it.handle_written(lease("me", 2), now + 2.9) == []
+    assert it.may_write(now + 2.9)
+
+
+def test_the_first_candidate_creates_the_lease() -> None:
+    it = candidate()
+    assert it.tick(0) == [ReadLease()]
+    assert it.tick(0) == [], "one request at a time"
+    assert it.handle_read(None, 0.1) == [
+        WriteLease(resource_version="", holder="me", transitions=0, acquired="")
+    ]
+    assert not it.may_write(0.1)
+    assert it.handle_written(lease("me"), 0.3) == [StartLeading()]
+    assert it.may_write(0.1 + RENEW_DEADLINE - 0.01), "from the moment it asked"
+    assert not it.may_write(0.1 + RENEW_DEADLINE)
+
+
+def test_an_unchanged_lease_is_taken_after_its_duration() -> None:
+    it = candidate()
+    it.tick(0)
+    assert it.handle_read(lease("other", 7), 1.0) == []
+    write, now = look_until_it_writes(it, lease("other", 7, transitions=3))
+    assert write == WriteLease(resource_version="7", holder="me", transitions=4, acquired="")
+    assert now == pytest.approx(1.0 + LEASE_DURATION, abs=0.02)
+
+
+def test_a_renewal_restarts_the_wait() -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(lease("other", 7), 0.0)
+    it.tick(LEASE_DURATION)
+    assert it.handle_read(lease("other", 8), LEASE_DURATION) == []
+    it.tick(2 * LEASE_DURATION - 0.1)
+    assert it.handle_read(lease("other", 8), 2 * LEASE_DURATION - 0.1) == []
+
+
+def test_a_released_lease_is_taken_at_once() -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(lease("other", 7), 0.0)
+    it.tick(RETRY_PERIOD * 2)
+    (write,) = it.handle_read(lease("", 8), RETRY_PERIOD * 2)
+    assert isinstance(write, WriteLease)
+    assert (write.resource_version, write.holder) == ("8", "me")
+
+
+def test_a_deleted_lease_is_created_after_its_duration() -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(lease("other", 7), 0.0)
+    write, now = look_until_it_writes(it, None)
+    assert write.resource_version == ""
+    assert now == pytest.approx(LEASE_DURATION, abs=0.02)
+
+
+def look_until_it_writes(it: LeaseCandidate, what: Lease | None) -> tuple[WriteLease, float]:
+    while True:
+        now = it.next_deadline()
+        assert it.tick(now) == [ReadLease()]
+        for effect in it.handle_read(what, now):
+            assert isinstance(effect, WriteLease)
+            return effect, now
+
+
+def test_a_clock_jump_does_not_expire_the_lease() -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(lease("other", 7), 0.0)
+    it.tick(3600.0)
+    assert it.handle_read(lease("other", 7), 3600.0) == []
+    _, now = look_until_it_writes(it, lease("other", 7))
+    assert now == pytest.approx(3600 + LEASE_DURATION - 1, abs=0.02)
+
+
+@pytest.mark.parametrize("duration", [-5, 0, 1, 10**12])
+def test_the_duration_in_the_lease_is_bounded(duration: int) -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(lease("other", 7, duration=duration), 0.0)
+    _, now = look_until_it_writes(it, lease("other", 7, duration=duration))
+    assert LEASE_DURATION - 1e-6 <= now <= 60.1
+
+
+def test_a_leader_renews_and_stops_when_it_cannot() -> None:
+    it = leader()
+    assert it.next_deadline() == RENEW_INTERVAL
+    (write,) = it.tick(RENEW_INTERVAL)
+    assert write == WriteLease(resource_version="1", holder="me", transitions=0, acquired="then")
+    it.handle_written(lease("me", 2), RENEW_INTERVAL + 0.1)
+    assert it.valid_until == RENEW_INTERVAL + RENEW_DEADLINE
+    while it.may_write(now := it.next_deadline()):
+        assert len(it.tick(now)) == 1
+        it.handle_failure(now + 0.01)
+    (lost,) = it.tick(now)
+    assert isinstance(lost, StopLeading)
+    assert now == RENEW_INTERVAL + RENEW_DEADLINE
+    assert it.tick(now + 100) == []
+    assert it.next_deadline() == float("inf")
+
+
+def test_a_leader_reads_the_lease_after_a_conflict() -> None:
+    it = leader()
+    it.tick(RENEW_INTERVAL)
+    it.handle_conflict(RENEW_INTERVAL)
+    assert it.tick(it.next_deadline()) == [ReadLease()]
+    assert it.handle_read(lease("me", 5), 2.0) == [
+        WriteLease(resource_version="5", holder="me", transitions=0, acquired="then")
+    ]
+    it.handle_conflict(2.0)
+    it.tick(it.next_deadline())
+    (lost,) = it.handle_read(lease("thief", 6), 2.5)
+    assert isinstance(lost, StopLeading)
+    assert not it.may_write(2.5)
+
+
+def test_a_late_answer_does_not_count() -> None:
+    it = candidate()
+    it.tick(0)
+    it.handle_read(None, 0.0)
+    assert it.handle_written(lease("me"), RENEW_DEADLINE) == [ReadLease()]
+    assert not it.may_write(RENEW_DEADLINE)
+
+
+def test_release() -> None:
+    it = leader()
+    assert it.release() == WriteLease(resource_version="1", holder="", transitions=0, acquired="then")
+    assert not it.may_write(0.0)
+    assert it.tick(1.0) == []
+    assert candidate().release() is None
+
+
+# ---------------------------------------------------------------------------------- simulation
+
+
+@dataclass
+class Node:
+    candidate: LeaseCandidate
+    offset: float
+    rate: float
+    """Seconds that the node's clock advances in one real second."""
+    resumes_at: float = 0.0
+    """Time until which the process is suspended.  Its clock continues."""
+    dead: bool = False
+    led_at: list[float] = field(default_factory=list)
+
+    def clock(self, true: float) -> float:
+        return self.offset + true * self.rate
+
+    def true(self, clock: float) -> float:
+        return (clock - self.offset) / self.rate
+
+    def may_write(self, true: float) -> bool:
+        return not self.dead and self.candidate.may_write(self.clock(true))
+
+
+class World:
+    """Simulates candidates that are suspended and crash, and an API that loses, delays and repeats requests.
+
+    The same seed gives the same history.
+    """
+
+    def __init__(self, seed: int, size: int) -> None:
+        self.rng = random.Random(seed)
+        self.now = 0.0
+        self.stored: Lease | None = None
+        self.version = 0
+        self.nodes: list[Node] = []
+        self.agenda: list[tuple[float, int, Any]] = []
+        self.order = itertools.count()
+        self.names = itertools.count()
+        self.kind = True
+        """True while the API answers at once and no process fails."""
+        self.haste = self.rng.choice([3, 10, 30])
+        """1 divided by the mean latency of the API in seconds, while `kind` is False."""
+        self.away = False
+        self.leads: list[float] = []
+        for _ in range(size):
+            self.start()
+
+    def start(self) -> None:
+        rate = self.rng.uniform(0.95, 1.05)
+        offset = self.rng.uniform(0, 1e6)
+        it = LeaseCandidate(
+            f"c{next(self.names)}", rng=random.Random(self.rng.random()), now=offset + self.now * rate
+        )
+        node = Node(it, offset, rate)
+        self.nodes.append(node)
+        self.wake(node)
+
+    def at(self, when: float, what: Any) -> None:
+        heapq.heappush(self.agenda, (max(when, self.now), next(self.order), what))
+
+    def wake(self, node: Node) -> None:
+        deadline = node.candidate.next_deadline()
+        if deadline != float("inf"):
+            self.at(node.true(deadline), lambda: self.tick(node))
+
+    def tick(self, node: Node) -> None:
+        if node.dead:
+            return
+        if node.resumes_at > self.now:
+            self.at(node.resumes_at, lambda: self.tick(node))
+            return
+        if node.candidate.next_deadline() <= node.clock(self.now) + 1e-9:
+            self.perform(node, node.candidate.tick(max(node.clock(self.now), node.candidate.next_deadline())))
+        else:
+            self.wake(node)
+
+    def perform(self, node: Node, effects: list[LeaseEffect]) -> None:
+        for effect in effects:
+            match effect:
+                case StartLeading():
+                    self.leads.append(self.now)
+                case StopLeading():  # the process becomes a candidate again
+                    it = node.candidate
+                    node.candidate = LeaseCandidate(it.identity, rng=it._rng, now=node.clock(self.now))
+                case ReadLease() | WriteLease():
+                    self.request(node, effect)
+        self.wake(node)
+
+    def request(self, node: Node, effect: ReadLease | WriteLease) -> None:
+        rng = self.rng
+        there = back = 0.005
+        lost_there = lost_back = self.away
+        if not self.kind:
+            there, back = rng.expovariate(self.haste), rng.expovariate(self.haste)
+            lost_there |= rng.random() < 0.6 / self.haste
+            lost_back |= rng.random() < 0.6 / self.haste
+        asked_at, it = self.now, node.candidate
+        # After the timeout the candidate ignores the answer, but the request may still take effect.
+        state = {"over": False}
+
+        def answer(how: Any) -> None:
+            if node.dead or state["over"]:
+                return
+            if node.resumes_at > self.now:
+                self.at(node.resumes_at, lambda: answer(how))
+                return
+            state["over"] = True
+            self.perform(node, how())
+
+        def arrive() -> None:
+            how = self.carry_out(node, effect, it)
+            if not lost_back:
+                self.at(self.now + back, lambda: answer(how))
+
+        if not lost_there:
+            self.at(self.now + there, arrive)
+        timeout = asked_at + REQUEST_TIMEOUT
+        self.at(timeout, lambda: answer(lambda: it.handle_failure(node.clock(self.now))))
+
+    def carry_out(self, node: Node, effect: ReadLease | WriteLease, it: LeaseCandidate | None = None) -> Any:
+        it = it or node.candidate
+        if isinstance(effect, ReadLease):
+            found = self.stored
+            return lambda: it.handle_read(found, node.clock(self.now))
+        have = self.stored.resource_version if self.stored else ""
+        if effect.resource_version != have:
+            return lambda: it.handle_conflict(node.clock(self.now))
+        self.version += 1
+        made = lease(effect.holder, self.version, transitions=effect.transitions)
+        self.stored = made
+        return lambda: it.handle_written(made, node.clock(self.now))
+
+    def run(self, until: float) -> None:
+        while self.agenda and self.agenda[0][0] <= until:
+            self.now, _, what = heapq.heappop(self.agenda)
+            what()
+            writers = [node.candidate.identity for node in self.nodes if node.may_write(self.now)]
+            assert len(writers) <= 1, f"at {self.now}: {writers}"
+        self.now = until
+        self.nodes = [node for node in self.nodes if not node.dead]
+
+    def trouble(self) -> None:
+        rng = self.rng
+        node = rng.choice([candidate_node for candidate_node in self.nodes if not candidate_node.dead])
+        leaders = [candidate_node for candidate_node in self.nodes if candidate_node.may_write(self.now)]
+        if leaders and rng.random() < 0.5:
+            node = leaders[0]
+        match rng.choice(["pause", "jump", "kill", "stop", "away", "edit"]):
+            case "pause":
+                node.resumes_at = self.now + rng.uniform(0.1, 40)
+            case "jump":  # the machine was suspended, or so its clock says
+                node.offset += rng.uniform(0.1, 50)
+                self.wake(node)
+            case "kill":
+                node.dead = True
+                self.start()
+            case "stop":
+                write = node.candidate.release()
+                if write is not None and not self.away:
+                    self.carry_out(node, write)
+                node.dead = True
+                self.start()
+            case "away":
+                self.away = True
+                self.at(self.now + rng.uniform(0.1, 30), self.come_back)
+            case "edit" if self.stored is not None:
+                self.version += 1
+                self.stored = replace(self.stored, resource_version=str(self.version))
+
+    def come_back(self) -> None:
+        self.away = False
+
+    def writer(self) -> Node | None:
+        found = [node for node in self.nodes if node.may_write(self.now)]
+        return found[0] if found else None
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("seed", range(30))
+def test_never_two_writers(seed: int, size: int) -> None:
+    world = troubled_world(seed, size)
+    # And as soon as the trouble is over there is one, for as long as it lasts.
+    world.kind, world.away = True, False
+    for node in world.nodes:
+        node.resumes_at = world.now
+    world.agenda = [candidate_node for candidate_node in world.agenda if candidate_node[2] != world.come_back]
+    world.run(world.now + LEASE_DURATION + RENEW_DEADLINE + 8)
+    first = world.writer()
+    assert first is not None
+    leads = len(world.leads)
+    world.run(world.now + 120)
+    assert world.writer() is first
+    assert len(world.leads) == leads
+    assert leads > 3, "this seed caused too few faults"
+
+
+def test_the_simulation_would_see_two_writers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulation finds a leader that writes for longer than the others wait."""
+    monkeypatch.setattr("allocator.leader.election.RENEW_DEADLINE", LEASE_DURATION * 5)
+    with pytest.raises(AssertionError, match=r"at .*: \['c"):
+        [troubled_world(seed, 3) for seed in range(20)]
+
+
+def troubled_world(seed: int, size: int) -> World:
+    world = World(seed, size)
+    world.kind = False
+    while world.now < 750:
+        world.run(world.now + world.rng.expovariate(0.08))
+        world.trouble()
+    return world
+
+
+# --------------------------------------------------------------------------------------- fence
+
+
+def test_a_closed_fence_refuses_writes() -> None:
+    now = 0.0
+    fence = Fence(lambda: now)
+    with pytest.raises(Unavailable, match="does not lead"), fence.enter():
+        pass
+    fence.open_until(4.0)
+    with fence.enter():
+        assert fence.passing == 1
+    assert fence.passing == 0
+    now = 4.0
+    with pytest.raises(Unavailable), fence.enter():
+        pass
+    fence.open_until(8.0)
+    fence.close()
+    fence.open_until(12.0)  # a renewal that was under way
+    with pytest.raises(Unavailable), fence.enter():
+        pass
+
+
+@on_virtual_clock
+async def test_only_a_leader_writes() -> None:
+    async with open_cluster() as cluster:
+        fence = Fence()
+        api = Api(FencedTransport(cluster.api.transport, fence))
+        body = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "x"}}
+        with pytest.raises(Unavailable):
+            await api.create(NAMESPACES, body)
+        with pytest.raises(NotFound):
+            await api.get(NAMESPACES, "x")
+        fence.open_until(float("inf"))
+        await api.create(NAMESPACES, body)
+        assert await api.get(NAMESPACES, "x")
+
+
+def test_how_long_a_handover_takes() -> None:
+    """After a crash, the Lease must expire first.  After a normal stop, it is free at once."""
+    gone: list[float] = []
+    for seed in range(20):
+        for give_back in (False, True):
+            world = World(seed, 2)
+            world.run(10)
+            node = world.writer()
+            assert node is not None
+            if give_back:
+                write = node.candidate.release()
+                assert write is not None
+                world.carry_out(node, write)
+            node.dead = True
+            leads = len(world.leads)
+            world.run(world.now + 20)
+            took = world.leads[leads] - 10
+            gone.append(took)
+            assert took <= (RETRY_PERIOD * 2 if give_back else (LEASE_DURATION + RETRY_PERIOD) / 0.95)
+    assert max(gone) > LEASE_DURATION - RENEW_INTERVAL * 1.06

@@ -1,0 +1,93 @@
+"""Tests of allocator/addresses/reconcile.py: statuses that other load balancers write."""
+
+from __future__ import annotations
+
+import pytest
+
+from allocator.addresses.former import KEEP_WITHOUT_POOL, RESERVED_FOR
+from crier.kube.model.annotations import ALLOCATED_FROM
+from tests.allocator.simulated_cluster import pool, service, simulate
+
+LAN = pool("lan", "192.0.2.0/28")
+SAME_AS_LAN = pool("renamed", "192.0.2.0/28")
+OTHER = pool("other", "198.51.100.0/28")
+NODES = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
+"""K3s's load balancer writes the addresses of all nodes."""
+STATUSES = [
+    ("192.0.2.1", "192.0.2.1"),
+    ("192.0.2.1", "::ffff:192.0.2.1"),
+    ("192.0.2.1", "192.0.2.2"),
+    ("192.0.2.1", "203.0.113.9", ""),
+    ("192.0.2.1", "2001:db8::9"),
+    ("", "192.0.2.1", "bogus"),
+    NODES,
+    ("",),
+    (),
+]
+
+
+@pytest.mark.parametrize("status", STATUSES)
+@pytest.mark.parametrize("pools", [(LAN,), (SAME_AS_LAN,), (OTHER,), ()])
+def test_a_restart_with_any_status(status: tuple[str, ...], pools: tuple[object, ...]) -> None:
+    """The annotation names a pool that may exist no more.  The controller ends with a correct status."""
+    web = service("default/web", "v4", *status, annotations={ALLOCATED_FROM: "lan"})
+    cluster = simulate(pools, web)  # type: ignore[arg-type]
+    for _ in range(2):
+        cluster.wait(KEEP_WITHOUT_POOL + RESERVED_FOR + 1)
+        assert len(cluster.ips("web")) == bool(pools)
+        cluster.restart()
+
+
+@pytest.mark.parametrize("status", STATUSES[:2] + STATUSES[3:6])
+def test_a_restart_keeps_the_address_and_removes_those_of_others(status: tuple[str, ...]) -> None:
+    cluster = simulate([LAN], service("default/web", "v4", *status)).settle()
+    assert cluster.ips("web") == ("192.0.2.1",)
+    assert not cluster.messages("ClearAssignment")
+
+
+@pytest.mark.parametrize("status", [*STATUSES, ("192.0.2.5",), ("192.0.2.0",)])
+def test_a_running_controller_restores_the_address(status: tuple[str, ...]) -> None:
+    """Others can ask for a free address at the same time, and wait neither for it nor for the write."""
+    cluster = simulate([LAN], service("default/first"), service("default/web")).settle()
+    assert cluster.ips("web") == ("192.0.2.1",)
+    cluster.change("web", ingress_ips=status)
+    cluster.reconcile()
+    cluster.put(service("default/new", created="2020-01-01"))
+    cluster.reconcile()
+    cluster.finish_write("new")
+    (address,) = cluster.ips("new")
+    assert address not in ("192.0.2.0", "192.0.2.1", *status)
+    cluster.settle()
+    assert (cluster.ips("first"), cluster.ips("web")) == (("192.0.2.0",), ("192.0.2.1",))
+
+
+@pytest.mark.parametrize("pools", [(OTHER,), ()])
+def test_addresses_of_others_while_the_pool_is_away(pools: tuple[object, ...]) -> None:
+    cluster = simulate([LAN], service("default/web")).settle()
+    cluster.change("web", ingress_ips=NODES)
+    cluster.set_pools(*pools).settle()  # type: ignore[arg-type]
+    cluster.wait(KEEP_WITHOUT_POOL)
+    assert cluster.ips("web") == (("198.51.100.0",) if pools else ())
+    cluster.set_pools(LAN, *pools).settle()  # type: ignore[arg-type]
+    assert cluster.ips("web") == ("192.0.2.0",), "the address is reserved for it"
+
+
+@pytest.mark.parametrize("named", ["address", "pool", ""])
+def test_a_pool_gets_another_name(named: str) -> None:
+    notes = {
+        "address": {"metallb.io/loadBalancerIPs": "192.0.2.0"},
+        "pool": {"metallb.io/address-pool": "lan"},
+    }
+    cluster = simulate([LAN], service("default/web", annotations=notes.get(named, {}))).settle()
+    for pause in (0.0, 1.0, KEEP_WITHOUT_POOL + 1):
+        cluster.set_pools(SAME_AS_LAN if pause else LAN).settle()
+        cluster.set_pools().wait(pause)
+        cluster.set_pools(SAME_AS_LAN).settle()
+        assert cluster.ips("web") == ("192.0.2.0",)
+        assert cluster.services["default/web"].annotations[ALLOCATED_FROM] == "renamed"
+        cluster.restart().settle()
+        assert cluster.ips("web") == ("192.0.2.0",)
+    assert not cluster.messages("ClearAssignment")
+    assert bool(cluster.messages("UnknownPool")) == (named == "pool")
+    cluster.set_pools(SAME_AS_LAN, pool("lan", "198.51.100.0/28")).settle()
+    assert cluster.ips("web") == (("198.51.100.0",) if named == "pool" else ("192.0.2.0",))

@@ -1,0 +1,190 @@
+"""Tests of allocator/writes/overwrites.py, and of the controller beside a client that undoes its writes."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from allocator.writes import overwrites
+from allocator.writes.overwrites import (
+    FIRST_PAUSE,
+    MAX_PAUSE,
+    MAX_UNDONE,
+    UNDO_WINDOW,
+    OverwriteDetector,
+    name_last_writer,
+)
+from crier.kube.client import PatchType
+from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.resources import CONFIGURATION_STATES, SERVICES
+from tests.allocator.clusters import SYSTEM, Cluster, open_controller
+from tests.allocator.conftest import Opened
+from tests.waiting import until
+
+WRITE = ("default/s", ("192.0.2.0", "p"))
+"""Name and content of a write."""
+
+
+def test_the_third_undone_write_causes_a_pause_that_doubles() -> None:
+    detector, now, pauses = OverwriteDetector(), 1000.0, []
+    for _ in range(10):
+        pause = detector.check(*WRITE, now)
+        if pause is not None:
+            again = detector.check(*WRITE, now)
+            assert (pause.is_new, again and again.is_new) == (True, False)
+            pauses.append(pause.until - now)
+            now = pause.until
+            assert detector.check(*WRITE, now) is None
+        detector.record_write(*WRITE, now)
+        now += 0.1
+    assert pauses == [FIRST_PAUSE * 2**n for n in range(5)] + [MAX_PAUSE] * 2
+    assert detector.undone == 9
+
+
+def test_other_writes_and_writes_that_lasted_cause_no_pause() -> None:
+    detector, now = OverwriteDetector(), 1000.0
+    for number in range(20):
+        write = ("default/s", number % 2)
+        assert detector.check(*write, now) is None
+        detector.record_write(*write, now)
+        now += 0.1
+    for _ in range(20):
+        now += UNDO_WINDOW
+        assert detector.check(*write, now) is None
+        detector.record_write(*write, now)
+
+
+def test_shared_objects_are_tried_again() -> None:
+    detector, now = OverwriteDetector(), 1000.0
+    for _ in range(2):
+        assert not detector.is_shared("default/s")
+        detector.record_write(*WRITE, now)
+        assert detector.check(*WRITE, now) is None
+    assert detector.is_shared("default/s")
+    assert detector.end_sharing() == {"default/s"}
+    assert not detector.is_shared("default/s")
+
+
+def test_managed_fields_name_the_other_client() -> None:
+    def document(*managers: tuple[str, str, str]) -> bytes:
+        fields = [{"manager": name, "time": time, "subresource": sub} for name, time, sub in managers]
+        return msgspec.json.encode({"metadata": {"managedFields": fields}})
+
+    writers = (
+        ("kubectl", "2026-01-01T00:00:09Z", ""),
+        ("other-lb", "2026-01-01T00:00:09Z", "status"),
+        ("crier", "2026-01-01T00:00:10Z", "status"),
+        ("old", "2025-01-01T00:00:00Z", "status"),
+    )
+    assert name_last_writer(document(*writers)) == 'The client "other-lb"'
+    owner = b'{"manager":"k3s","time":"2020-01-01T00:00:00Z","fieldsV1":{"f:status":{"f:ingress":{}}}},'
+    assert name_last_writer(document(*writers).replace(b"[", b"[" + owner, 1)) == 'The client "k3s"'
+    assert name_last_writer(document(("a\x1b[1m", "", ""))) == 'The client "a\\x1b[1m"'
+    assert name_last_writer(document(writers[2])) == "Another client, which the API does not name,"
+    assert name_last_writer(b"") == name_last_writer(document())
+
+
+async def undo(cluster: Cluster, address: str) -> None:
+    """Remove the controller's annotation, and write another address if one is given, after each write."""
+    while True:
+        await until(lambda: cluster.pool_of("s"))
+        pointer = ALLOCATED_FROM.replace("/", "~1")
+        patch: list[dict[str, Any]] = [{"op": "remove", "path": f"/metadata/annotations/{pointer}"}]
+        if address:
+            balancer = {"ingress": [{"ip": address}]}
+            patch.append({"op": "replace", "path": "/status/loadBalancer", "value": balancer})
+        await cluster.patch(
+            cluster.services, SERVICES, "s", patch,
+            namespace="default", subresource="status", kind=PatchType.JSON, field_manager="other-lb",
+        )  # fmt: skip
+
+
+async def test_the_controller_stops_to_fight_and_names_the_other_client(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overwrites, "FIRST_PAUSE", overwrites.MAX_PAUSE)
+    for address in ("", "203.0.113.9"):
+        async with opened() as cluster, open_controller(cluster) as controller:
+            await cluster.add_pool("one", "192.0.2.0/30")
+            async with trio.open_nursery() as nursery:
+                await cluster.serve("s")
+                nursery.start_soon(undo, cluster, address)
+                await until(lambda: cluster.events_with("StatusOverwritten"))
+                ((name, message, _),) = cluster.events_with("StatusOverwritten")
+                document = await cluster.api.get(SERVICES, "s", namespace="default")
+                assert name == "s"
+                assert message.startswith(f"{name_last_writer(document)} undid 3 writes")
+                assert "If it only removes annotations" in message
+                assert ("other-lb" in str(document)) == ('The client "other-lb"' in message)
+                before = controller.writes
+                await cluster.rest()
+                assert controller.writes == before == 3
+                assert cluster.ips("s") == [address or "192.0.2.0"]
+                nursery.cancel_scope.cancel()
+
+
+HOST_NAME = {"hostname": "web.example.org"}
+
+
+def ingress(cluster: Cluster) -> list[dict[str, str]]:
+    entries = cluster.services.objects["default/s"]["status"]["loadBalancer"].get("ingress") or []
+    return [{key: each[key] for key in ("ip", "hostname") if key in each} for each in entries]
+
+
+async def write_host_name(cluster: Cluster) -> None:
+    await cluster.patch(
+        cluster.services, SERVICES, "s", {"status": {"loadBalancer": {"ingress": [HOST_NAME]}}},
+        namespace="default", subresource="status", field_manager="other-lb",
+    )  # fmt: skip
+
+
+async def insist_on_host_name(cluster: Cluster) -> None:
+    while True:
+        await until(lambda: HOST_NAME not in ingress(cluster))
+        await write_host_name(cluster)
+
+
+async def test_addresses_of_two_load_balancers_stay_in_one_status(opened: Opened) -> None:
+    """The other one only writes if its host name is missing."""
+    both = [{"ip": "192.0.2.0"}, HOST_NAME]
+    async with opened() as cluster, open_controller(cluster) as controller, trio.open_nursery() as nursery:
+        await cluster.add_pool("one", "192.0.2.0/30")
+        await cluster.serve("s")
+        nursery.start_soon(insist_on_host_name, cluster)
+        await until(lambda: ingress(cluster) == both)
+        await until(lambda: cluster.events_with("StatusShared"))
+        ((_, message, _),) = cluster.events_with("StatusShared")
+        assert '["192.0.2.0"] continues to work' in message
+        before = controller.writes
+        await cluster.patch_service("s", {"metadata": {"labels": {"a": "b"}}})
+        await cluster.rest()
+        assert (ingress(cluster), controller.writes) == (both, before)
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_single_change_of_the_status_leaves_nothing(opened: Opened) -> None:
+    async with opened() as cluster, open_controller(cluster):
+        await cluster.add_pool("one", "192.0.2.0/30")
+        await cluster.serve("s")
+        await write_host_name(cluster)
+        await until(lambda: ingress(cluster) == [{"ip": "192.0.2.0"}])
+
+
+async def test_a_fight_about_the_configuration_state_ends(opened: Opened) -> None:
+    """Another controller writes its own result each time."""
+    async with opened() as cluster, open_controller(cluster):
+        await until(lambda: cluster.condition("poolReconcilerValid"))
+        for _ in range(MAX_UNDONE):
+            await until(lambda: cluster.state().get("result") == "Valid")
+            await cluster.patch(
+                cluster.states, CONFIGURATION_STATES, "controller", {"status": {"result": "Unknown"}},
+                namespace=SYSTEM, subresource="status",
+            )  # fmt: skip
+        for name, addresses in (("p", "192.0.2.0/30"), ("q", "198.51.100.0/30")):
+            await cluster.add_pool(name, addresses)
+            await until(partial(lambda name: cluster.counters(name) == (0, 0, 4, 0), name))
+        assert cluster.state()["result"] == "Unknown", "the controller wrote other statuses, but not this one"

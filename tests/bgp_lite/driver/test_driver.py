@@ -1,0 +1,204 @@
+"""Tests the driver and the listener with connections on loopback, in trio and in asyncio."""
+
+from __future__ import annotations
+
+import random
+import socket
+from dataclasses import replace
+from functools import partial
+
+import anyio
+
+from bgp_lite.config import PeerConfig
+from bgp_lite.driver.connection import Connection, connect
+from bgp_lite.driver.listener import Listener
+from bgp_lite.driver.peer import Driver
+from bgp_lite.errors import Cease
+from bgp_lite.fsm import State
+from bgp_lite.prefix import parse_prefix
+from bgp_lite.session import Changed, Session
+from bgp_lite.wire.attributes import Path
+from bgp_lite.wire.codec import Framer, decode, encode
+from bgp_lite.wire.messages import Keepalive, Notification, Open, Update
+from tests.bgp_lite.loops import on_both_loops
+from tests.bgp_lite.test_collision import HIGH
+from tests.bgp_lite.test_session import ROUTER_OPEN
+from tests.waiting import PATIENCE, until
+
+
+async def dial_loopback(port: int) -> Connection:
+    sock = socket.socket()
+    sock.setblocking(False)
+    await connect(sock, ("127.0.0.1", port))
+    return Connection(sock)
+
+
+async def accept(server: socket.socket) -> Connection:
+    await anyio.wait_readable(server)
+    return Connection(server.accept()[0])
+
+
+class Peer:
+    """A router that opens connections and accepts none."""
+
+    def __init__(self, stream: Connection) -> None:
+        self.stream, self._framer = stream, Framer()
+
+    async def receive(self, kind: type[object]) -> object:
+        while True:
+            while got := self._framer.next_frame():
+                message = decode(*got)
+                if isinstance(message, kind):
+                    return message
+            data = await self.stream.receive(65536)
+            assert data, f"closed while a {kind.__name__} was awaited"
+            self._framer.feed(data)
+
+    async def send(self, *messages: Open | Keepalive) -> None:
+        await self.stream.send(b"".join(map(encode, messages)))
+
+
+class Watched:
+    """A driver, and a method that waits until its session has a certain state."""
+
+    def __init__(self, config: PeerConfig) -> None:
+        self.session = Session(config, rng=random.Random(1))
+        self.driver = Driver(self.session, self._changed)
+        self.states: list[State] = []
+
+    def _changed(self, change: Changed) -> None:
+        self.states.append(change.new)
+
+    async def reach(self, state: State) -> None:
+        await until(lambda: self.session.state, lambda found: found is state)
+
+
+@on_both_loops
+async def test_the_peer_opens_a_passive_session_twice() -> None:
+    config = PeerConfig(peer="127.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", passive=True)
+    watched, listener = Watched(config), Listener(port=0, address="127.0.0.1")
+    driver = watched.driver
+    driver.session.rib.announce(parse_prefix("203.0.113.1"), Path())
+    listener.add(driver)
+    (port,) = listener.ports
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(listener.run)
+        tasks.start_soon(driver.run)
+        for _ in range(2):
+            await watched.reach(State.ACTIVE)
+            with anyio.fail_after(PATIENCE):
+                peer = Peer(await dial_loopback(port))
+                await peer.send(ROUTER_OPEN)
+                await peer.receive(Open)
+                await peer.receive(Keepalive)
+                await peer.send(Keepalive())
+                update = await peer.receive(Update)
+            assert isinstance(update, Update)
+            assert [str(each) for each in update.announced] == ["203.0.113.1/32"]
+            assert driver.peer_address == "127.0.0.1"
+            peer.stream.close()
+        await watched.reach(State.ACTIVE)
+        tasks.cancel_scope.cancel()
+    assert watched.states.count(State.ESTABLISHED) == 2
+
+
+@on_both_loops
+async def test_both_connect_at_once_and_one_connection_stays() -> None:
+    """The peer has the higher router ID, so its connection is kept."""
+    theirs = replace(ROUTER_OPEN, router_id=HIGH)
+    server = socket.create_server(("127.0.0.1", 0))
+    config = PeerConfig(
+        peer="127.0.0.1",
+        port=server.getsockname()[1],
+        local_as=65001,
+        peer_as=65000,
+        router_id="10.0.0.2",
+    )
+    watched, listener = Watched(config), Listener(port=0, address="127.0.0.1")
+    driver = watched.driver
+    listener.add(driver)
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(listener.run)
+        tasks.start_soon(driver.run)
+        with anyio.fail_after(PATIENCE):
+            dialled = Peer(await accept(server))
+            await dialled.receive(Open)
+            made = Peer(await dial_loopback(listener.ports[0]))
+            await made.send(theirs)
+            cease = await dialled.receive(Notification)
+            await made.receive(Keepalive)
+            await made.send(Keepalive())
+            dialled.stream.close()
+            await watched.reach(State.ESTABLISHED)
+            await made.receive(Update)  # end-of-RIB
+            await driver.stop(Cease.ADMIN_SHUTDOWN, "enough")
+            bye = await made.receive(Notification)
+            made.stream.close()
+        tasks.cancel_scope.cancel()
+    assert cease == Notification(6, Cease.COLLISION)
+    assert bye == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x06enough")
+    server.close()
+
+
+@on_both_loops
+async def test_unknown_peers_are_disconnected_and_invalid_messages_answered() -> None:
+    config = PeerConfig(peer="127.0.0.1", local_as=65001, peer_as=65000, router_id="10.0.0.2", passive=True)
+    driver = Driver(Session(config, rng=random.Random(1)), lambda _: None)
+    listener = Listener(port=0, address="127.0.0.1")
+    listener.add(driver)
+    port = listener.ports[0]
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(listener.run)
+        tasks.start_soon(driver.run)
+        with anyio.fail_after(PATIENCE):
+            invalid_peer = Peer(await dial_loopback(port))
+            await invalid_peer.stream.send(b"GET / HTTP/1.1\r\n\r\n")
+            assert await invalid_peer.receive(Notification) == Notification(1, 1)
+            invalid_peer.stream.close()
+            with socket.socket() as raw:
+                raw.bind(("127.0.0.2", 0))
+                raw.connect(("127.0.0.1", port))
+                assert await Connection(raw).receive(1) == b""
+        listener.remove(driver)
+        tasks.cancel_scope.cancel()
+
+
+@on_both_loops
+async def test_a_planned_end_drains_withdraws_and_sends_cease() -> None:
+    """The program changes its routes meanwhile, and a second call of `stop` ends the wait."""
+    server = socket.create_server(("127.0.0.1", 0))
+    port = server.getsockname()[1]
+    config = PeerConfig(peer="127.0.0.1", port=port, local_as=65001, peer_as=65000, router_id="10.0.0.2")
+    watched = Watched(config)
+    prefix, failed = parse_prefix("203.0.113.1"), parse_prefix("203.0.113.2")
+    rib = watched.session.rib
+    rib.replace(dict.fromkeys((prefix, failed), Path()))
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(watched.driver.run)
+        with anyio.fail_after(PATIENCE):
+            peer = Peer(await accept(server))
+            await peer.send(ROUTER_OPEN, Keepalive())
+            announced = await peer.receive(Update)
+            await peer.receive(Update)  # the ends of both tables
+            await peer.receive(Update)
+            tasks.start_soon(partial(watched.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=100))
+            drained = await peer.receive(Update)
+            rib.withdraw(failed)
+            rib.announce(prefix, Path())
+            watched.driver.send_changes()
+            withdrawn_early = await peer.receive(Update)
+            tasks.start_soon(partial(watched.driver.stop, Cease.ADMIN_SHUTDOWN, "bye", graceful=0.001))
+            withdrawn = await peer.receive(Update)
+            assert await peer.receive(Notification) == Notification(6, Cease.ADMIN_SHUTDOWN, b"\x03bye")
+            peer.stream.close()
+            await watched.reach(State.IDLE)
+        tasks.cancel_scope.cancel()
+    server.close()
+    assert isinstance(announced, Update)
+    assert isinstance(drained, Update)
+    assert isinstance(withdrawn, Update)
+    assert announced.announced == drained.announced == (prefix, failed)
+    assert withdrawn_early == Update(withdrawn=(failed,))
+    assert withdrawn == Update(withdrawn=(prefix,))
+    assert [each.value.hex() for each in drained.attributes if each.type == 8] == ["ffff0000"]
+    assert rib.wanted == {prefix: Path()}, "what is wanted outlives the session"

@@ -1,0 +1,36 @@
+"""Tests `lab.node.endpoints` on both API servers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from lab.host.run_directory import Run
+from lab.lan import plan_hosts
+from lab.node.endpoints import is_ready, update_slices
+from lab.node.kubelet import Kubelet, backend_pod, slice_name
+from lab.rest import Rest, key_of
+from lab.services import CATALOGUE
+from tests.lab.conftest import ApiServer
+
+WEB = CATALOGUE["web"]
+
+
+def test_only_ready_pods_are_ready_endpoints(api_server: ApiServer, tmp_path: Path) -> None:
+    api = Rest.from_kubeconfig(api_server.kubeconfig)
+    hosts = plan_hosts(Run("abcdef", tmp_path), 3)[2:]
+    kubelet = Kubelet(api, hosts, [WEB], tmp_path)
+    kubelet.populate()
+
+    def ready() -> list[str]:
+        pods = api.request("GET", "/api/v1/pods")["items"]
+        update_slices(api, {key_of(pod): is_ready(pod) for pod in pods})
+        path = f"/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/{slice_name(WEB, 'IPv4')}"
+        endpoints = (api.get(path) or {})["endpoints"]
+        return [endpoint["nodeName"] for endpoint in endpoints if endpoint["conditions"]["ready"]]
+
+    assert ready() == ["node-1", "node-2", "node-3"]
+    status = {"conditions": [{"type": "Ready", "status": "False"}]}
+    api.merge(f"/api/v1/namespaces/default/pods/{backend_pod('node-2')}/status", {"status": status})
+    assert ready() == ["node-1", "node-3"]
+    kubelet.run_pod(backend_pod("node-2"), "backend", hosts[1], namespace="default")
+    assert ready() == ["node-1", "node-2", "node-3"]

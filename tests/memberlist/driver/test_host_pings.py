@@ -1,0 +1,139 @@
+"""Tests the pings to hosts with real sockets.  They need the capability CAP_NET_RAW."""
+
+import contextlib
+import socket
+import threading
+from collections.abc import Iterator
+
+import pytest
+import trio
+import trio.testing
+
+from memberlist.driver import host_pings
+from memberlist.driver.host_pings import HostPings
+from memberlist.watchers.host_monitor import HostReport, HostState
+from tests.waiting import PATIENCE
+
+
+class Reports:
+    """Waits for reports."""
+
+    def __init__(self) -> None:
+        self._send, self._receive = trio.open_memory_channel[HostReport](100)
+
+    def add(self, report: HostReport) -> None:
+        self._send.send_nowait(report)
+
+    async def wait_for(self, pings: HostPings, address: str, state: HostState) -> None:
+        with trio.fail_after(PATIENCE):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(pings.run)
+                while (it := await self._receive.receive()).address != address or it.state is not state:
+                    pass
+                nursery.cancel_scope.cancel()
+
+
+@pytest.fixture(params=["127.0.0.1", "::1"])
+def udp(request: pytest.FixtureRequest) -> Iterator[socket.socket]:
+    family = socket.AF_INET6 if ":" in request.param else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as one:
+        try:
+            one.bind((request.param, 0))
+        except OSError as problem:
+            pytest.skip(f"{request.param}: {problem}")
+        yield one
+
+
+async def test_a_host_answers_and_refuses_packets_to_a_closed_port(udp: socket.socket) -> None:
+    host, port = udp.getsockname()[:2]
+    with socket.socket(udp.family, socket.SOCK_DGRAM) as other:
+        other.bind((host, 0))
+        closed = other.getsockname()
+    reports = Reports()
+    try:
+        pings = HostPings((host, port), reports.add)
+    except PermissionError as problem:
+        pytest.skip(f"CAP_NET_RAW: {problem}")
+    with contextlib.closing(pings):
+        pings.set_hosts(["192.0.2.1", host])
+        await reports.wait_for(pings, host, HostState.ANSWERS)
+        udp.sendto(b"x", closed)
+        await reports.wait_for(pings, host, HostState.PORT_CLOSED)
+
+
+async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a pause, several answers come at once."""
+    reports = Reports()
+    try:
+        pings = HostPings(("127.0.0.1", 1), reports.add)
+    except PermissionError as problem:
+        pytest.skip(f"CAP_NET_RAW: {problem}")
+    ping = host_pings._PingSocket.ping
+    has_answered, number = False, 0
+
+    def ping_until_answered(host: host_pings._PingSocket) -> None:
+        """Send many pings at once after the host was found to answer, and then none."""
+        nonlocal number
+        number += has_answered
+        for _ in range({0: 1, 1: 50}.get(number, 0)):
+            ping(host)
+
+    with contextlib.closing(pings):
+        monkeypatch.setattr(host_pings._PingSocket, "ping", ping_until_answered)
+        pings.set_hosts(["127.0.0.1"])
+        await reports.wait_for(pings, "127.0.0.1", HostState.ANSWERS)
+        has_answered = True
+        await reports.wait_for(pings, "127.0.0.1", HostState.SILENT)
+        assert number < 40
+
+
+async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
+    """All known hosts answer from then on, so nothing else ends the loop that pings them."""
+    reports = Reports()
+
+    def report(report: HostReport) -> None:
+        if report.address == "127.0.0.1":
+            pings.set_hosts(["127.0.0.1", "127.0.0.2"])
+        reports.add(report)
+
+    try:
+        pings = HostPings(("127.0.0.1", 1), report)
+    except PermissionError as problem:
+        pytest.skip(f"CAP_NET_RAW: {problem}")
+    with contextlib.closing(pings):
+        pings.set_hosts(["127.0.0.1"])
+        await reports.wait_for(pings, "127.0.0.2", HostState.ANSWERS)
+
+
+async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The thread has waited for something to do until then."""
+    monkeypatch.setattr(host_pings, "IDLE_INTERVAL", 3600.0)
+    reports = Reports()
+    try:
+        pings = HostPings(("127.0.0.1", 1), reports.add)
+    except PermissionError as problem:
+        pytest.skip(f"CAP_NET_RAW: {problem}")
+    with contextlib.closing(pings):
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        pings.set_hosts(["127.0.0.1"])
+        await reports.wait_for(pings, "127.0.0.1", HostState.ANSWERS)
+
+
+@pytest.mark.parametrize("thread_ends_first", [True, False])
+async def test_no_descriptor_is_used_after_it_was_closed(thread_ends_first: bool) -> None:
+    """Its number may belong to another file by then."""
+    before = set(threading.enumerate())
+    try:
+        pings = HostPings(("127.0.0.1", 1), Reports().add)
+    except PermissionError as problem:
+        pytest.skip(f"CAP_NET_RAW: {problem}")
+    (thread,) = set(threading.enumerate()) - before
+    if thread_ends_first:
+        pings._closed = True  # `close` does this first, and the thread may see it at once
+    else:
+        pings.close()
+    await trio.to_thread.run_sync(thread.join, PATIENCE)
+    assert not thread.is_alive()
+    if thread_ends_first:
+        pings.close()
+    pings.set_hosts(["127.0.0.1"])

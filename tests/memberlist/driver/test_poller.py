@@ -1,0 +1,103 @@
+"""Tests that both pollers behave alike."""
+
+import contextlib
+import socket
+from collections.abc import AsyncIterator, Iterator
+
+import pytest
+import trio
+import trio.testing
+
+from memberlist.driver.poller import Poller, ScopePoller, TimerPoller, poller
+from tests.waiting import PATIENCE
+
+LONG = 1000.0
+
+
+@pytest.fixture
+def udp() -> Iterator[socket.socket]:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as one:
+        one.bind(("127.0.0.1", 0))
+        one.setblocking(False)
+        yield one
+
+
+@pytest.fixture(params=[TimerPoller, ScopePoller])
+async def it(udp: socket.socket, request: pytest.FixtureRequest) -> AsyncIterator[Poller]:
+    with contextlib.closing(request.param(udp)) as made:
+        yield made
+
+
+def ring(udp: socket.socket) -> None:
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+        other.sendto(b"x", udp.getsockname())
+
+
+async def test_wait_returns_at_the_deadline(it: Poller) -> None:
+    with trio.fail_after(PATIENCE):
+        for _ in range(3):
+            at = trio.current_time() + 0.01
+            it.set(at)
+            await it.wait()
+            assert trio.current_time() >= at - 1e-6
+
+
+async def test_wait_returns_while_the_socket_is_readable(udp: socket.socket, it: Poller) -> None:
+    with trio.fail_after(PATIENCE):
+        it.set(float("inf"))
+        ring(udp)
+        await it.wait()
+        await it.wait()
+        assert udp.recv(10) == b"x"
+        with trio.move_on_after(0.02) as scope:
+            await it.wait()
+        assert scope.cancelled_caught
+
+
+async def test_the_deadline_can_change_during_a_wait(it: Poller) -> None:
+    with trio.fail_after(PATIENCE):
+        it.set(trio.current_time() + LONG)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(it.wait)
+            await trio.testing.wait_all_tasks_blocked()
+            it.set(trio.current_time())
+        for lead in (0.01, 0.1, 1.0, 10.0):  # a busy machine may take this long to set the deadline
+            ended = trio.Event()
+
+            async def wait(ended: trio.Event = ended) -> None:
+                await it.wait()
+                ended.set()
+
+            at = trio.current_time() + 2 * lead
+            it.set(at - lead)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(wait)
+                await trio.testing.wait_all_tasks_blocked()
+                if under_way := not ended.is_set():
+                    it.set(at)
+            if under_way:
+                assert trio.current_time() >= at - 1e-6
+                return
+        pytest.fail("no wait was ever under way")
+
+
+async def test_a_deadline_in_the_past_ends_the_wait(it: Poller) -> None:
+    with trio.fail_after(PATIENCE):
+        it.set(trio.current_time() - 5.0)
+        await it.wait()
+
+
+async def test_readable_is_true_while_a_packet_waits(udp: socket.socket, it: Poller) -> None:
+    for payload in (b"x", b""):
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
+            other.sendto(payload, udp.getsockname())
+        assert it.readable()
+        assert udp.recv(10) == payload
+    with contextlib.closing(TimerPoller(udp)) as timer:
+        timer.set(trio.current_time() - 1.0)  # a passed deadline is nothing to read
+        assert not timer.readable()
+
+
+async def test_linux_uses_the_timer(udp: socket.socket) -> None:
+    with contextlib.closing(poller(udp)) as it:
+        assert isinstance(it, TimerPoller)

@@ -1,0 +1,19 @@
+"""Tests the options of a member's sockets."""
+
+import socket
+
+import pytest
+
+from memberlist.driver.opening import _bind
+from memberlist.driver.sockets import CLASS_SELECTOR_6, PRIORITY, tcp_socket
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_a_busy_link_sends_gossip_before_other_packets(host: str) -> None:
+    """Otherwise, answers that wait behind downloads for 70 ms make a member unreachable."""
+    udp, listening = _bind((host, 0))
+    options = (socket.IPPROTO_IPV6, socket.IPV6_TCLASS) if ":" in host else (socket.IPPROTO_IP, socket.IP_TOS)
+    for opened in (udp, listening, tcp_socket((host, 1))):
+        with opened:
+            assert opened.getsockopt(*options) == CLASS_SELECTOR_6
+            assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY) == PRIORITY

@@ -1,0 +1,440 @@
+"""Tests the failure detector of a single member.  test_simulation.py tests it in whole clusters."""
+
+import random
+from collections import Counter
+from collections.abc import Sequence
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from memberlist.config import Config
+from memberlist.core import Core
+from memberlist.effects import Effect, Notify, StartStreamPing
+from memberlist.events import Left, Reachable, Unreachable
+from memberlist.swim.awareness import MAX_EXTENSIONS
+from memberlist.testing import Simulation
+from memberlist.watchers.detector import COALESCING, FailureDetector
+from memberlist.watchers.host_monitor import HostReport, HostState
+from memberlist.watchers.pauses import LIFETIME, MARGIN, Pauses
+from memberlist.watchers.votes import DECISIONS
+from memberlist.watchers.watched import MIN_MISSED_PINGS, MonitoredMember
+from memberlist.wire.messages import Ack, Alive, Dead, Ping, Suspect
+from tests.memberlist.one_core import SENDER, only, run
+
+
+def make(others: int, probe_interval: float = 0, **settings: object) -> tuple[Core, FailureDetector]:
+    core = Core(
+        Config.lan(name="n0", watch=True, probe_interval=probe_interval, push_pull_interval=0, **settings),
+        address="10.0.0.1",
+        port=7946,
+        now=0.0,
+        rng=random.Random(3),
+    )
+    core.start(0.0)
+    for number in range(1, others + 1):
+        core.handle_packet([Alive(1, f"n{number}", bytes((10, 0, 1, number)), 7946)], SENDER, 0.0)
+    core.broadcasts.prune(0)
+    run(core, 0.0, 0.021)
+    assert core.detector is not None
+    return core, core.detector
+
+
+def watchers(detector: FailureDetector, name: str) -> list[str]:
+    return detector._assignment.watchers(name, detector._table)
+
+
+def answer(core: Core, effects: Sequence[Effect], now: float) -> list[Ping]:
+    """Answer all pings in these effects, and return the pings."""
+    pings = [ping for _, ping in only(Ping, effects)]
+    for ping in pings:
+        core.handle_packet([Ack(ping.seq_no)], SENDER, now)
+    return pings
+
+
+def verdicts(effects: Sequence[object]) -> list[tuple[str, str]]:
+    return [
+        (type(effect.event).__name__, effect.event.node.name)
+        for effect in effects
+        if isinstance(effect, Notify) and isinstance(effect.event, Unreachable | Reachable)
+    ]
+
+
+# ------------------------------------------------------------------------------------ assignment
+
+
+def test_all_members_compute_the_same_watchers() -> None:
+    simulation = Simulation(seed=1, size=30, watch=True)
+    simulation.run(1.0)
+    watched: Counter[str] = Counter()
+    for name in simulation.running:
+        detector = simulation.hosts[name].core.detector
+        assert detector is not None
+        watched.update(detector.monitored)
+        for target in detector.monitored:
+            if len(detector.monitored) > 1:
+                assert name in watchers(detector, target)
+    # Each member watches at least one other, so some members have more than three watchers.
+    assert set(watched) == set(simulation.running)
+    assert min(watched.values()) == 3
+    orders = {
+        tuple(watchers(detector, "n7"))
+        for name in simulation.running
+        if name != "n7" and (detector := simulation.hosts[name].core.detector) is not None
+    }
+    assert len(orders) == 1
+
+
+def test_a_new_member_is_monitored_soon() -> None:
+    core, detector = make(1)
+    core.handle_packet([Alive(1, "new", bytes((10, 0, 2, 1)), 7946)], SENDER, 1.0)
+    run(core, 1.0, 1.03)
+    assert set(detector.monitored) == {"n1", "new"}
+
+
+def test_a_dead_member_is_no_longer_monitored() -> None:
+    core, detector = make(2)
+    core.handle_packet([Dead(1, "n2", "n1")], SENDER, 1.0)
+    run(core, 1.0, 1.03)
+    assert set(detector.monitored) == {
+        "n1",
+        "n2",
+    }  # it answers us, so the message of another member makes it only a suspect
+    core.handle_packet([Dead(1, "n2", "n1")], SENDER, 1.03)
+    run(core, 1.03, 1.06)
+    assert detector.monitored == ("n1",)
+
+
+# ------------------------------------------------------------------------------------ what is concluded
+
+
+def test_two_of_three_watchers_make_a_member_unreachable() -> None:
+    """n0 is not a watcher of this member.  It counts the votes of the watchers."""
+    core, detector = make(20)
+    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    one, other, _ = watchers(detector, victim)
+    assert verdicts(core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)) == []
+    assert verdicts(core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)) == [], "the same again"
+    effects = core.handle_packet([Suspect(1, victim, other)], SENDER, 1.0)
+    assert verdicts(effects) == [("Unreachable", victim)]
+    assert not core.table.members[victim].node().reachable
+    back = core.handle_packet([Alive(2, victim, core.table.members[victim].addr, 7946)], SENDER, 1.5)
+    assert verdicts(back) == [("Reachable", victim)]
+
+
+def test_suspicions_of_other_members_than_watchers_do_not_count() -> None:
+    core, detector = make(20)
+    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    others = [name for name in core.table.members if name not in (*watchers(detector, victim), victim)]
+    effects = core.handle_packet([Suspect(1, victim, name) for name in (*others, "nobody")], SENDER, 1.0)
+    assert verdicts(effects) == []
+
+
+def test_old_votes_do_not_count() -> None:
+    core, detector = make(20)
+    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    one, other, _ = watchers(detector, victim)
+    core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)
+    assert verdicts(core.handle_packet([Suspect(1, victim, other)], SENDER, 4.0)) == []
+    addr = core.table.members[victim].addr
+    core.handle_packet([Alive(5, victim, addr, 7946)], SENDER, 5.0)
+    assert verdicts(core.handle_packet([Suspect(4, victim, w) for w in (one, other)], SENDER, 5.0)) == []
+
+
+def test_a_suspected_watcher_has_no_vote() -> None:
+    """A watcher that has failed together with the member cannot vote, so its vote must not be needed."""
+    core, detector = make(20)
+    names = [name for name in core.table.members if name not in (*detector.monitored, "n0")]
+    victim, fallen = next(
+        (a, w) for a in names for w in watchers(detector, a) if w in names and a not in watchers(detector, w)
+    )
+    rest = [name for name in watchers(detector, victim) if name != fallen]
+    about_fallen = next(name for name in watchers(detector, fallen) if name != victim)
+    assert verdicts(core.handle_packet([Suspect(1, fallen, about_fallen)], SENDER, 1.0)) == []
+    effects = core.handle_packet([Suspect(1, victim, rest[0])], SENDER, 1.0)
+    assert ("Unreachable", victim) in verdicts(effects)
+
+
+def test_a_member_that_answers_us_stays_reachable_to_us() -> None:
+    core, _ = make(2)
+    now = core.next_deadline()
+    for _, ping in only(Ping, core.tick(now)):
+        core.handle_packet([Ack(ping.seq_no)], SENDER, now)
+    assert verdicts(core.handle_packet([Suspect(1, "n1", "n2")], SENDER, now)) == []
+
+
+def test_a_ping_from_a_monitored_member_replaces_some_of_ours() -> None:
+    core, _ = make(1)
+    now, sent, pings = 1.0, 0, 0
+    run(core, 0.03, 1.0)
+    for _ in range(60):
+        effects = core.handle_packet([Ping(1, "n0", bytes((10, 0, 1, 1)), 7946, "n1")], SENDER, now)
+        pings += len(answer(core, effects, now))
+        while (at := core.next_deadline()) <= now + 0.08:
+            pings += len(answer(core, core.tick(at), at))
+        sent += 1
+        now += 0.08
+    assert sent == 60
+    assert 60 / 5 - 3 <= pings <= 60 / 5 + 3
+
+
+def test_pings_due_soon_are_sent_after_a_received_packet() -> None:
+    core, detector = make(5)
+    answer(core, core.tick(core.next_deadline()), core.next_deadline())
+    due = detector.next_deadline()
+    early = due - COALESCING * 0.08
+    assert not only(Ping, core.handle_packet([Ack(1)], SENDER, early - 0.001))
+    pings = answer(core, core.handle_packet([Ack(1)], SENDER, early + 0.001), early + 0.001)
+    assert {ping.node for ping in pings} == set(detector.monitored)
+    assert detector.next_deadline() == pytest.approx(early + 0.001 + (1 + COALESCING) * 0.08)
+
+
+def test_overdue_pings_wait_for_the_next_tick() -> None:
+    core, detector = make(5)
+    late = detector.next_deadline() + 0.3
+    assert not only(Ping, core.handle_packet([Ack(1)], SENDER, late))
+    core.tick(late)
+    assert core.late_count == 1
+
+
+def accused_after(core: Core, silent: str, lateness: float) -> tuple[float, int]:
+    """Return the seconds from the first unanswered ping to the suspicion, and the number of missed pings.
+
+    Each call of `tick` is `lateness` seconds late.
+    """
+    now, missed = 0.0, list[float]()
+    while now < 30.0:
+        now = core.next_deadline() + lateness
+        sent = core.tick(now)
+        if any(accusation.node == silent for _, accusation in only(Suspect, sent)):
+            return now - missed[0], len(missed)
+        for _, ping in only(Ping, sent):
+            if ping.node == silent:
+                missed.append(now)
+            else:
+                core.handle_packet([Ack(ping.seq_no)], SENDER, now + 0.001)
+    raise AssertionError("never")
+
+
+@pytest.mark.parametrize("lateness", [0.0, 0.03, 0.1, 0.3])
+def test_a_late_process_still_suspects_a_silent_member(lateness: float) -> None:
+    core, detector = make(5)
+    took, missed = accused_after(core, detector.monitored[0], lateness)
+    assert missed >= MIN_MISSED_PINGS
+    if lateness == 0:
+        assert took == pytest.approx(0.16, abs=0.005)
+    else:
+        assert took < 0.16 + (MAX_EXTENSIONS + MIN_MISSED_PINGS) * lateness
+
+
+def test_after_a_long_pause_no_member_is_suspected() -> None:
+    core, _ = make(5)
+    for late in (5.0, 0.5):
+        now = core.next_deadline() + late
+        sent = core.tick(now)
+        assert not only(Suspect, sent)
+        answer(core, sent, now + 0.001)
+    assert core.late_count == 2
+
+
+def test_a_pause_extends_the_deadlines_once() -> None:
+    """Otherwise a member that dies in a pause of this process counts as alive for as long again."""
+    core, detector = make(5, probe_interval=1.0)
+    silent = detector.monitored[0]
+    monitored = detector._monitored[silent]
+    core.connection_changed(monitored.member.to, 0.1, is_open=True)
+    while core._probe is None:
+        now = core.next_deadline()
+        sent = core.tick(now)
+        if core._probe is None:
+            answer(core, sent, now + 0.001)
+    now = end = core.next_deadline() + 3.0
+    core.tick(now, drained=False)
+    core.connection_changed(monitored.member.to, now, is_open=False)
+    core.tick(now)
+    while not monitored.suspected:
+        now = core.next_deadline()
+        answer(core, [effect for effect in core.tick(now) if silent not in str(effect)], now + 0.001)
+    assert now - end < 0.5
+
+
+def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
+    core, detector = make(5)
+    silent = detector.monitored[0]
+    now, receivers = 0.0, Counter[str]()
+    while now < 1.0:
+        now = core.next_deadline()
+        sent = core.tick(now)
+        receivers.update(to for to, accusation in only(Suspect, sent) if accusation.node == silent)
+        for _, ping in only(Ping, sent):
+            if ping.node != silent:
+                core.handle_packet([Ack(ping.seq_no)], SENDER, now + 0.001)
+    addresses = {member.to[0] for member in core.table.others()}
+    assert set(receivers) == addresses, "the suspect too, so that it can refute"
+    assert min(receivers.values()) >= 4
+    assert {name for name, accused in detector.suspected().items() if accused} == {silent}
+    assert set(detector.suspected()) == set(detector.monitored)
+
+
+def test_after_one_lost_ping_an_answer_over_tcp_does_not_stop_the_pings() -> None:
+    core, _ = make(1)
+    silent = core.host_reported(HostReport("10.0.1.1", HostState.SILENT, 0.0), 0.03)
+    (stream_ping,) = [effect.ping for effect in silent if isinstance(effect, StartStreamPing)]
+    core.stream_acked(stream_ping.seq_no, 0.032)
+    assert only(Ping, run(core, 0.033, 0.2))
+
+
+def suspicion_of_silent_host(core: Core, vote_at: float) -> float:
+    """Return the time at which this member suspects n1, whose host is silent since 0.03.
+
+    Another watcher sends its suspicion at `vote_at`.
+    """
+    now = 0.06
+    sent = core.host_reported(HostReport("10.0.1.1", HostState.SILENT, 0.03), now)
+    while ("10.0.1.3", Suspect(1, "n1", "n0")) not in only(Suspect, sent):
+        for _, ping in only(Ping, sent):
+            if ping.node != "n1":
+                core.handle_packet([Ack(ping.seq_no)], SENDER, now)
+        if now < vote_at <= core.next_deadline():
+            now = vote_at
+            sent = core.handle_packet([Suspect(1, "n1", "n2")], SENDER, now)
+        else:
+            now = core.next_deadline()
+            sent = core.tick(now)
+    return now
+
+
+def test_watchers_agree_at_once_if_the_host_is_silent_for_both() -> None:
+    assert suspicion_of_silent_host(make(5)[0], 9.0) == pytest.approx(0.086)
+    assert suspicion_of_silent_host(make(5)[0], 0.075) == pytest.approx(0.075)
+
+
+def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> None:
+    core, detector = make(5)
+    detector._monitored["n1"].host_pauses.add(0.08, 0.0)
+    assert suspicion_of_silent_host(core, 0.075) == pytest.approx(0.03 + MARGIN * 0.08)
+
+
+# ---------------------------------------------------------------------------------------- arithmetic
+
+
+def target(**changes: float) -> MonitoredMember:
+    core, _ = make(1)
+    one = MonitoredMember(core.table.members["n1"], silent_since=10.0, pinged_at=10.0)
+    for name, value in changes.items():
+        setattr(one, name, value)
+    return one
+
+
+def test_the_steps_with_a_silent_member() -> None:
+    one = target()
+    assert one.urgent_ping_at(0.08) == pytest.approx(10.04)
+    assert one.next_step_at(0.08) == pytest.approx(10.08)
+    assert one.indirect_timeout(0.08, 10.08) == pytest.approx(0.08)
+
+
+def test_a_long_round_trip_time_extends_the_steps() -> None:
+    assert target(rtt=0.08).next_step_at(0.08) == pytest.approx(10.16)
+    assert target(rtt=0.04, rtt_deviation=0.01).next_step_at(0.08) == pytest.approx(10.16)
+    assert target(rtt=9.0).next_step_at(0.08) == pytest.approx(10.32)
+
+
+def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detection() -> None:
+    one = target(connection_ended=True)
+    one.add_rtt(3.0)
+    assert one.failure_timeout(0.08, 10.0, with_host=True) < 0.5
+
+
+def paused(one: MonitoredMember, seconds: float, at: float) -> None:
+    """Let the member stand still, long enough to be suspected."""
+    one.silent_since = one.indirect_since = at
+    one.suspected, one.suspected_at = True, at + 0.16
+    one.mark_alive(at + seconds)
+
+
+def test_a_pause_of_the_same_length_causes_no_second_suspicion() -> None:
+    one = target()
+    assert one.failure_timeout(0.08, 100.0, with_host=False) == pytest.approx(0.16)
+    paused(one, 0.4, 100.0)
+    assert one.failure_timeout(0.08, 500.0, with_host=False) > 0.5
+    assert one.failure_timeout(0.08, 500.0, with_host=True) == pytest.approx(0.056), (
+        "its host did not stand still"
+    )
+    assert one.failure_timeout(0.08, 100.0 + 2 * LIFETIME, with_host=False) == pytest.approx(0.16)
+
+
+def test_a_failure_is_no_pause() -> None:
+    one = target()
+    paused(one, 3.0, 100.0)
+    assert one.failure_timeout(0.08, 200.0, with_host=False) == pytest.approx(0.16)
+    one.port_closed = True
+    paused(one, 0.4, 100.0)
+    assert one.failure_timeout(0.08, 200.0, with_host=False) == pytest.approx(0.16), (
+        "its process was restarted"
+    )
+
+
+def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
+    pauses = Pauses()
+    for number in range(10):
+        pauses.add(0.2 if number == 0 else 0.16, number * LIFETIME / 2)
+    assert pauses.expected(5 * LIFETIME) == pytest.approx(MARGIN * 0.2)
+    pauses.add(0.01, 5 * LIFETIME)
+    assert pauses.expected(5.6 * LIFETIME) == 0
+    pauses.add(0.01, 5.6 * LIFETIME)
+    assert pauses.expected(5.6 * LIFETIME) == pytest.approx(MARGIN * 0.01)
+
+
+@settings(max_examples=50)
+@given(st.lists(st.floats(0.0001, 0.05), min_size=1, max_size=30))
+def test_the_round_trip_estimate_stays_within_the_samples(samples: list[float]) -> None:
+    one = target()
+    for sample in samples:
+        one.add_rtt(sample)
+    assert min(samples) - 1e-9 <= one.rtt <= max(samples) + 1e-9
+    assert one.rtt_deviation >= 0
+
+
+@given(
+    silent_since=st.floats(0, 10),
+    after=st.floats(0, 1),
+    doubted=st.none() | st.floats(0, 1),
+    samples=st.lists(st.floats(0.0001, 0.5), max_size=4),
+)
+def test_the_next_deadline_of_a_silent_member(
+    silent_since: float, after: float, doubted: float | None, samples: list[float]
+) -> None:
+    one = target()
+    for sample in samples:
+        one.add_rtt(sample)
+    one.silent_since, one.pinged_at = silent_since, silent_since + after
+    if doubted is not None:
+        one.indirect_since = silent_since + doubted
+        one.indirect_until = one.indirect_since + one.indirect_timeout(0.08, one.indirect_since)
+    one.ping_at = 99.0
+    assert one.next_deadline(0.08) == min(one.urgent_ping_at(0.08), one.next_step_at(0.08))
+
+
+def test_many_accusations_in_one_datagram_are_judged_in_turns() -> None:
+    """All at once would take 2 s in a cluster of 500 members, and no ping would be answered in that time."""
+    core, _ = make(40)
+    accused = [f"n{number}" for number in range(1, 9)]
+    votes = [Suspect(1, name, f"n{number}") for name in accused for number in range(9, 41)]
+    first = verdicts(core.handle_packet(votes, SENDER, 0.03))
+    assert len(first) <= DECISIONS
+    later = verdicts([effect for _ in accused for effect in core.tick(0.03)])
+    assert {name for _, name in first + later} == set(accused)
+
+
+@pytest.mark.parametrize("ping_hosts", [False, True])
+def test_a_leave_is_the_last_that_is_heard_of_a_member(ping_hosts: bool) -> None:
+    """Its process ends soon after, and so do its connections."""
+    cluster = Simulation(seed=1, size=4, watch=True, ping_hosts=ping_hosts)
+    cluster.run(1.0)
+    cluster.leave("n3")
+    cluster.run(0.005)
+    cluster.kill("n3")
+    cluster.run(2.0)
+    for observer in cluster.running:
+        events = [event for _, name, event in cluster.log if name == observer and event.node.name == "n3"]
+        assert isinstance(events[-1], Left)

@@ -1,0 +1,137 @@
+"""Tests which hosts are reported as silent, and how often they get pings."""
+
+import itertools
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from memberlist.watchers.host_monitor import (
+    IDLE_INTERVAL,
+    INTERVAL,
+    RETRY_INTERVAL,
+    SILENT_AFTER,
+    HostMonitor,
+    HostReport,
+    HostState,
+)
+
+
+def run(
+    monitor: HostMonitor, until: float, answers: Callable[[str, float], bool], lateness: float = 0.0
+) -> list[tuple[float, HostReport]]:
+    """Run until a time.  Hosts for which `answers` is True answer each ping before the next one."""
+    reports: list[tuple[float, HostReport]] = []
+    pinged: list[str] = []
+    while (now := monitor.due_at + lateness) <= until:
+        answered = [monitor.answered(address) for address in pinged]
+        pinged = [address for address in monitor.addresses if answers(address, now)]
+        reports += [(now, report) for report in (*answered, *monitor.tick(now)) if report is not None]
+    return reports
+
+
+def test_a_host_is_reported_when_it_falls_silent_and_when_it_answers_again() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a", "b"], 0.0)
+    reports = run(monitor, 9.0, lambda address, now: address == "b" or not 1 < now < 2)
+    assert [(report.address, report.state) for _, report in reports] == [
+        ("a", HostState.ANSWERS),
+        ("b", HostState.ANSWERS),
+        ("a", HostState.SILENT),
+        ("a", HostState.ANSWERS),
+    ]
+    at, silent = reports[2]
+    assert 1 < silent.since <= 1 + INTERVAL
+    assert SILENT_AFTER <= at - silent.since < 2 * SILENT_AFTER
+
+
+def test_only_a_lost_ping_is_repeated_soon() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a", "b"], 0.0)
+    monitor.tick(0.0)
+    monitor.answered("a")
+    assert monitor.due_at == RETRY_INTERVAL
+    monitor.answered("b")
+    assert monitor.due_at == INTERVAL
+
+
+def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a", "b"], 0.0)
+    run(monitor, 2.0, lambda *_: True)
+    monitor.answered("a")
+    before = monitor.all_answer
+    monitor.answered("b")
+    assert (before, monitor.all_answer) == (False, True)
+    monitor.all_answered(100.0)
+    ((at, report),) = run(monitor, 101.0, lambda address, _: address == "a")
+    assert report == HostReport("b", HostState.SILENT, 100.0 + INTERVAL)
+    assert at < report.since + 2 * SILENT_AFTER
+
+
+def test_one_lost_ping_is_not_reported() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    pings = itertools.count()
+    reports = run(monitor, 9.0, lambda *_: next(pings) % 5 != 4)
+    assert [report.state for _, report in reports] == [HostState.ANSWERS]
+
+
+def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    pings = itertools.count()
+    assert run(monitor, 1000.0, lambda *_: next(pings) < 0) == []
+    assert next(pings) < 1.1 * 1000.0 / IDLE_INTERVAL
+
+
+@pytest.mark.parametrize("burst", [1, 5, 100])
+@pytest.mark.parametrize("rate", [1, 10, 30])
+def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(rate: int, burst: int) -> None:
+    """Firewalls often limit pings.  Each false report would cause packets to many members."""
+    monitor, tokens, before = HostMonitor(), float(burst), 0.0
+
+    def answers(_: str, now: float) -> bool:
+        nonlocal tokens, before
+        tokens, before = min(tokens + rate * (now - before), burst), now
+        tokens -= (answered := tokens >= 1)
+        return answered
+
+    monitor.set_hosts(["a"], 0.0)
+    assert len(run(monitor, 600.0, answers)) <= 2
+
+
+def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)
+    assert [report.state for _, report in reports] == 4 * [HostState.ANSWERS, HostState.SILENT]
+
+
+@given(st.floats(0.001, 5.0))
+def test_time_in_which_this_process_did_not_run_does_not_count(pause: float) -> None:
+    """The answers to the last pings may have been lost."""
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    run(monitor, 1.0, lambda *_: True)
+    monitor.answered("a")
+    monitor.tick(monitor.due_at)
+    assert monitor.tick(monitor.due_at + pause) == []
+
+
+def test_a_late_process_still_notices_a_silent_host() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    reports = run(monitor, 9.0, lambda _, now: now < 2, lateness=0.2)
+    assert [report.state for _, report in reports] == [HostState.ANSWERS, HostState.SILENT]
+
+
+def test_only_monitored_hosts_are_reported() -> None:
+    monitor = HostMonitor()
+    monitor.set_hosts(["a"], 0.0)
+    assert monitor.answered("b") is None
+    assert monitor.refused("b") is None
+    assert monitor.refused("a") == HostReport("a", HostState.PORT_CLOSED)
+    monitor.set_hosts([], 1.0)
+    assert monitor.due_at == float("inf")

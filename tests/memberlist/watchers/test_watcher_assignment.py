@@ -1,0 +1,89 @@
+"""Tests which members watch which."""
+
+from collections.abc import Iterable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from memberlist.watchers import assignment as watcher_assignment
+from memberlist.watchers.assignment import WatcherAssignment, rank
+
+ME = "me"
+NAMES = [f"n{number}" for number in range(14)]
+
+
+def computed(names: Iterable[str], reachable: Iterable[str], watchers: int) -> list[str]:
+    """Compute the members that one member must watch, in the simplest way."""
+    others = list(reachable)
+
+    def ahead(name: str) -> int:
+        return sum(rank(name, other) > rank(name, ME) for other in others if other != name)
+
+    return [name for name in names if ahead(name) < watchers]
+
+
+@given(st.sets(st.text(min_size=1, max_size=5), min_size=5, max_size=12), st.integers(0, 100))
+def test_a_member_that_leaves_changes_only_its_own_assignments(members: set[str], pick: int) -> None:
+    def first(among: set[str], watched: str) -> set[str]:
+        return set(sorted(among - {watched}, key=lambda one: rank(watched, one), reverse=True)[:3])
+
+    gone = sorted(members)[pick % len(members)]
+    for watched in members - {gone}:
+        before, after = first(members, watched), first(members - {gone}, watched)
+        assert before == after if gone not in before else before - {gone} <= after
+
+
+def test_the_rank_never_changes() -> None:
+    """Members with different versions of the library must compute the same watchers."""
+    assert rank("n1", "n2").hex() == "f1beecf889ec8eff"
+    assert rank("n2", "n1") != rank("n1", "n2")
+
+
+SOME = st.lists(st.sampled_from(NAMES), unique=True)
+
+
+@given(st.lists(st.tuples(SOME, SOME), min_size=1, max_size=12), st.integers(1, 4))
+def test_any_changes_lead_to_the_same_assignment_as_a_new_computation(
+    history: list[tuple[list[str], list[str]]], watchers: int
+) -> None:
+    order = WatcherAssignment(ME, watchers)
+    for present, reachable in history:
+        assert order.monitored(present, reachable) == computed(present, reachable, watchers)
+        assert order._ahead.keys() == set(present), "it stores results only for members"
+        assert all(len(ahead.names) <= watchers for ahead in order._ahead.values())
+
+
+@given(st.lists(st.integers(0, len(NAMES) - 1), max_size=60), st.integers(1, 4))
+def test_single_changes_lead_to_the_same_assignment_as_a_new_computation(
+    steps: list[int], watchers: int
+) -> None:
+    """After each change of one member, the stored results must equal a new computation."""
+    order, reachable = WatcherAssignment(ME, watchers), list(NAMES)
+    for step in steps:
+        name = NAMES[step]
+        reachable = [n for n in reachable if n != name] if name in reachable else [*reachable, name]
+        assert order.monitored(NAMES, reachable) == computed(NAMES, reachable, watchers)
+
+
+def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    hashes = 0
+
+    def counted(watched: str, watcher: str) -> bytes:
+        nonlocal hashes
+        hashes += 1
+        return rank.__wrapped__(watched, watcher)
+
+    monkeypatch.setattr(watcher_assignment, "rank", counted)
+    names = [f"n{number}" for number in range(1000)]
+    order = WatcherAssignment(ME, 3)
+    order.monitored(names, names)
+    at_first, dearest = hashes, 0
+    assert at_first > 10_000
+    for gone in names[::50]:
+        rest = [name for name in names if name != gone]
+        for now in (rest, names):
+            hashes = 0
+            order.monitored(now, now)
+            dearest = max(dearest, hashes)
+    assert dearest < at_first / 5

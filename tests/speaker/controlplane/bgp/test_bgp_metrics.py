@@ -1,0 +1,58 @@
+"""Tests the log events and the metrics of BGP sessions."""
+
+from __future__ import annotations
+
+from crier.ops.metrics import Registry
+from speaker.controlplane.bgp import metrics
+from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
+from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, Routes
+from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
+from tests.speaker.controlplane.builders import service
+
+WEB = "default/web"
+
+
+def test_changes_of_announced_services() -> None:
+    reporter = AnnouncedByBgp()
+    here = {WEB: service("web", "10.20.30.1")}
+    good = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})
+    assert reporter.update(good, here) == [Assigned(WEB, ("10.20.30.1",))]
+    assert reporter.update(good, here) == []
+    moved = Routes({}, {WEB: RouteDecision(WEB, peers=("x",))})
+    assert [type(news) for news in reporter.update(moved, {WEB: service("web", "10.20.30.2")})] == [
+        Withdrawn,
+        Assigned,
+    ]
+    bad = Routes({}, {WEB: RouteDecision(WEB, NotRouted.NO_ENDPOINT)})
+    (news,) = reporter.update(bad, here)
+    assert isinstance(news, Withdrawn)
+    assert (news.reason, news.addresses) == ("noEndpoints", ("10.20.30.2",))
+    assert reporter.update(Routes(), {}) == []
+    reporter.update(Routes({}, {WEB: RouteDecision(WEB)}), here)
+    (news,) = reporter.update(Routes(), {})
+    assert isinstance(news, Withdrawn)
+    assert news.reason == "serviceDeleted"
+
+
+def test_metrics_have_metallbs_names_and_labels() -> None:
+    views = [
+        SessionView(peer="x", address="192.0.2.1", state="Established", wanted=3, sent=2, bfd="Up",
+                    counters={"updates_total": 4, "session_up_events": 1}),
+        SessionView(peer="y", address="2001:db8::1", port=1790, vrf="red"),
+    ]  # fmt: skip
+    native = Registry(*metrics.families(lambda: views, native=True)).render().decode()
+    for line in (
+        'metallb_bgp_session_up{peer="192.0.2.1:179"} 1',
+        'metallb_bgp_session_up{peer="[2001:db8::1]:1790-red"} 0',
+        'metallb_bgp_announced_prefixes_total{peer="192.0.2.1:179"} 2',
+        'metallb_bgp_pending_prefixes_total{peer="192.0.2.1:179"} 3',
+        'metallb_bgp_updates_total{peer="192.0.2.1:179"} 4',
+        'metallb_bfd_session_up{peer="192.0.2.1:179"} 1',
+        'metallb_bfd_session_up_events{peer="192.0.2.1:179"} 1',
+    ):
+        assert line in native.splitlines()
+    assert 'metallb_bfd_session_up{peer="[2001' not in native
+    frr = Registry(*metrics.families(lambda: views, native=False)).render().decode()
+    assert 'metallb_bgp_session_up{peer="[2001:db8::1]:1790",vrf="red"} 0' in frr.splitlines()
+    assert "pending" not in frr

@@ -1,0 +1,282 @@
+"""Tests the native BGP backend with a simulated router."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from ipaddress import IPv4Address, ip_address
+from typing import Any
+
+import pytest
+import trio
+
+from bgp_lite.prefix import Family, Prefix, parse_prefix
+from bgp_lite.wire.attributes import GRACEFUL_SHUTDOWN, Path
+from bgp_lite.wire.codec import KEEPALIVE, Framer, decode, encode
+from bgp_lite.wire.messages import Capabilities, GracefulRestart, Keepalive, Notification, Open, Update
+from crier.kube.model.bfdprofile import BfdProfile
+from crier.kube.model.bgppeer import BgpPeer
+from crier.kube.model.node import Node
+from crier.kube.model.selector import Selector
+from speaker.controlplane.bgp.bfd import BfdChange
+from speaker.controlplane.bgp.native import NativeBackend, peer_config
+from speaker.controlplane.bgp.router_id import from_name, router_id
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import until
+
+pytestmark = on_steady_clock
+
+WEB, DB = parse_prefix("198.51.100.1/32"), parse_prefix("198.51.100.2/32")
+NODE = Node(name="a")
+ONE: dict[Prefix, Path] = {WEB: Path()}
+
+
+def peer(name: str = "tor", port: int = 179, **more: Any) -> BgpPeer:
+    found: dict[str, Any] = {"my_asn": 64500, "peer_asn": 65000, "address": ip_address("127.0.0.1"), **more}
+    return BgpPeer(name=name, port=port, connect_time=1, **found)
+
+
+class Router:
+    """A router that records the messages of each connection."""
+
+    def __init__(self) -> None:
+        self.port = 0
+        self.connections: list[list[object]] = []
+
+    async def run(self, *, task_status: trio.TaskStatus[None]) -> None:
+        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        self.port = listener.socket.getsockname()[1]
+        task_status.started()
+        await trio.serve_listeners(self._serve, [listener])
+
+    async def _serve(self, stream: trio.abc.Stream) -> None:
+        heard: list[object] = []
+        self.connections.append(heard)
+        mine = Open(65000, 90, 1, Capabilities(families=frozenset(Family), asn=65000))
+        await stream.send_all(encode(mine) + KEEPALIVE)
+        framer = Framer()
+        try:
+            async for data in stream:
+                framer.feed(bytes(data))
+                while frame := framer.next_frame():
+                    message = decode(*frame)
+                    if not isinstance(message, Keepalive):
+                        heard.append(message)
+        except trio.BrokenResourceError:
+            pass
+
+    def prefixes(self, connection: int = -1) -> set[Prefix]:
+        routes: set[Prefix] = set()
+        for message in self.connections[connection] if self.connections else ():
+            if isinstance(message, Update):
+                routes = (routes | set(message.announced)) - set(message.withdrawn)
+        return routes
+
+    def goodbye(self, connection: int) -> tuple[int, int] | None:
+        for message in self.connections[connection]:
+            if isinstance(message, Notification):
+                return int(message.code), message.subcode
+        return None
+
+
+@asynccontextmanager
+async def running() -> AsyncIterator[tuple[NativeBackend, Router]]:
+    routers, router = NativeBackend(rng=random.Random(1)), Router()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(router.run)
+        nursery.start_soon(routers.run)
+        yield routers, router
+        nursery.cancel_scope.cancel()
+
+
+def said(routers: NativeBackend) -> dict[str, str]:
+    return {view.peer: view.state for view in routers.sessions()}
+
+
+async def test_a_peer_that_stays_the_same_keeps_its_session() -> None:
+    async with running() as (routers, router):
+        here = peer(port=router.port)
+        routers.apply([here], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        routers.apply([peer(port=router.port)], {"tor": {WEB: ONE[WEB], DB: Path()}}, NODE)
+        await until(lambda: router.prefixes() == {WEB, DB})
+        routers.apply([here], {"tor": {DB: Path((1,))}}, NODE)
+        await until(lambda: router.prefixes() == {DB})
+        (view,) = routers.sessions()
+        assert (view.state, view.wanted, view.sent, view.last_error) == ("Established", 1, 1, "")
+        assert view.counters["opens_sent"] == 1
+        assert len(router.connections) == 1
+
+
+async def test_a_changed_peer_gets_a_new_session() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        routers.apply([peer(port=router.port, hold_time=30)], {"tor": ONE}, NODE)
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        assert router.goodbye(0) == (6, 6)
+        hold = [each.hold_time for routes in router.connections for each in routes if isinstance(each, Open)]
+        assert hold == [90, 30]
+        (view,) = routers.sessions()
+        assert view.counters["opens_sent"] == 2  # of the process, not of the session
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"node_selectors": (Selector(),)},
+        {"connect_time": 5},
+        {"bfd": BfdProfile(name="fast", receive_interval=50)},
+        {"keepalive_time": 7},
+        {"hold_time": 240},  # the router's hold time, which is 90 s, still applies
+        {"peer_asn": "external"},
+        {"local_asn": 64500},
+        {"router_id": IPv4Address("127.0.0.1")},  # the present one
+        {"source": ip_address("127.0.0.1")},
+        {"multihop": True},
+        {"password_secret": "tor"},
+        {"name": "router"},
+    ],
+    ids=lambda change: next(iter(change)),
+)
+async def test_a_change_that_the_router_does_not_notice_keeps_the_session(change: dict[str, Any]) -> None:
+    async with running() as (routers, router):
+        before = peer(port=router.port)
+        routers.apply([before], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        since = routers.sessions()[0].since
+        after = replace(before, **change)
+        routers.apply([after], {after.name: {DB: Path()}}, NODE)
+        await until(lambda: router.prefixes() == {DB})
+        assert len(router.connections) == 1
+        assert routers.sessions()[0].since == since
+
+
+async def test_with_graceful_restart_a_changed_peer_keeps_its_routes() -> None:
+    async with running() as (routers, router):
+        before = peer(port=router.port, graceful_restart=True)
+        routers.apply([before], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        routers.apply([replace(before, hold_time=30)], {"tor": ONE}, NODE)
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        assert router.goodbye(0) is None
+
+
+async def test_a_removed_peer_gets_a_notification() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        routers.apply([], {}, NODE)
+        assert said(routers) == {}
+        await until(lambda: router.goodbye(0) == (6, 3))
+
+
+async def test_close_drains_then_withdraws_then_sends_cease() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        await routers.close()
+        await until(lambda: router.goodbye(0) == (6, 2))
+        updates = [each for each in router.connections[0] if isinstance(each, Update) and not each.end_of_rib]
+        leaving, gone = updates[-2:]
+        value = GRACEFUL_SHUTDOWN.to_bytes(4, "big")
+        assert leaving.announced == (WEB,)
+        assert any(value in attribute.value for attribute in leaving.attributes)
+        assert (gone.announced, gone.withdrawn) == ((), (WEB,))
+        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)  # too late
+        assert len(router.connections) == 1
+
+
+async def test_cancellation_closes_without_a_notification() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        (hello,) = [each for each in router.connections[0] if isinstance(each, Open)]
+        promised = hello.capabilities.graceful_restart
+        assert isinstance(promised, GracefulRestart)
+        assert (promised.restarting, promised.restart_time, set(promised.forwarding)) == (
+            True,
+            120,
+            {Family.IPV4},
+        )
+    assert router.goodbye(0) is None
+
+
+async def test_with_graceful_restart_close_sends_no_notification() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        before = len(router.connections[0])
+        await routers.close()
+    assert len(router.connections[0]) == before, "nothing withdrawn, no NOTIFICATION"
+
+
+@pytest.mark.parametrize("node", [replace(NODE, leaving=True), replace(NODE, without_speaker=True)])
+async def test_a_node_that_leaves_withdraws_in_spite_of_graceful_restart(node: Node) -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port, graceful_restart=True)], {"tor": ONE}, node)
+        await until(lambda: router.prefixes() == {WEB})
+        await routers.close()
+        await until(lambda: router.goodbye(0) == (6, 2))
+
+
+async def test_bfd_ends_the_session_and_it_tries_again() -> None:
+    async with running() as (routers, router):
+        routers.apply([peer(port=router.port)], {"tor": ONE}, NODE)
+        await until(lambda: router.prefixes() == {WEB})
+        routers.handle_bfd(BfdChange("tor", "Down", True, {}))
+        await until(lambda: len(router.connections) == 2 and router.prefixes() == {WEB})
+        assert router.goodbye(0) == (6, 10)
+        routers.handle_bfd(BfdChange("removed", "Down", True, {}))  # a peer that no longer exists
+
+
+async def test_a_session_that_cannot_be_created_does_not_affect_others() -> None:
+    async with running() as (routers, router):
+        nowhere = peer("nowhere", address=None, interface="nosuch0")
+        routers.apply([peer(port=router.port), nowhere], {"tor": ONE, "nowhere": ONE}, NODE)
+        await until(lambda: said(routers)["tor"] == "Established")
+        await until(lambda: routers.sessions()[0].last_error)
+        first = routers.sessions()[0]
+        assert (first.peer, first.state, first.address) == ("nowhere", "Idle", "nosuch0")
+        assert first.last_error == "cannot prepare the session: there is no interface 'nosuch0'"
+
+
+def test_every_field_reaches_the_session() -> None:
+    full = peer(
+        local_asn=64999,
+        source=ip_address("127.0.0.9"),
+        hold_time=30,
+        keepalive_time=10,
+        router_id=IPv4Address("10.1.1.1"),
+        password=b"key",
+        graceful_restart=True,
+        multihop=True,
+        vrf="red",
+        dual_stack=True,
+    )
+    found = peer_config(full, "a", restarted=True)
+    assert (found.local_as, found.peer_as, found.router_id) == (64999, 65000, "10.1.1.1")
+    assert (found.source, found.device, found.multihop) == ("127.0.0.9", "red", True)
+    assert (found.hold_time, found.keepalive_time, found.connect_time) == (30, 10, 1)
+    assert (found.password, found.restart_time, found.restarted) == (b"key", 120, True)
+    assert found.families == frozenset(Family)
+    assert found.hostname == "a"
+
+
+@pytest.mark.parametrize(
+    ("name", "expected"), [("node-1", "95.28.242.19"), ("kind-worker", "192.61.154.117")]
+)
+def test_the_router_id_from_the_node_name_is_that_of_metallb(name: str, expected: str) -> None:
+    assert from_name(name) == expected
+
+
+def test_a_name_with_the_checksum_0_gives_a_valid_router_id() -> None:
+    assert from_name("") == "1.0.0.0"
+
+
+def test_the_router_id_is_the_address_of_the_session() -> None:
+    assert router_id(peer(), "a") == "127.0.0.1"
+    assert router_id(peer(source=ip_address("127.0.0.7")), "a") == "127.0.0.7"
+    assert router_id(peer(address=ip_address("::1")), "a") == "127.0.0.1"  # of the same interface

@@ -1,0 +1,98 @@
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crier.election.candidates import find_local_nodes
+from crier.kube.model.endpoints import EndpointNodes, EndpointSlice
+from crier.kube.model.node import Node
+from crier.kube.watch import Mirror
+from crier.kube.watch_events import Change
+from speaker.controlplane.cluster.endpoint_table import ELSEWHERE, EndpointTable
+from speaker.controlplane.connections.plan import count_endpoints
+from tests.speaker.controlplane.builders import node
+
+NAMES = ("a", "b", "c")
+
+
+def encode(name: str, service: str, nodes: Iterable[tuple[str | None, bool | None, bool | None]]) -> bytes:
+    labels = {"kubernetes.io/service-name": service} if service else {}
+    return json.dumps(
+        {
+            "metadata": {"name": name, "namespace": "n", "labels": labels, "annotations": {"x": "y"}},
+            "endpoints": [
+                {
+                    "addresses": ["10.0.0.1"],
+                    **({"nodeName": on} if on else {}),
+                    "conditions": {"ready": ready, "serving": serving},
+                }
+                for on, ready, serving in nodes
+            ],
+        }
+    ).encode()
+
+
+ENDPOINTS = st.lists(
+    st.tuples(
+        st.sampled_from([*NAMES, "gone", None]),
+        st.sampled_from([True, False, None]),
+        st.sampled_from([True, False, None]),
+    ),
+    max_size=4,
+)
+SLICES = st.tuples(st.sampled_from("xyz"), st.sampled_from(["web", "db", ""]), ENDPOINTS | st.none())
+
+
+@given(st.lists(st.tuples(st.lists(SLICES, max_size=3), st.sets(st.sampled_from(NAMES))), max_size=6))
+def test_the_table_has_the_nodes_that_the_slices_name(
+    steps: list[
+        tuple[list[tuple[str, str, list[tuple[str | None, bool | None, bool | None]] | None]], set[str]]
+    ],
+) -> None:
+    """It is the same as reading all slices and nodes at once, and each change is reported."""
+    slices: Mirror[EndpointNodes] = Mirror(EndpointNodes.decode, keep_changes=True)
+    nodes: Mirror[Node] = Mirror(Node.decode, keep_changes=True)
+    table = EndpointTable(slices, nodes)
+    whole: dict[str, EndpointSlice] = {}
+    for changes, names in steps:
+        for name, service, endpoints in changes:
+            key = f"n/{name}"
+            if endpoints is None:
+                whole.pop(key, None)
+                slices.apply(Change(key, None))
+            else:
+                data = encode(name, service, endpoints)
+                whole[key] = EndpointSlice.decode(data)
+                slices.apply(Change(key, EndpointNodes.decode(data)))
+        for name in NAMES:
+            nodes.apply(Change(name, node(name) if name in names else None))
+        before = dict(table.by_service)
+        changed = table.update()
+        expected: dict[str, set[str]] = {}
+        for each in whole.values():
+            if each.service_key and (found := find_local_nodes([each])):
+                expected.setdefault(each.service_key, set()).update(found)
+        assert table.by_service.keys() == expected.keys()
+        for service, named in expected.items():
+            real = named & (names | {""})
+            assert find_local_nodes(table.by_service[service]) - {ELSEWHERE} == real
+            slices_of = [each for each in whole.values() if each.service_key == service]
+            assert on_nodes(table.by_service[service], names) == on_nodes(slices_of, names)
+        keys = before.keys() | table.by_service.keys()
+        assert changed == {key for key in keys if before.get(key) != table.by_service.get(key)}
+
+
+def on_nodes(slices: Iterable[EndpointSlice], names: set[str]) -> dict[str, int]:
+    """Return the number of endpoints on each existing node that get new connections."""
+    endpoints = [end for each in slices for end in each.endpoints if end.node_name in names]
+    return count_endpoints(endpoints)
+
+
+def test_names_of_nodes_that_do_not_exist_take_little_memory() -> None:
+    data = encode("x", "web", [(f"{number}-{'x' * 240}", True, None) for number in range(1000)])
+    found = EndpointNodes.decode(data)
+    assert len(found.ready) == 8000
+    assert len(data) > 300_000

@@ -1,0 +1,89 @@
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crier.election.cluster_state import ObjectsByService, group_by_service
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import Forbidden
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.pod import Pod
+from crier.kube.model.states import ConfigurationState
+from crier.kube.transport import Stream, Transport
+from crier.kube.watch import Mirror, watch
+from crier.kube.watch_events import Change
+from speaker.controlplane.cluster.watches import Watches
+from tests.speaker.controlplane.builders import endpoint, node
+from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
+
+
+def test_the_subnets_of_a_node_count_while_its_speaker_is_updated() -> None:
+    watches = Watches(settings())
+    state = ConfigurationState(namespace=SPACE, name="speaker-a", node="a", node_subnets="10.20.30.0/24=eth0")
+    watches.nodes.apply(Change("a", node("a")))
+    for current in (state, None):  # Kubernetes deletes the object together with the speaker's Pod
+        watches.config_states.apply(Change("speaker-a", current))
+        assert [str(subnet.network) for subnet in watches.view(None).subnets["a"]] == ["10.20.30.0/24"]
+    watches.nodes.apply(Change("a", None))
+    assert watches.view(None).subnets == {}
+
+
+class ListOnly(Transport):
+    """Refuses to watch, as MetalLB's role for speakers does for Pods."""
+
+    def stream(self, path: str, *, query: Mapping[str, str], timeout: float) -> Stream:
+        raise Forbidden(403, "Forbidden", "pods is forbidden: cannot watch resource")
+
+
+@on_virtual_clock
+async def test_a_speaker_that_may_only_list_pods_finds_new_ones() -> None:
+    async with open_cluster() as cluster, trio.open_nursery() as nursery:
+        api = Api(ListOnly(cluster.server.access))
+        pods = Mirror(Pod.decode)
+        await nursery.start(watch, api, resources.PODS, pods, lambda: None)
+        assert len(pods.objects) == len(NODES)
+        await cluster.make(
+            resources.PODS, "late", SPACE, spec={"containers": [{"name": "speaker", "image": "x"}]}
+        )
+        await until(lambda: len(pods.objects) == len(NODES) + 1)
+        nursery.cancel_scope.cancel()
+        api.close()
+
+
+@given(
+    steps=st.lists(
+        st.lists(
+            st.tuples(
+                st.sampled_from(["x", "y", "z"]), st.sampled_from(["web", "db", "", None]), st.booleans()
+            ),
+            max_size=3,
+        ),
+        max_size=8,
+    )
+)
+def test_grouping_after_each_change_equals_grouping_all_objects(
+    steps: list[list[tuple[str, str | None, bool]]],
+) -> None:
+    index: ObjectsByService[EndpointSlice] = ObjectsByService()
+    objects: dict[str, EndpointSlice] = {}
+    for step in steps:
+        changed = set()
+        for name, owner, ready in step:
+            key = f"default/{name}"
+            changed.add(key)
+            if owner is None:
+                objects.pop(key, None)
+            else:
+                service = f"default/{owner}" if owner else ""
+                ends = (endpoint("a", ready=ready),)
+                objects[key] = EndpointSlice(
+                    namespace="default", name=name, service_key=service, endpoints=ends
+                )
+        index.update(changed, objects)
+        assert index.groups == group_by_service(objects.values())

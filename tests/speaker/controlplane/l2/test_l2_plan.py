@@ -1,0 +1,347 @@
+"""Tests properties of the layer 2 plan with random clusters."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Mapping
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+from typing import TypeVar
+
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from crier.election.candidates import L2Objection, NodeExclusion, ServiceOptions
+from crier.election.cluster_state import ClusterView
+from crier.election.node_order import add_nodes, rank
+from crier.election.reasons import NotAnnounceable, UsedByNode
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import NodeAddress
+from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.service import Service
+from speaker.controlplane.l2.plan import L2Plan, L2Planner, plan
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    configuration,
+    counted,
+    endpoint,
+    node,
+    on_node,
+    pool_object,
+    service,
+    slice_of,
+    view,
+    with_labels,
+)
+
+T = TypeVar("T")
+
+NAMES = ["a", "b", "c", "d", "e"]
+LABELS = st.dictionaries(st.sampled_from(["app", "tier"]), st.sampled_from(["x", "y"]))
+IPS = ["10.20.30.1", "10.20.30.2", "192.168.1.1", "fc00:f853:ccd:e799::1", "172.16.0.1", "", "nonsense"]
+"""The first two addresses are in every pool, so that most random Services reach the election."""
+
+found_nodes = st.lists(
+    st.builds(
+        node,
+        st.sampled_from(NAMES),
+        unavailable=st.sampled_from([False, False, False, True]),
+        excluded=st.sampled_from([False, False, False, True]),
+        drain=st.sampled_from([*[""] * 9, "10.20.30.1", "10.20.30.2,192.168.1.1", "*"]),
+        zone=st.sampled_from(["x", "y"]),
+    ),
+    unique_by=lambda each: each.name,
+    min_size=1,
+)
+endpoints = st.lists(
+    st.builds(
+        endpoint,
+        st.sampled_from([*NAMES, "", "gone"]),
+        ready=st.sampled_from([True, False, None]),
+        serving=st.sampled_from([True, False, None]),
+    ),
+    max_size=4,
+)
+found_services = st.lists(
+    st.builds(
+        # A planner remembers an annotation that a client removes.  Another age makes it another Service.
+        lambda name, ips, local, labels, type_, placed_on: replace(
+            service(name, *ips, local=local, labels=labels, type=type_, placed_on=placed_on),
+            created=placed_on,
+        ),
+        st.sampled_from(["web", "db", "mail"]),
+        st.lists(st.sampled_from(IPS[:2]), min_size=1, max_size=1)
+        | st.lists(st.sampled_from(IPS), max_size=2),
+        st.booleans(),
+        LABELS,
+        st.sampled_from([*["LoadBalancer"] * 5, "ClusterIP"]),
+        st.sampled_from(["", "", *NAMES, "gone", "not/a name"]),
+    ),
+    unique_by=lambda each: each.name,
+    min_size=1,
+)
+selectors = st.lists(
+    st.sampled_from([*on_node(*NAMES), *with_labels(zone="x"), {}]), max_size=2, unique_by=str
+)
+ads = st.lists(
+    st.builds(
+        lambda name, nodes, labels, interfaces, weight: ad_object(
+            name,
+            nodeSelectors=nodes,
+            serviceSelectors=with_labels(**labels) if len(labels) > 1 else [],
+            interfaces=interfaces,
+            preferredNodeSelectors=[{"weight": weight, "preference": {"matchLabels": {"zone": "y"}}}]
+            if weight
+            else [],
+        ),
+        st.sampled_from(["one", "two", "three"]),
+        selectors,
+        LABELS,
+        st.lists(st.sampled_from(["eth0", "eth1"]), max_size=2, unique=True),
+        st.integers(0, 100),
+    ),
+    unique_by=lambda each: each.name,
+)
+pools = st.sampled_from(
+    [
+        [pool_object("p", "10.20.30.0/24", "fc00:f853:ccd:e799::/64")],
+        [pool_object("p", "10.20.30.0/24"), pool_object("q", "192.168.1.0/24", "fc00:f853:ccd:e799::/64")],
+        [pool_object("p", "10.20.30.0/24", "192.168.1.0/24"), pool_object("q", "172.16.0.0/16")],
+    ]
+)
+
+
+node_addresses = st.sampled_from([*[{}] * 5, {ip_address("10.20.30.2"): NodeAddress("a", "eth0")}])
+
+
+SUBNETS = {
+    text: NodeSubnet(ip_network(text), interface)
+    for text, interface in {
+        "10.20.30.0/24": "eth0",
+        "10.20.0.0/16": "eth1",
+        "fc00:f853:ccd:e799::/64": "eth1",
+        "203.0.113.0/24": "eth0",
+    }.items()
+}
+node_subnets = st.dictionaries(
+    st.sampled_from(NAMES),
+    st.lists(st.sampled_from(list(SUBNETS.values())), max_size=2).map(tuple),
+    max_size=3,
+)
+
+
+@st.composite
+def views(draw: st.DrawFn) -> ClusterView:
+    some = draw(found_services)
+    world = view(
+        some,
+        [slice_of(each.name, *draw(endpoints)) for each in some],
+        draw(found_nodes),
+        draw(st.one_of(st.none(), st.builds(lambda p, a: configuration(*a, pools=p), pools, ads))),
+    )
+    return replace(
+        world,
+        node_addresses=draw(node_addresses),
+        metallb_election=draw(st.sampled_from([False, False, False, True])),
+        subnets=draw(st.one_of(st.just({}), node_subnets)),
+    )
+
+
+def content(found: L2Plan) -> object:
+    """Return all that a plan says.  The numbers of the groups do not matter."""
+    return found.vips, dict(found.decisions)
+
+
+@given(views(), st.sampled_from(NAMES))
+def test_every_service_has_candidates_or_an_objection(world: ClusterView, me: str) -> None:
+    found = plan(world, me, ServiceOptions())
+    assert found.decisions.keys() == world.services.keys()
+    for decision in found.decisions.values():
+        assert bool(decision.candidates) is (decision.objection is None)
+        assert len(set(decision.candidates)) == len(decision.candidates)
+        if decision.objection in (None, L2Objection.NO_CANDIDATE):
+            # every node is a candidate or says why not, never both
+            assert set(decision.candidates) | decision.excluded.keys() == world.nodes.keys()
+            assert not set(decision.candidates) & decision.excluded.keys()
+        for name in world.nodes:
+            assert (decision.why_not(name) is None) is (name in decision.candidates)
+
+
+@given(views())
+def test_every_node_computes_the_same_order(world: ClusterView) -> None:
+    plans = [plan(world, me, ServiceOptions()) for me in NAMES]
+    desired_state = [{key: decision.candidates for key, decision in each.decisions.items()} for each in plans]
+    assert all(each == desired_state[0] for each in desired_state)
+
+
+@given(views(), st.randoms(use_true_random=False))
+def test_the_order_of_the_objects_does_not_change_the_plan(world: ClusterView, rng: random.Random) -> None:
+    def shuffled(mapping: Mapping[str, T]) -> dict[str, T]:
+        items = list(mapping.items())
+        rng.shuffle(items)
+        return dict(items)
+
+    again = replace(
+        world,
+        services=shuffled(world.services),
+        slices=shuffled(world.slices),
+        nodes=shuffled(world.nodes),
+    )
+    assert content(plan(again, "a", ServiceOptions())) == content(plan(world, "a", ServiceOptions()))
+
+
+@settings(max_examples=50)
+@given(st.lists(views(), min_size=1, max_size=6))
+def test_a_planner_with_known_decisions_makes_the_same_plan(worlds: list[ClusterView]) -> None:
+    """The planner sees several clusters in turn, which have some objects in common."""
+    controlplane = L2Planner("a", ServiceOptions())
+    for world in worlds:
+        for mixed in (world, replace(world, configuration=worlds[0].configuration), worlds[0]):
+            assert content(controlplane.plan(mixed)) == content(plan(mixed, "a", ServiceOptions()))
+
+
+@given(st.lists(views(), min_size=1, max_size=3))
+def test_the_entries_of_one_address_are_found(worlds: list[ClusterView]) -> None:
+    planner = L2Planner("a", ServiceOptions())
+    for world in worlds:
+        made = planner.plan(world)
+        for address in {vip.address for vip in made.grouped.vips} | {"0.0.0.0", "ffff::"}:
+            assert [*made.find_vips(address)] == [vip for vip in made.vips if vip.address == address]
+
+
+@settings(max_examples=50)
+@given(st.lists(views(), min_size=2, max_size=6), st.data())
+def test_a_planner_that_reads_only_changes_makes_the_same_plan(
+    worlds: list[ClusterView], data: st.DataObject
+) -> None:
+    """Mostly Services change.  Some views are left out, so that their changes are unknown."""
+    controlplane = L2Planner("a", ServiceOptions())
+    seen: ClusterView | None = None
+    for world in worlds:
+        if seen is not None and data.draw(st.integers(0, 3)):
+            world = replace(world, nodes=worlds[0].nodes, configuration=worlds[0].configuration)
+        seen = counted(world, seen)
+        if data.draw(st.integers(0, 3)):
+            assert content(controlplane.plan(seen)) == content(plan(seen, "a", ServiceOptions()))
+
+
+@given(st.sets(st.text(min_size=1), min_size=2), st.ip_addresses(), st.data())
+def test_the_loss_of_a_node_that_owns_nothing_moves_no_vip(
+    names: set[str], address: object, data: st.DataObject
+) -> None:
+    order = rank(ip_address(str(address)), names)
+    bystander = data.draw(st.sampled_from(order[1:]))
+    without = rank(ip_address(str(address)), names - {bystander})
+    assert without == tuple(name for name in order if name != bystander)
+
+
+@given(st.sets(st.text(min_size=1)), st.sets(st.text(min_size=1), max_size=3))
+def test_new_nodes_get_their_place_in_the_order(names: set[str], new: set[str]) -> None:
+    assert add_nodes(rank("192.0.2.1", names - new), "192.0.2.1", new) == rank("192.0.2.1", names | new)
+
+
+@given(views())
+def test_a_removed_node_does_not_change_the_order_of_the_others(world: ClusterView) -> None:
+    world = replace(world, subnets={})  # the last node in a subnet makes a difference
+    before = plan(world, "a", ServiceOptions())
+    for gone in world.nodes:
+        rest = {name: each for name, each in world.nodes.items() if name != gone}
+        after = plan(replace(world, nodes=rest), "a", ServiceOptions())
+        for key, decision in before.decisions.items():
+            kept = tuple(name for name in decision.candidates if name != gone)
+            assert after.decisions[key].candidates == kept
+
+
+@given(views())
+def test_only_healthy_nodes_are_candidates(world: ClusterView) -> None:
+    """The test states the rule for each candidate, and not for each excluded node as the code does."""
+    for decision in plan(world, "a", ServiceOptions()).decisions.values():
+        for name in decision.candidates:
+            here: Node = world.nodes[name]
+            its: Service = world.services[decision.service]
+            assert not here.network_unavailable
+            assert not here.excluded
+            serving = [
+                each
+                for found in world.slices.get(decision.service, ())
+                for each in found.endpoints
+                if each.ready or each.serving
+            ]
+            assert serving
+            named = {each.node_name for each in serving}
+            assert not its.is_local or name in named or named == {""}
+
+
+@given(views())
+def test_the_vips_match_the_decisions(world: ClusterView) -> None:
+    found = plan(world, "a", ServiceOptions())
+    said = {
+        (address, decision.service, decision.candidates, decision.interfaces)
+        for decision in found.decisions.values()
+        if decision.candidates
+        for address in decision.addresses
+    }
+    assert said == {
+        (vip.address, service_, vip.candidates, vip.interfaces)
+        for vip in found.vips
+        for service_ in vip.services
+    }
+    assert list(found.vips) == sorted(found.vips, key=lambda vip: (vip.address, vip.services))
+
+
+@given(views())
+def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> None:
+    """The test searches all subnets for each VIP."""
+    configured = world.configuration.attached.values() if world.configuration else ()
+    if world.metallb_election or any(ad.interfaces or ad.node_selectors for ads in configured for ad in ads):
+        return  # other tests cover this
+    for vip in plan(world, "a", ServiceOptions()).vips:
+        inside = {
+            name
+            for name, subnets in world.subnets.items()
+            if name in world.nodes and (not world.nodes[name].excluded or world.nodes[name].drained)
+            for network, _ in subnets
+            if ip_address(vip.address) in network
+        }
+        assert vip.in_subnet is bool(inside)
+        if inside:
+            assert set(vip.candidates) <= inside | (world.nodes.keys() - world.subnets.keys())
+
+
+def test_the_random_clusters_cover_all_decisions() -> None:
+    """Otherwise the properties above could hold only because no Service is ever announced.
+
+    How many clusters this needs depends on hypothesis, which also uses constants of our modules.
+    """
+    missing: set[object] = {
+        *NodeExclusion, *L2Objection, *NotAnnounceable, UsedByNode, None, 0, 1, 2, 3,
+        "interfaces True", "interfaces False", "0 of 1 in a subnet", "1 of 1 in a subnet",
+    } - {NotAnnounceable.OTHER_CLASS}  # fmt: skip
+
+    def look(world: ClusterView) -> None:
+        for decision in plan(world, "a", ServiceOptions()).decisions.values():
+            missing.difference_update(
+                (
+                    decision.objection,
+                    type(decision.objection),
+                    *decision.excluded.values(),
+                    len(decision.candidates),
+                    f"interfaces {decision.interfaces is not None}",
+                    f"{len(decision.in_subnet)} of {len(decision.addresses)} in a subnet",
+                )
+            )
+
+    for number in range(40):
+        seed(number)(settings(max_examples=200, database=None)(given(views())(look)))()
+        if not missing:
+            return
+    assert not missing
+
+
+@given(views())
+def test_the_candidates_without_a_list_are_those_of_the_list(world: ClusterView) -> None:
+    made = plan(world, "a", ServiceOptions())
+    found = [each for each in map(made.find_candidates, made.grouped.vips) if each]
+    for candidates, vip in zip(found, made.vips, strict=True):
+        assert (tuple(candidates), candidates[0]) == (vip.candidates, vip.candidates[0])
+        assert {node for node in world.nodes if node in candidates} == {*vip.candidates}

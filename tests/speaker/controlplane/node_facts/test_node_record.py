@@ -1,0 +1,101 @@
+"""Tests which facts a speaker publishes about its node, and which claims of other speakers count."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+
+import msgspec
+import pytest
+
+from crier.kube.model.node import Node
+from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses
+from crier.kube.model.node_record import NodeRecord, combine, record_document
+from crier.kube.model.states import ConfigurationState
+from speaker.controlplane.node_facts.writer import FORMER_TIME, find_confirmed, find_former
+from speaker.ipc.messages import VipStatus
+
+VIP, OTHER = ip_address("192.0.2.200"), ip_address("192.0.2.201")
+NOW = 1_800_000_000.0
+CLAIM = NodeRecord(node="thief", node_addresses=f"{VIP}=eth0")
+
+
+def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> VipStatus:
+    found = VipStatus(str(VIP), owner, False, (), False, 0, 0, 0)
+    return msgspec.structs.replace(found, answered_by=answered_by, anomaly=anomaly)
+
+
+def test_a_lost_address_stays_in_the_record_for_ten_minutes() -> None:
+    before = NodeRecord(node="a", node_addresses=f"{VIP}=eth0,{OTHER}=eth1")
+    assert find_former(None, (), NOW) == {}
+    assert find_former(before, (VIP, OTHER), NOW) == {}
+    lost = find_former(before, (OTHER,), NOW)
+    assert lost == {VIP: NOW}
+    later = NodeRecord(node="a", node_addresses=f"{OTHER}=eth1", former=lost)
+    assert find_former(later, (OTHER,), NOW + FORMER_TIME - 1) == lost
+    assert find_former(later, (OTHER, VIP), NOW + 1) == {}, "keepalived has brought it back"
+    assert find_former(later, (OTHER,), NOW + FORMER_TIME) == {}
+
+
+def test_the_record_is_read_back_from_its_lease() -> None:
+    facts = {
+        "crier.dev/node-addresses": f"{VIP}=eth0",
+        "crier.dev/node-subnets": "",
+        "crier.dev/minority": None,
+    }
+    body = record_document("a", "uid", facts, {OTHER: NOW}, [VIP])
+    body["metadata"]["namespace"] = "metallb-system"
+    record = NodeRecord.decode(msgspec.json.encode(body))
+    assert (record.node, record.former, record.confirmed) == ("a", {OTHER: NOW}, frozenset({VIP}))
+    assert {name: record.facts[name] for name in facts} == facts
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "x", "192.0.2.1", "192.0.2.1=never", "=2026-01-01T00:00:00Z", "192.0.2.1=9999999-01-01", ",,="],
+)
+def test_invalid_entries_of_a_lease_are_ignored(text: str) -> None:
+    notes = dict.fromkeys(("crier.dev/former-node-addresses", "crier.dev/node-addresses"), text)
+    meta = {"name": "speaker-a", "namespace": "x", "annotations": notes}
+    assert NodeRecord.decode(msgspec.json.encode({"metadata": meta})).former == {}
+
+
+def test_one_speaker_alone_silences_no_vip() -> None:
+    """A stolen token can claim any address, and confirm its own claim."""
+    selfish = NodeRecord(node="thief", node_addresses=f"{VIP}=eth0", confirmed=frozenset({VIP}))
+    assert find_confirmed_addresses([Node(name="thief")], [selfish, NodeRecord(node="b")]) == {}
+    witness = NodeRecord(node="b", confirmed=frozenset({VIP}))
+    assert find_confirmed_addresses([], [CLAIM, witness]) == {VIP: NodeAddress("thief", "eth0")}
+    assert find_confirmed_addresses([], [witness]) == {}, "nobody claims it any more"
+    assert find_confirmed_addresses([Node(name="thief", internal_ips=(str(VIP),))], [CLAIM]) == {
+        VIP: NodeAddress("thief", "eth0")
+    }
+
+
+@pytest.mark.parametrize(
+    ("vips", "is_confirmed"),
+    [
+        ([status("a", "a", "thief")], True),
+        ([status("a", "thief", anomaly="answered_by_wrong_host")], True),
+        ([status("a", "a", anomaly="")], False),
+        ([status("a", "a", "other")], False),
+        ([status("thief", "a", "thief")], False),  # it owns the VIP, and answers as it should
+        ([], False),
+    ],
+)
+def test_a_claim_is_confirmed_if_the_node_answers_on_the_lan(
+    vips: list[VipStatus], is_confirmed: bool
+) -> None:
+    found = find_confirmed("b", [CLAIM, NodeRecord(node="b")], vips)
+    assert found == (frozenset({VIP}) if is_confirmed else frozenset())
+    # then no speaker answers for it, and the queries end
+    assert find_confirmed("b", [CLAIM, NodeRecord(node="b", confirmed=found)], []) == found
+    assert find_confirmed("b", [NodeRecord(node="b", confirmed=found)], []) == frozenset()
+
+
+def test_the_annotations_of_an_older_speaker_count_while_it_runs() -> None:
+    new = NodeRecord(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
+    meta = {"namespace": "metallb-system", "name": "speaker-a", "node": "a"}
+    assert combine([new], [ConfigurationState(**meta)]) == (new,)
+    (found,) = combine([new], [ConfigurationState(**meta, node_subnets="192.0.2.0/24=eth0")])
+    assert (found.node_addresses, found.node_subnets) == ("", "192.0.2.0/24=eth0")
+    assert (found.former, found.from_annotations) == ({OTHER: NOW}, True)

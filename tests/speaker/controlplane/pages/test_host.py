@@ -1,0 +1,153 @@
+"""Tests the `/host` document, and the checks of other speakers' gossip ports."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import itertools
+import os
+from collections.abc import Container
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from memberlist import Config, Keyring, metallb_key, open_member
+from memberlist.wire import codec
+from memberlist.wire.messages import Ack, Ping
+from memberlist.wire.packet import Wire
+from speaker.controlplane.pages import gossip_port_check, host, path_check
+from speaker.controlplane.pages.gossip_port_check import check_tcp, check_udp, has_other_key
+from speaker.ipc.messages import MemberStatus
+from tests.places import free_port
+from tests.speaker.controlplane.lab import settings
+from tests.virtual.steady import on_steady_clock
+
+pytestmark = on_steady_clock
+
+
+async def test_the_excluded_interfaces_are_those_of_the_speaker(tmp_path: Path) -> None:
+    file = tmp_path / "excludel2.yaml"
+    file.write_text("announcedInterfacesToExclude:\n- ^docker.*   # Docker\n# - ^lo$\n")
+    speaker = replace(settings(), exclude_l2_file=file)
+    found = await host.document(speaker, ())
+    assert (found["exclude_l2"], found["exclude_l2_problem"]) == (["^docker.*"], "")
+    file.write_text("announcedInterfacesToExclude: ^docker.*\n")
+    found = await host.document(speaker, ())
+    assert (found["exclude_l2"], "a list" in found["exclude_l2_problem"]) == ([], True)
+
+
+def test_interfaces_and_settings_of_this_machine(tmp_path: Path) -> None:
+    assert "lo" in {each["name"] for each in host.interfaces()}
+    (tmp_path / "all").mkdir()
+    (tmp_path / "all" / "rp_filter").write_text("2\n")
+    (tmp_path / "all" / "arp_ignore").write_text("what?\n")
+    assert host.sysctls(tmp_path) == {"all": {"rp_filter": 2}}
+
+
+async def test_an_open_port_and_a_closed_port() -> None:
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    port = listener.socket.getsockname()[1]
+    assert await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", True)) == ""
+    await listener.aclose()
+    assert "refused" in await check_tcp(MemberStatus("x", "127.0.0.1", port, "alive", True))
+    # no process has the port, so the kernel refuses at once
+    absent = MemberStatus("x", "not an address", free_port(), "alive", True)
+    assert (await check_udp(absent, settings())).problem
+
+
+async def test_a_kernel_without_ipv6_is_a_reason_like_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EAFNOSUPPORT, "no IPv6")
+
+    monkeypatch.setattr(trio.socket, "socket", refuse)
+    member = MemberStatus("x", "::1", free_port(), "alive", True)
+    assert await check_tcp(member) == os.strerror(errno.EAFNOSUPPORT)
+
+
+async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: Path) -> None:
+    (tmp_path / "secretkey").write_bytes(b"secret")
+    for key in (bytes(metallb_key(b"secret")), hashlib.sha256(b"secret").digest()):
+        config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=Keyring([key]))
+        async with open_member(config) as member:
+            status = MemberStatus("x", *member.address, "alive", True)
+            ours = settings("iris1", f"--ml-secret-key-path={tmp_path}")
+            result = await check_udp(status, ours)
+            assert (result.problem, result.lost) == ("", 0)
+            assert not await has_other_key(status, ours)
+
+
+@pytest.mark.parametrize(
+    ("ignored", "expected"), [((), (20, 0)), ((0, 7, 8), (20, 3)), (range(12, 20), (12, 0))]
+)
+async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
+    ignored: Container[int], expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(gossip_port_check, "SERIES_TIMEOUT", 0.1)
+
+    async def answer(sock: trio.socket.SocketType) -> None:
+        for number in itertools.count(-1):  # the first one only shows that the port answers
+            datagram, sender = await sock.recvfrom(2048)
+            (ping,) = Wire(None).open(datagram)
+            assert isinstance(ping, Ping)
+            if number not in ignored:
+                await sock.sendto(codec.encode(Ack(ping.seq_no)), sender)
+
+    with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as sock:
+        await sock.bind(("127.0.0.1", 0))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(answer, sock)
+            member = MemberStatus("x", *sock.getsockname(), "alive", True)
+            assert await check_udp(member, settings()) == ("", *expected)
+            nursery.cancel_scope.cancel()
+
+
+def test_in_a_large_cluster_few_speakers_are_checked_and_they_check_back() -> None:
+    members = [MemberStatus(f"n{number:03}", "127.0.0.1", 1, "alive", True) for number in range(100)]
+    checked = {
+        each.name: [m.name for m in host._others(settings(each.name), members, {})] for each in members
+    }
+    assert checked["n001"] == ["n002", "n003", "n004", "n098", "n099", "n000"]
+    assert all(name in checked[other] for name, others in checked.items() for other in others)
+    members[50] = MemberStatus("n050", "127.0.0.1", 1, "alive", False)
+    assert "n050" in [each.name for each in host._others(settings("n001"), members, {})]
+
+
+async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
+    (tmp_path / "secretkey").write_bytes(b"ours")
+    ours = settings("iris1", f"--ml-secret-key-path={tmp_path}")
+    for keyring in (Keyring.metallb(b"theirs"), None):
+        config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=keyring)
+        async with open_member(config) as member:
+            assert await has_other_key(MemberStatus("x", *member.address, "alive", True), ours)
+    assert not await has_other_key(MemberStatus("x", "127.0.0.1", free_port(), "alive", True), ours)
+
+
+async def test_a_speaker_that_gossip_has_forgotten_is_checked() -> None:
+    ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
+    found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"})
+    (port,) = found["gossip"]
+    assert (port["name"], port["node_answers"]) == ("iris2", True)
+    assert "refused" in port["tcp"]
+
+
+async def test_large_packets_arrive_on_this_machine() -> None:
+    assert await path_check.find_lost_size("127.0.0.1") == 0
+    assert await path_check.answers_at_all("127.0.0.1", free_port())
+
+
+def test_a_half_open_connection(tmp_path: Path) -> None:
+    lines = (
+        "  sl  local_address rem_address   st tx_queue rx_queue",
+        "   0: 0B001EAC:1F0A 0C001EAC:D431 03 00000000:00000000",
+        "   1: 0B001EAC:1F0A 0D001EAC:D431 01 00000000:00000000",
+        "   2: 0B001EAC:0016 0E001EAC:D431 03 00000000:00000000",
+    )
+    (tmp_path / "tcp").write_text("\n".join(lines))
+    assert path_check.half_open(7946, tmp_path) == {"172.30.0.12"}
+
+
+def test_a_priority_that_is_not_real_time() -> None:
+    assert not host.is_realtime(os.getpid())
+    assert not host.is_realtime(2**22 + 1), "there is no such process"

@@ -1,0 +1,198 @@
+"""Tests what a speaker finds out for `crier why`: kube-proxy's state, and connections to ports and pods."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+
+import msgspec
+import pytest
+import trio
+
+from crier.inspect.speaker_documents import Connection
+from crier.kube.model.endpoints import Endpoint, EndpointPort, EndpointSlice
+from crier.kube.model.service import ServicePort
+from speaker.controlplane import kube_proxy
+from speaker.controlplane.kube_proxy import KubeProxyWatch, Reply
+from speaker.controlplane.pages.service_check import (
+    LAN_TIMEOUT,
+    MAX_VIPS,
+    ask_lan,
+    find_targets,
+    find_unasked,
+    try_connect,
+    try_datagram,
+)
+from speaker.controlplane.status.events import Event
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import PROTOCOL, AskLan, Hello, VipChanges, VipStatus, VipStatuses
+from tests.speaker.controlplane.builders import service
+from tests.virtual.steady import on_steady_clock
+
+pytestmark = on_steady_clock
+
+OK = b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\niptables"
+
+
+async def serve(answer: bytes, use: Callable[[int], Awaitable[None]]) -> None:
+    """Run `use` with the port of a server that sends this answer; b"" lets it hang."""
+
+    async def handle(stream: trio.SocketStream) -> None:
+        await stream.receive_some()
+        if answer:
+            await stream.send_all(answer)
+        else:
+            await trio.sleep_forever()
+
+    async with trio.open_nursery() as nursery:
+        listeners = await nursery.start(partial(trio.serve_tcp, handle, 0, host="127.0.0.1"))
+        await use(listeners[0].socket.getsockname()[1])
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("answer", "reply"),
+    [
+        (OK, Reply("works", "iptables")),
+        (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n", Reply("unhealthy")),
+        (b"SSH-2.0-OpenSSH_9.2\r\n\r\n", Reply("absent")),
+        (b"", Reply("silent")),
+    ],
+)
+async def test_the_answers_of_kube_proxy(
+    answer: bytes, reply: Reply, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kube_proxy, "TIMEOUT", 5.0 if answer else 0.2)
+
+    async def use(port: int) -> None:
+        assert await kube_proxy.ask("127.0.0.1", port, "/healthz") == reply
+
+    await serve(answer, use)
+
+
+async def test_a_kube_proxy_is_broken_after_several_questions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A busy one may answer late."""
+    replies = [Reply("works"), *[Reply("silent")] * kube_proxy.MAX_FAILURES, Reply("works")]
+
+    async def ask(_host: str, _port: int, path: str) -> Reply:
+        return replies.pop(0) if path == "/healthz" else Reply("absent")
+
+    monkeypatch.setattr(kube_proxy, "ask", ask)
+    recorded: list[Event] = []
+    watch = KubeProxyWatch("n1", recorded.append)
+    found = []
+    while replies:
+        await watch.check()
+        found.append((watch.works, watch.status.state))
+    good, bad = (True, "works"), (False, "silent")
+    assert found == [*[good] * kube_proxy.MAX_FAILURES, bad, good]
+    assert [event.reason for event in recorded] == ["KubeProxyFailed", "KubeProxyWorks"]
+
+
+async def test_a_cluster_without_kube_proxy_has_no_problem(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ask(*_: object) -> Reply:
+        return Reply("absent")
+
+    monkeypatch.setattr(kube_proxy, "ask", ask)
+    recorded: list[Event] = []
+    watch = KubeProxyWatch("n1", recorded.append)
+    for _ in range(2 * kube_proxy.MAX_FAILURES):
+        await watch.check()
+    assert (watch.status.state, watch.problem, recorded) == ("absent", "", [])
+
+
+async def test_a_connection_shows_whether_a_port_is_served() -> None:
+    async def use(port: int) -> None:
+        assert await try_connect("127.0.0.1", port) == ""
+
+    await serve(OK, use)
+    with socket.socket() as bound:  # nothing listens there
+        bound.bind(("127.0.0.1", 0))
+        assert await try_connect("127.0.0.1", bound.getsockname()[1]) == "Connection refused"
+
+
+async def test_a_node_without_a_route_shows_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node behind a router can serve clients of a network to which it has no route itself."""
+
+    async def connect(*_: object) -> None:
+        raise OSError(errno.ENETUNREACH, "Network is unreachable")
+
+    with trio.socket.socket() as sock:
+        monkeypatch.setattr(type(sock), "connect", connect)
+    assert await try_connect("192.0.2.1", 80) is None
+
+
+def test_a_node_tries_what_its_kube_proxy_would_use() -> None:
+    ports = (ServicePort("TCP", 80, "http"), ServicePort("UDP", 53, "dns"))
+    web = replace(service("web", "192.0.2.200"), ports=ports)
+    pods = EndpointSlice(
+        namespace="default", name="web-1", service_key="default/web",
+        endpoints=(
+            Endpoint(("10.1.1.1",), "n1"), Endpoint(("10.1.1.2",), "n1"), Endpoint(("10.1.2.1",), "n2"),
+            Endpoint(("10.1.3.1",), "n3", ready=False),
+        ),
+        ports=(EndpointPort("dns", "UDP", 5353), EndpointPort("http", "TCP", 8080)),
+    )  # fmt: skip
+    six = replace(pods, endpoints=(Endpoint(("fd00::1",), "n4"),))
+    address, dns = Connection("192.0.2.200", 80), Connection("192.0.2.200", 53, protocol="UDP")
+    near, far = Connection("10.1.1.1", 8080, "n1"), Connection("10.1.2.1", 8080, "n2")
+    assert find_targets(web, [pods, six], "n1") == [address, dns, near, far]
+    local = replace(web, external_traffic_policy="Local")
+    assert find_targets(local, [pods, six], "n1") == [address, dns, near]
+    pod = Connection("10.1.1.1", 5353, "n1", protocol="UDP")
+    assert find_targets(replace(local, ports=ports[1:]), [pods], "n1") == [dns, pod]
+    assert find_targets(replace(web, ports=(ServicePort("SCTP", 5, "s"),)), [pods], "n1") == []
+
+
+async def test_a_closed_udp_port_is_noticed() -> None:
+    with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as server:
+        await server.bind(("127.0.0.1", 0))
+        port = server.getsockname()[1]
+        async with trio.open_nursery() as nursery:
+
+            async def answer() -> None:
+                data, origin = await server.recvfrom(100)
+                await server.sendto(data, origin)
+
+            nursery.start_soon(answer)
+            assert await try_datagram("127.0.0.1", port) == ""
+    assert await try_datagram("127.0.0.1", port) == "Connection refused"
+
+
+def test_status_asks_first_for_the_vips_with_the_oldest_answers() -> None:
+    now = 1_800_000_000.0
+
+    def status(number: int, age: float, owner: str | None = "n1") -> VipStatus:
+        return VipStatus(f"192.0.2.{number}", owner, False, (), False, 0, 0, 0, answered_at=now - age)
+
+    statuses = [status(number, 20 + number) for number in range(40)]
+    found = find_unasked([*statuses, status(50, 5), status(51, 99, None)], now)
+    assert found == [f"192.0.2.{number}" for number in range(39, 39 - MAX_VIPS, -1)]
+
+
+async def test_the_answer_waits_for_the_data_plane(autojump_clock: object) -> None:
+    now = time.time()
+    old = VipStatus("192.0.2.1", "n1", False, (), False, 0, 0, 0, answered_at=now - 60)
+    state = DataPlaneState(Hello(PROTOCOL, "n2", 1, True, 1), vips=VipStatuses(1, (old,)))
+    sent: list[AskLan] = []
+    async with trio.open_nursery() as nursery:
+
+        async def answer() -> None:
+            await trio.sleep(1)
+            new = msgspec.structs.replace(old, answered_by=("n1",), answered_at=now + 60)
+            state.record(VipChanges((new,)))
+
+        nursery.start_soon(answer)
+        await ask_lan(state, sent.append, ["192.0.2.1"])
+        assert state.vip_statuses[0].answered_by == ("n1",)
+    assert sent == [AskLan(("192.0.2.1",))]
+    began = trio.current_time()
+    state.record(VipStatuses(1, (old,)))
+    await ask_lan(state, sent.append, ["192.0.2.1"])
+    assert trio.current_time() - began == pytest.approx(LAN_TIMEOUT), (
+        "a node that is no candidate gets no answer"
+    )

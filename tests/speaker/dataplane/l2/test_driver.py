@@ -1,0 +1,307 @@
+"""Layer 2 with full queues, failing interfaces and lost netlink events."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+import trio.testing
+from scapy.layers.inet6 import ICMPv6ND_NS, IPv6
+from scapy.layers.l2 import ARP, Ether
+
+from crier.net import arp
+from crier.net import rtnetlink as netlink
+from memberlist import Config, UserMessage
+from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.l2 import driver as module
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
+from speaker.dataplane.l2.gratuitous import ROUNDS
+from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
+from speaker.dataplane.l2.sockets import AddressFilter, Full
+from speaker.dataplane.ownership.messages import Records, encode
+from speaker.dataplane.ownership.record import Record, group
+from speaker.settings import ConflictPolicy
+from tests.speaker.announcers import VIP, apply, desired, sees
+from tests.speaker.dataplane.test_dataplane import arrived
+from tests.speaker.lan import lan
+from tests.waiting import wait_until
+
+ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
+ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
+V4, V6 = pack("192.0.2.1"), pack("2001:db8::1")
+
+
+class FakeSockets:
+    """Appends frames to a list, or raises an error that the test sets."""
+
+    trouble: dict[str, Exception] = {}  # noqa: RUF012 - set anew for each test
+    sent: list[tuple[str, bytes]] = []  # noqa: RUF012
+    opened: list[str] = []  # noqa: RUF012
+
+    def __init__(self, link: Link, _: AddressFilter) -> None:
+        self.link = link
+        self.arp = self.ndp = None
+        self.groups: set[bytes] = set()
+        if "open" in self.trouble:
+            raise self.trouble["open"]
+        self.opened.append(link.name)
+
+    def send(self, frame: bytes) -> None:
+        if self.link.name in self.trouble:
+            raise self.trouble[self.link.name]
+        self.sent.append((self.link.name, frame))
+
+    def request_from_kernel_address(self, target: bytes, mac: bytes) -> bool:
+        """Do what `PacketSockets` does for a node with addresses in 192.0.2.0/24."""
+        if is_near := target[:3] == V4[:3]:
+            self.send(arp.unicast_request(self.link.mac, pack("192.0.2.99"), target, mac))
+        return is_near
+
+    def join(self, group: bytes) -> None:
+        self.groups.add(group)
+
+    def leave(self, group: bytes) -> None:
+        self.groups.remove(group)
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.fixture
+def fake_sockets(monkeypatch: pytest.MonkeyPatch) -> type[FakeSockets]:
+    for name, fresh in (("trouble", {}), ("sent", []), ("opened", [])):
+        monkeypatch.setattr(FakeSockets, name, fresh)
+    monkeypatch.setattr(module, "PacketSockets", FakeSockets)
+    return FakeSockets
+
+
+@contextmanager
+def driving(nursery: trio.Nursery, *links: Link) -> Iterator[tuple[Layer2Driver, list[str]]]:
+    """Yield a driver with these interfaces."""
+    reported: list[str] = []
+    driver = Layer2Driver(
+        Excluded([]),
+        on_used=lambda address, mac, kind: None,
+        on_link_event=lambda what, link: reported.append(f"{what} {link.name}"),
+        on_links_changed=lambda: None,
+    )
+    driver._nursery = nursery
+    driver._apply(driver.layer2.set_links(links, trio.current_time()))
+    yield driver, reported
+    nursery.cancel_scope.cancel()
+
+
+async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_speaker(
+    fake_sockets: type[FakeSockets],
+) -> None:
+    """The other speaker has read the same query a moment before it began to answer."""
+    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    async with trio.open_nursery() as plane.l2._nursery:
+        plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
+        plane.l2.set_vips([pack(VIP)])
+        apply(plane.announcer, desired("a", "b", tiers=(2,)), 0.0)
+        plane._perform(plane.announcer.joined(0.0))
+        sees(plane.announcer, {"b"}, 0.0)
+    assert plane.announcer.answering
+    with ours, lans:
+        plane.l2._sockets[ETH0.index].arp = ours
+        client = "02:00:00:00:00:99"
+        lans.send(
+            bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
+        )
+        plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
+    assert not plane.announcer.answering
+    assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
+
+
+async def test_announcements_wait_while_an_interface_is_full(
+    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
+) -> None:
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (driver, _):
+            nursery.start_soon(driver._send_announcements)
+            fake_sockets.trouble["eth0"] = Full()
+            for number in range(200):
+                driver.start_answering(pack(f"192.0.2.{number}"), None)
+            for _ in range(5):
+                assert driver.flush() == MAX_SENDS, "what waits is bounded"
+            assert fake_sockets.sent == []
+            del fake_sockets.trouble["eth0"]
+            await trio.sleep(0.03)
+            assert len(set(fake_sockets.sent)) == len(fake_sockets.sent) == 400, (
+                "each once, and not with the next round"
+            )
+
+
+async def test_a_failing_interface_does_not_delay_the_others(
+    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
+) -> None:
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0, ETH1) as (driver, _):
+            nursery.start_soon(driver._send_announcements)
+            fake_sockets.trouble["eth0"] = OSError(errno.ENETDOWN, "down")
+            driver.start_answering(V4, None)
+            driver.flush()
+            assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
+            await trio.sleep(1.0)
+            del fake_sockets.trouble["eth0"]
+            await trio.sleep(9.0)
+            assert [name for name, _ in fake_sockets.sent].count("eth0") == 2 * 4
+            assert [name for name, _ in fake_sockets.sent].count("eth1") == 2 * ROUNDS
+            assert driver.layer2.counters[V4].gratuitous_sent == 2 * (4 + ROUNDS)
+
+
+async def test_an_interface_that_cannot_be_opened_is_tried_again(
+    fake_sockets: type[FakeSockets], autojump_clock: trio.testing.MockClock
+) -> None:
+    fake_sockets.trouble["open"] = OSError(errno.EPERM, "not now")
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (driver, reported):
+            nursery.start_soon(driver._reopen_failed)
+            driver.start_answering(V6, None)
+            await trio.sleep(10.0)
+            assert reported == ["interface_failed eth0"], "said once"
+            del fake_sockets.trouble["open"]
+            await trio.sleep(2.0)
+            assert fake_sockets.opened == ["eth0"]
+            assert driver._sockets[2].groups == driver.layer2.groups(2) != set()  # type: ignore[attr-defined]
+
+
+def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
+    """The kernel drops all further events until the socket is empty."""
+
+    class Overrun:
+        def __init__(self) -> None:
+            self.sent: list[bytes] = []
+            self.incoming: list[bytes | Exception] = [
+                OSError(errno.ENOBUFS, "lost"),
+                b"\1\0",
+                b"",
+                BlockingIOError(),
+            ]
+
+        def recv(self, _: int) -> bytes:
+            assert not self.sent, "the dump would miss what the kernel drops now"
+            incoming = self.incoming.pop(0)
+            if isinstance(incoming, Exception):
+                raise incoming
+            return incoming
+
+        def send(self, request: bytes) -> None:
+            self.sent.append(request)
+
+    sock = Overrun()
+    follower = LinkFollower(LinkTable(Excluded([])))
+    read_messages(sock, follower)  # type: ignore[arg-type]
+    assert sock.sent == [netlink.ask_links(1)]
+    assert not follower.synced
+
+
+JOIN_MANY = """
+import socket
+from speaker.dataplane.l2 import ndp
+from speaker.dataplane.l2.groups import MulticastGroups
+packet = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
+index = socket.if_nametoindex("eth0")
+groups = MulticastGroups(index, packet)
+wanted = [ndp.solicited_node(bytes(13) + number.to_bytes(3, "big")) for number in range(2000, 3000)]
+def joined():
+    lines = open("/proc/net/igmp6").read().split()
+    return sum(group.hex() in lines for group in wanted)
+for group in wanted * 2:
+    groups.join(group)
+print(joined(), end=" ")
+for group in wanted[:300] * 2:
+    groups.leave(group)
+print(joined(), end=" ")
+for group in wanted[:300]:
+    groups.join(group)
+print(joined(), len(groups._room), end=" ")
+groups.close()
+print(joined())
+"""
+
+
+@pytest.mark.netns
+def test_a_thousand_groups_are_joined_and_left() -> None:
+    with lan(["a"]) as (a,):
+        assert a.run(sys.executable, "-c", JOIN_MANY).split() == ["1000", "700", "1000", "5", "0"]
+
+
+GREET = """
+import socket, sys
+from speaker.dataplane.l2.links import Link
+from speaker.dataplane.l2.sockets import AddressFilter, PacketSockets
+def octets(mac):
+    return bytes.fromhex(mac.replace(":", ""))
+ours, theirs, address = sys.argv[1:]
+link = Link(socket.if_nametoindex("eth0"), "eth0", octets(ours), True, False, True)
+sockets = PacketSockets(link, AddressFilter())
+for target in ("198.51.100.1", address):
+    sockets.request_from_kernel_address(socket.inet_aton(target), octets(theirs))
+"""
+
+
+@pytest.mark.netns
+def test_one_request_makes_both_kernels_learn_each_other() -> None:
+    with lan(["client", "a"]) as (client, a):
+        a.ip("neigh", "replace", client.ipv4, "dev", "eth0", "nud", "incomplete")
+        client.ip("neigh", "replace", a.ipv4, "dev", "eth0", "nud", "incomplete")
+        with client.packet_socket() as sock:
+            a.run(sys.executable, "-c", GREET, a.mac(), client.mac(), client.ipv4)
+            wait_until(lambda: a.mac() in client.ip("neigh", "show", a.ipv4))  # it knows us
+            wait_until(lambda: client.mac() in a.ip("neigh", "show", client.ipv4))  # we know it
+            requests = [frame for frame in arrived(sock) if ARP in frame and frame[ARP].op == 1]
+        assert [f[ARP].psrc for f in requests if f.dst == client.mac()] == [a.ipv4], "no other request"
+        assert "198.51.100.1" not in {frame[ARP].pdst for frame in requests}, "it is not on this network"
+
+
+async def test_an_ipv6_neighbour_is_refreshed_by_a_solicitation(fake_sockets: type[FakeSockets]) -> None:
+    link = replace(ETH0, source=pack("fe80::1"))
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, link) as (driver, _):
+            driver.refresh_neighbour(pack("fd77::2"), ())
+            ((name, frame),) = fake_sockets.sent
+            asked = Ether(frame)
+            assert (name, asked.dst, asked[IPv6].src) == ("eth0", "33:33:ff:00:00:02", "fe80::1")
+            assert asked[ICMPv6ND_NS].tgt == "fd77::2"
+
+
+async def test_a_query_is_a_normal_request_because_proxies_answer_no_probes(
+    fake_sockets: type[FakeSockets],
+) -> None:
+    async with trio.open_nursery() as nursery:
+        with driving(nursery, ETH0) as (driver, _):
+            for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
+                assert driver.query(pack(vip), None)
+                ((_, frame),) = fake_sockets.sent
+                query = Ether(frame)[ARP]
+                assert (query.op, query.psrc, query.pdst) == (1, sender, vip)
+                fake_sockets.sent.clear()
+
+
+def test_without_net_raw_the_error_names_the_capability() -> None:
+    program = [
+        sys.executable,
+        "-m",
+        "speaker",
+        "--node-name=a",
+        "--namespace=x",
+        "--pod-name=p",
+    ]
+    without = ["setpriv", "--bounding-set=-net_raw", "--inh-caps=-net_raw"]
+    done = subprocess.run([*without, *program], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert done.stderr == (
+        "crier-speaker: packet sockets: Operation not permitted; add the capability NET_RAW\n"
+    )

@@ -1,0 +1,65 @@
+"""Tests interfaces that are selected, removed and added again, on a LAN of network namespaces."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.speaker.dataplane.test_dataplane import (
+    EVERYTHING,
+    V4,
+    V6,
+    ask,
+    ask_v6,
+    heard,
+    vips,
+    who_has,
+    who_has_v6,
+)
+from tests.speaker.lan import lan
+from tests.speaker.running import dataplane
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.netns, pytest.mark.system]
+
+
+def test_a_changed_list_of_interfaces_moves_the_answers(tmp_path: Path) -> None:
+    """Both interfaces are on the client's network.  Only eth0 has an address in the VIPs' subnets, but all
+    that are listed answer."""
+    with lan(["client", "a"]) as (client, a):
+        a.attach("eth1", mac="02:00:00:00:0a:01")
+        macs = {"eth0": a.mac("eth0"), "eth1": a.mac("eth1")}
+        with dataplane(a, tmp_path / "a") as running:
+            for wanted in (["eth0"], ["eth1"], ["eth0", "eth1"], ["bogus0"], ["bogus0", "eth1"], None):
+                names = [name for name in macs if wanted is None or name in wanted]
+                running.set_vips(*vips("a", interfaces=wanted))
+                wait_until(lambda: running.vip(V4).get("interfaces") == names)  # noqa: B023
+                wait_until(lambda: running.vip(V6).get("interfaces") == names)  # noqa: B023
+                assert who_has(client, answers=len(names)) == {macs[name] for name in names}
+                assert set(filter(None, [ask_v6(client)])) <= {macs[name] for name in names}
+                assert running.vip(V4)["missing_interfaces"] is (not names)
+
+
+def test_a_removed_interface_answers_again_after_its_return(tmp_path: Path) -> None:
+    """The interface is deleted and created again; then each address family returns alone."""
+    with lan(["client", "a"]) as (client, a):
+        a.attach("eth1", mac="02:00:00:00:0a:01")
+        with dataplane(a, tmp_path / "a") as running:
+            running.set_vips(*vips("a", interfaces=["eth1"]))
+            wait_until(lambda: running.vip(V6).get("interfaces") == ["eth1"])  # answered
+            a.ip("link", "delete", "eth1")
+            wait_until(lambda: running.happened("interface_removed"))  # noticed
+            assert ask(client) == set()
+            with client.packet_socket() as sock:
+                a.attach("eth1", mac="02:00:00:00:0a:02")
+                assert heard(sock, "02:00:00:00:0a:02") == EVERYTHING
+            assert who_has(client) == {"02:00:00:00:0a:02"}
+            assert who_has_v6(client) == "02:00:00:00:0a:02"
+
+            a.ip("-6", "address", "flush", "dev", "eth1")  # IPv6 goes
+            wait_until(lambda: not running.vip(V6)["interfaces"])  # no NDP without a link-local address
+            assert who_has(client) == {"02:00:00:00:0a:02"}
+            a.ip("address", "add", "fe80::a/64", "dev", "eth1", "nodad")  # and is back
+            wait_until(lambda: running.vip(V6)["interfaces"] == ["eth1"])  # NDP again
+            assert who_has_v6(client) == "02:00:00:00:0a:02"

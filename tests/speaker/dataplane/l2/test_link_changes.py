@@ -1,0 +1,235 @@
+"""Changes of interfaces and addresses that the kernel reports in unusual ways."""
+
+from __future__ import annotations
+
+import random
+import struct
+import sys
+from ipaddress import ip_address
+
+import pytest
+
+from bgp_lite.host.netlink import encode_attribute
+from crier.net.rtnetlink import AddressGone, AddressSeen, LinkSeen
+from speaker.dataplane.l2.answers import Layer2
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
+from speaker.dataplane.peers.metadata import list_macs
+from tests.speaker.dataplane.l2.test_links import MAC, PERMANENT, seen
+from tests.speaker.lan import lan
+
+OWN = ip_address("192.0.2.7").packed
+NAME, ADDRESS, MTU, MASTER, WIRELESS = 3, 1, 4, 10, 11
+RUNNING = 0x1 | 0x2 | 0x40 | 0x1000 | 0x10000
+
+
+def mac(number: int) -> bytes:
+    return bytes((2, 0, 0, 0, 0, number))
+
+
+def table(*links: LinkSeen) -> LinkTable:
+    found = LinkTable(Excluded([]))
+    for link in links:
+        found.handle(link)
+    return found
+
+
+def names(found: LinkTable) -> dict[str, tuple[str, ...]]:
+    return {str(subnet): interfaces for subnet, interfaces in found.subnets().items()}
+
+
+def test_an_address_outlives_a_change_of_its_netmask() -> None:
+    """An administrator adds it with the new mask, and then removes the old one."""
+    found = table(seen())
+    for prefix in (24, 23):
+        found.handle(AddressSeen(2, OWN, PERMANENT, prefix))
+    assert names(found) == {"192.0.2.0/24": ("eth0",), "192.0.2.0/23": ("eth0",)}
+    found.handle(AddressGone(2, OWN, 24))
+    assert (found.addresses(), names(found)) == ({"192.0.2.7": "eth0"}, {"192.0.2.0/23": ("eth0",)})
+    found.handle(AddressGone(2, OWN, 23))
+    assert (found.addresses(), names(found)) == ({}, {})
+
+
+def test_the_same_address_can_have_several_other_ends() -> None:
+    found = table(seen())
+    ends = [ip_address(text).packed for text in ("198.51.100.1", "203.0.113.1")]
+    for end in ends:
+        found.handle(AddressSeen(2, OWN, PERMANENT, 24, end))
+    assert names(found) == {"198.51.100.0/24": ("eth0",), "203.0.113.0/24": ("eth0",)}
+    found.handle(AddressGone(2, OWN, 24, ends[0]))
+    assert found.addresses() == {"192.0.2.7": "eth0"}
+
+
+def newlink(*attributes: bytes, index: int = 3) -> bytes:
+    body = struct.pack("=BxHiII", 0, 1, index, RUNNING, 0) + b"".join(attributes)
+    return struct.pack("=IHHII", 16 + len(body), 16, 0, 0, 0) + body
+
+
+def test_what_a_message_about_an_interface_lacks_has_not_changed() -> None:
+    """After a Wi-Fi scan, the kernel sends only the name and the event."""
+    found = LinkTable(Excluded([]))
+    follower = LinkFollower(found)
+    name, mtu = encode_attribute(NAME, b"wlan0\0"), encode_attribute(MTU, struct.pack("=I", 1500))
+    master = encode_attribute(MASTER, struct.pack("=I", 7))
+    follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
+    before, version = found.qualified(), found.version
+    assert [link.mac for link in before] == [MAC]
+    follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
+    follower.handle(newlink(encode_attribute(WIRELESS, bytes(16))))
+    assert (found.qualified(), found.version) == (before, version), "a scan causes no work"
+    follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu, master))
+    follower.handle(newlink(name, encode_attribute(WIRELESS, bytes(16))))
+    assert found.qualified() == (), "it is still in a bridge"
+    follower.handle(newlink(name, encode_attribute(ADDRESS, MAC), mtu))
+    assert found.qualified() == before, "a complete message without a bridge means that there is none"
+
+
+def test_an_interface_on_a_bond_has_the_hardware_addresses_of_its_ports() -> None:
+    """In the mode balance-alb, ARP messages contain them."""
+    bond = seen(5, "bond0", mac=mac(1), kind="bond")
+    ports = [seen(number, f"eth{number}", mac=mac(number), master=5) for number in (1, 2, 3)]
+    vlan = seen(6, "bond0.7", mac=mac(1), kind="vlan", lower=5)
+    bridge = seen(7, "br0", mac=mac(1), kind="bridge")
+    uplink = seen(8, "bond0.8", mac=mac(1), kind="vlan", lower=5, master=7)
+    container = seen(9, "veth9", mac=mac(9), kind="veth", master=7)
+    found = {
+        link.name: link.ports for link in table(bond, *ports, vlan, bridge, uplink, container).qualified()
+    }
+    assert found == dict.fromkeys(("bond0", "bond0.7", "br0"), (mac(2), mac(3)))
+
+
+def test_other_speakers_and_this_one_know_the_answers_of_a_bonds_ports() -> None:
+    bond = Link(5, "bond0", mac(1), arp=True, ndp=True, carrier=True, source=b"ll", ports=(mac(2), mac(3)))
+    other = Link(6, "eth9", mac(9), arp=True, ndp=True, carrier=True)
+    found = list_macs([bond, other], {"bond0": OWN})
+    assert list(found.items()) == [(mac(1), OWN), (mac(9), b""), (mac(2), OWN), (mac(3), OWN)]
+    layer2 = Layer2()
+    layer2.set_links([bond, other], 0.0)
+    assert layer2.tables(6).own_macs == {mac(1), mac(2), mac(3), mac(9)}
+
+
+@pytest.mark.parametrize(
+    ("ports", "on_lan"),
+    [
+        ([], False),
+        ([("veth1a2b", "veth"), ("vnet0", "tun"), ("tap7", "tun")], False),
+        ([("veth1a2b", "veth"), ("eno1", "")], True),
+        ([("bond0", "bond")], True),
+        ([("eth0", "veth")], True),  # the node itself is a container
+    ],
+)
+def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on_lan: bool) -> None:
+    links = [seen(number, name, kind=kind, master=2) for number, (name, kind) in enumerate(ports, 3)]
+    found = table(seen(2, "br-0a1b2c3d", kind="bridge"), *links)
+    found.handle(AddressSeen(2, OWN, PERMANENT, 16))
+    assert [link.on_lan for link in found.qualified()] == [on_lan]
+    assert names(found) == ({"192.0.0.0/16": ("br-0a1b2c3d",)} if on_lan else {})
+    assert found.addresses() == {"192.0.2.7": "br-0a1b2c3d"}
+
+
+COMMON = """
+import json, socket, subprocess, sys
+from speaker.dataplane.l2 import netlink
+from speaker.dataplane.l2.link_watch import _GROUPS, LinkFollower, read_addresses, read_messages
+from speaker.dataplane.l2.links import Excluded, LinkTable
+from speaker.dataplane.l2.routes import read_routes
+
+def ip(text):
+    subprocess.run(["ip", "-batch", "-"], input=text, text=True, check=True)
+
+table = LinkTable(Excluded([]))
+follower = LinkFollower(table)
+sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+sock.bind((0, _GROUPS))
+sock.send(follower.ask())
+
+def catch_up():
+    read_messages(sock, follower)
+    while not follower.synced:
+        read_messages(sock, follower)
+    read_messages(sock, follower)
+
+catch_up()
+"""
+OVERFLOW = """
+ip("link add pod type veth peer name podp\\n")
+ip("".join(f"link set pod mtu {1300 + n % 100}\\n" for n in range(400)))
+read_messages(sock, follower)  # the socket's buffer had no room for all of them
+ip("link set eth0 down\\n")
+catch_up()
+assert "eth0" not in [link.name for link in table.qualified()]
+"""
+INTERRUPTED = """
+ip("".join(f"addr add 10.0.{n >> 8}.{n & 255}/32 dev eth0\\n" for n in range(1, 1500)))
+catch_up()
+sock.send(follower.ask())
+for number in range(1, 1000):
+    try:
+        request = follower.handle(sock.recv(65536))
+    except BlockingIOError:
+        break
+    if request:
+        sock.send(request)
+    if number in (3, 4):  # in the middle of the addresses
+        ip(f"addr del 10.0.0.{number}/32 dev eth0\\n")
+catch_up()
+"""
+CHANGES = """
+for line in sys.argv[1].split(";"):
+    subprocess.run(["ip", *line.split()], capture_output=True)  # some are not possible
+    catch_up()
+"""
+COMPARE = """
+catch_up()
+found = json.loads(subprocess.run(["ip", "-j", "address"], capture_output=True, check=True).stdout)
+found = [each for link in found if link["ifname"] != "lo" for each in link["addr_info"]]
+kernel = {each["local"] for each in found if each["scope"] == "global"}
+assert set(table.addresses()) == kernel, kernel ^ set(table.addresses())
+assert read_addresses() == table.addresses()
+print("same", len(kernel))
+"""
+
+
+@pytest.mark.netns
+def test_lost_events_and_interrupted_answers_leave_nothing_out() -> None:
+    with lan(["a"]) as (a,):
+        assert a.run(sys.executable, "-c", COMMON + OVERFLOW + COMPARE).startswith("same")
+        a.ip("link", "set", "eth0", "up")
+        assert a.run(sys.executable, "-c", COMMON + INTERRUPTED + COMPARE) == "same 1498\n"
+
+
+@pytest.mark.netns
+def test_the_table_has_the_kernels_addresses_after_any_change() -> None:
+    rng = random.Random(7)
+    addresses = (
+        "10.1.0.7/24",
+        "10.1.0.7/16",
+        "10.1.0.7/32",
+        "10.1.0.7 peer 10.2.0.1/24",
+        "fd01::7/64",
+        "fd01::7/128",
+    )
+    changes = [
+        *(f"address {what} {each} dev eth0" for each in addresses for what in ("add", "delete")),
+        *(f"link set eth0 {what}" for what in ("up", "down", "up")),
+    ]
+    with lan(["a"]) as (a,):
+        script = COMMON + CHANGES.replace("catch_up()", COMPARE.strip().replace("\n", "\n    ")) + COMPARE
+        a.run(sys.executable, "-c", script, ";".join(rng.choices(changes, k=60)))
+
+
+@pytest.mark.netns
+def test_subnets_that_are_reached_without_a_gateway_count() -> None:
+    """With DHCPv6, the address has 128 bits, and a router advertisement names the subnet."""
+    show = "print(json.dumps({str(s): n for s, n in table.subnets(read_routes()).items()}, sort_keys=True))"
+    with lan(["a"]) as (a,):
+        a.ip("address", "del", f"{a.ipv6}/64", "dev", "eth0")
+        a.ip("address", "add", f"{a.ipv6}/128", "dev", "eth0", "nodad")
+        expected = {"10.77.0.0/24": ["eth0"]}
+        assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')
+        a.ip("route", "add", "fd77::/64", "dev", "eth0", "proto", "ra")
+        a.ip("route", "add", "10.9.0.0/16", "via", "10.77.0.9")
+        a.ip("route", "add", "10.8.0.0/16", "dev", "eth0", "proto", "bird")
+        a.ip("route", "add", "169.254.0.0/16", "dev", "eth0")
+        expected["fd77::/64"] = ["eth0"]
+        assert a.run(sys.executable, "-c", COMMON + show).strip() == str(expected).replace("'", '"')

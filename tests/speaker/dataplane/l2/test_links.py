@@ -1,0 +1,339 @@
+"""Interfaces and addresses from netlink, compared with pyroute2 and the kernel."""
+
+from __future__ import annotations
+
+import random
+import socket
+import subprocess
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
+from pyroute2.netlink.rtnl.ifinfmsg import ifinfmsg
+
+from bgp_lite.host.netlink import DONE, BadNetlink, encode
+from crier.net import rtnetlink as netlink
+from crier.net.rtnetlink import AddressGone, AddressSeen, DumpDone, LinkGone, LinkSeen, NetlinkMessage
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, Link, LinkTable
+from tests.speaker.lan import lan
+
+UP, BROADCAST, LOOPBACK, NOARP, LOWER_UP = 0x1, 0x2, 0x8, 0x80, 0x10000
+MAC = bytes.fromhex("020000000001")
+LINK_LOCAL = bytes.fromhex("fe80000000000000") + bytes(7) + b"\1"
+GLOBAL = bytes.fromhex("20010db800000000") + bytes(7) + b"\1"
+TENTATIVE, FAILED, PERMANENT = 0x40, 0x08, 0x80
+
+SHIPPED = [
+    *("^docker.*", "^cbr.*", "^dummy.*", "^virbr.*", "^lxcbr.*", "^veth.*", "^lo$", "^cali.*", "^tunl.*"),
+    *("^flannel.*", "^kube-ipvs.*", "^cni.*", "^nodelocaldns.*", "^lxc.*"),
+]
+
+
+def seen(index: int = 2, name: str = "eth0", **other: object) -> LinkSeen:
+    fields: dict[str, object] = {
+        "index": index,
+        "name": name,
+        "hardware": 1,
+        "flags": UP | BROADCAST | LOWER_UP,
+        "mac": MAC,
+        "master": 0,
+        **other,
+    }
+    return LinkSeen(**fields)  # type: ignore[arg-type]
+
+
+def qualified(*news: NetlinkMessage, excluded: Iterable[str] = ()) -> tuple[Link, ...]:
+    table = LinkTable(Excluded(list(excluded)))
+    for item in news:
+        table.handle(item)
+    return table.qualified()
+
+
+def test_an_interface_that_is_up_does_arp_and_with_a_link_local_address_ndp() -> None:
+    assert qualified(seen()) == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
+    assert qualified(seen(), AddressSeen(2, LINK_LOCAL, 0))[0].ndp
+    assert not qualified(seen(), AddressSeen(2, GLOBAL, 0))[0].ndp
+
+
+OTHERS = {
+    "down": seen(flags=BROADCAST),
+    "no ARP": seen(flags=UP | BROADCAST | NOARP),
+    "loopback": seen(flags=UP | LOOPBACK),
+    "no broadcast, no IPv6": seen(flags=UP),
+    "in a bridge": seen(master=7),
+    "a tunnel": seen(hardware=65534),
+    "no MAC": seen(mac=b""),
+    "zero": seen(mac=bytes(6)),
+    "IB": seen(mac=bytes(20)),
+}
+
+
+@pytest.mark.parametrize("kind", OTHERS)
+def test_other_interfaces_do_not_qualify(kind: str) -> None:
+    assert qualified(OTHERS[kind]) == ()
+
+
+@pytest.mark.parametrize("name", ["docker0", "veth12", "cali8f", "lo", "lxc0", "cni0", "kube-ipvs0"])
+def test_metallbs_list_excludes_interfaces(name: str) -> None:
+    assert qualified(seen(name=name), excluded=SHIPPED) == ()
+    assert qualified(seen(name="eth0"), seen(3, "loop"), excluded=SHIPPED) == qualified(
+        seen(), seen(3, "loop")
+    )
+
+
+def test_patterns_match_anywhere_and_an_invalid_one_is_named() -> None:
+    assert "my-veth" in Excluded(["veth"])
+    assert "my-veth" not in Excluded(["^veth"])
+    with pytest.raises(ValueError, match=r"'\(' is not a regular expression"):
+        Excluded(["("])
+
+
+@pytest.mark.parametrize("flags", [TENTATIVE, FAILED])
+def test_an_address_under_detection_is_not_used(flags: int) -> None:
+    news: list[NetlinkMessage] = [seen(), AddressSeen(2, LINK_LOCAL, flags)]
+    assert not qualified(*news)[0].ndp
+    assert qualified(*news, AddressSeen(2, LINK_LOCAL, 0))[0].ndp
+    assert not qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), AddressGone(2, LINK_LOCAL))[0].ndp
+
+
+def test_a_rename_can_exclude_an_interface_and_a_removal_forgets_its_addresses() -> None:
+    assert qualified(seen(), seen(name="veth0"), excluded=SHIPPED) == ()
+    assert qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2)) == ()
+    again = qualified(seen(), AddressSeen(2, LINK_LOCAL, 0), LinkGone(2), seen())
+    assert not again[0].ndp, "the old interface's addresses went with it"
+
+
+def test_a_new_dump_removes_interfaces_that_it_does_not_mention() -> None:
+    table = LinkTable(Excluded([]))
+    for news in (seen(2), seen(3, "eth1"), AddressSeen(2, LINK_LOCAL, 0)):
+        table.handle(news)
+    table.begin_dump()
+    table.handle(seen(2))
+    table.end_dump()
+    assert table.qualified() == (Link(2, "eth0", MAC, arp=True, ndp=False, carrier=True),)
+
+
+def test_node_addresses_are_those_of_all_interfaces_but_loopback_and_dummy_ones() -> None:
+    """kube-proxy puts VIPs on `kube-ipvs0`, a dummy interface; others use `lo` for direct server return."""
+    table = LinkTable(Excluded(["^docker"]))
+    links = (
+        seen(1, "lo", flags=UP | LOOPBACK),
+        seen(2),
+        seen(3, "kube-ipvs0", kind="dummy"),
+        seen(4, "docker0", kind="bridge", flags=0),
+    )
+    for link in links:
+        table.handle(link)
+        for address in (bytes((192, 0, 2, link.index)), LINK_LOCAL):
+            table.handle(AddressSeen(link.index, address, PERMANENT))
+    table.handle(AddressSeen(2, GLOBAL, FAILED))
+    assert table.addresses() == {"192.0.2.2": "eth0", "192.0.2.4": "docker0"}
+    version = table.version
+    table.handle(AddressSeen(3, bytes(4), PERMANENT))
+    assert table.version == version, "ten thousand VIPs of kube-proxy cause no work"
+    table.handle(AddressGone(2, bytes((192, 0, 2, 2))))
+    table.handle(LinkGone(4))
+    assert table.addresses() == {}
+
+
+def test_the_vip_of_a_speaker_without_kubernetes_is_a_node_address() -> None:
+    """Its address on `lo` has a limited lifetime, and the DaemonSet must not use it for a Service."""
+    table = LinkTable(Excluded([]))
+    table.handle(seen(1, "lo", flags=UP | LOOPBACK))
+    table.handle(AddressSeen(1, GLOBAL, 0))
+    table.handle(AddressSeen(1, bytes((127, 0, 0, 1)), PERMANENT))
+    table.handle(seen(1, "lo", flags=UP | LOOPBACK))
+    assert list(table.addresses().values()) == ["lo"]
+    version = table.version
+    table.handle(AddressSeen(1, GLOBAL, 0))
+    assert table.version == version, "a longer lifetime causes no work"
+    table.handle(AddressGone(1, GLOBAL))
+    assert table.addresses() == {}
+
+
+EVENTS = st.lists(
+    st.one_of(
+        st.builds(
+            lambda i, up: seen(i, f"eth{i}", flags=BROADCAST | up),
+            st.integers(1, 4),
+            st.sampled_from([0, UP]),
+        ),
+        st.builds(LinkGone, st.integers(1, 4)),
+        st.builds(AddressSeen, st.integers(1, 4), st.just(LINK_LOCAL), st.sampled_from([0, TENTATIVE])),
+        st.builds(AddressGone, st.integers(1, 4), st.just(LINK_LOCAL)),
+    ),
+    max_size=30,
+)
+
+
+@given(EVENTS)
+def test_a_dump_changes_nothing_if_all_events_were_seen(events: list[NetlinkMessage]) -> None:
+    """A dump repeats the newest state of everything."""
+    table = LinkTable(Excluded([]))
+    for news in events:
+        table.handle(news)
+    before = table.qualified()
+    links: dict[int, NetlinkMessage] = {}
+    addresses: dict[int, NetlinkMessage] = {}
+    for news in events:
+        match news:
+            case LinkSeen(index):
+                links[index] = news
+            case LinkGone(index):
+                links.pop(index, None)
+                addresses.pop(index, None)
+            case AddressSeen(index):
+                addresses[index] = news
+            case AddressGone(index):
+                addresses.pop(index, None)
+    table.begin_dump()
+    for news in (*links.values(), *addresses.values()):
+        table.handle(news)
+    table.end_dump()
+    assert table.qualified() == before
+
+
+# ---------------------------------------------------------------------------------------- on the wire
+
+
+@given(st.binary(max_size=300))
+def test_any_input_is_decoded_or_raises_bad_netlink(datagram: bytes) -> None:
+    with suppress(BadNetlink):
+        netlink.decode(datagram)
+
+
+def message(
+    kind: type[ifinfmsg | ifaddrmsg], number: int, fields: dict[str, object], **attrs: object
+) -> bytes:
+    """Encode a message with pyroute2."""
+    made = kind()
+    made.update(fields)
+    made["attrs"] = list(attrs.items())
+    made["header"] = {"type": number, "flags": 0, "sequence_number": 5, "pid": 0}
+    made.encode()
+    return bytes(made.data)
+
+
+def test_messages_of_pyroute2_are_decoded() -> None:
+    link = message(
+        ifinfmsg,
+        16,
+        {"family": 0, "ifi_type": 1, "index": 7, "flags": UP | LOWER_UP, "change": 0},
+        IFLA_MTU=1500,
+        IFLA_IFNAME="eth7",
+        IFLA_ADDRESS="02:00:00:00:00:01",
+        IFLA_MASTER=3,
+        IFLA_LINKINFO={"attrs": [("IFLA_INFO_KIND", "dummy")]},
+    )
+    address = message(
+        ifaddrmsg,
+        20,
+        {"family": socket.AF_INET6, "prefixlen": 64, "flags": 0x80, "scope": 253, "index": 7},
+        IFA_ADDRESS="fe80::1",
+        IFA_FLAGS=0x40,
+    )
+    assert netlink.decode(link + address) == [
+        LinkSeen(7, "eth7", 1, UP | LOWER_UP, MAC, 3, "dummy"),
+        AddressSeen(7, LINK_LOCAL, 0x40, 64),
+    ]
+    ipv4: dict[str, object] = {
+        "family": socket.AF_INET,
+        "prefixlen": 24,
+        "flags": 0x80,
+        "scope": 0,
+        "index": 7,
+    }
+    assert netlink.decode(
+        message(ifaddrmsg, 20, ipv4, IFA_ADDRESS="192.0.2.1")
+        + message(ifaddrmsg, 20, ipv4, IFA_ADDRESS="192.0.2.2", IFA_LOCAL="192.0.2.3")
+    ) == [AddressSeen(7, bytes((192, 0, 2, last)), 0x80, 24) for last in (1, 3)]
+    bridge = message(ifinfmsg, 17, {"family": socket.AF_BRIDGE, "index": 7}, IFLA_IFNAME="eth7")
+    assert netlink.decode(bridge) == [], "a port leaving its bridge is no link going away"
+
+
+@given(st.integers(0, 2**32))
+def test_damaged_messages_are_decoded_or_raise_bad_netlink(seed: int) -> None:
+    rng = random.Random(seed)
+    data = bytearray(message(ifinfmsg, 16, {"family": 0, "index": 7}, IFLA_IFNAME="eth7", IFLA_MASTER=3))
+    for _ in range(rng.randrange(1, 4)):
+        data[rng.randrange(len(data))] = rng.randrange(256)
+    with suppress(BadNetlink):
+        netlink.decode(bytes(data[: rng.randrange(len(data) + 1)]))
+
+
+def test_an_interrupted_dump_is_requested_again() -> None:
+    def done(sequence: int, flags: int = 0) -> bytes:
+        return encode(DONE, flags, bytes(4), sequence)
+
+    follower = LinkFollower(LinkTable(Excluded([])))
+    assert follower.ask() == netlink.ask_links(1)
+    assert netlink.decode(done(1)) == [DumpDone(1, intact=True)]
+    assert follower.handle(done(99)) is None, "the answer to another request"
+    assert follower.handle(done(1)) == netlink.ask_addresses(2)
+    assert not follower.synced
+    assert follower.handle(done(2, flags=0x10)) == netlink.ask_links(3)
+    assert follower.handle(done(3)) == netlink.ask_addresses(4)
+    assert follower.handle(done(4)) is None
+    assert follower.synced
+
+
+FOLLOW = """
+import socket, sys
+from speaker.dataplane.l2.link_watch import LinkFollower
+from speaker.dataplane.l2.links import Excluded, LinkTable
+table = LinkTable(Excluded(["^veth"]))
+follower = LinkFollower(table)
+sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+sock.bind((0, 0x111))
+sock.send(follower.ask())
+sock.settimeout(120)
+printed = None
+while True:
+    request = follower.handle(sock.recv(65536))
+    if request:
+        sock.send(request)
+    found = [(link.name, link.arp, link.ndp, link.carrier, link.mac.hex(":")) for link in table.qualified()]
+    if follower.synced and found != printed:
+        print(printed := found, flush=True)
+"""
+
+
+@pytest.mark.netns
+def test_the_table_follows_the_kernel() -> None:
+    with lan(["a"]) as (a,):
+        command = a.command(sys.executable, "-c", FOLLOW)
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout is not None
+
+                def until(wanted: list[tuple[str, bool, bool, bool, str]]) -> None:
+                    assert process.stdout is not None
+                    for line in process.stdout:
+                        if line.strip() == str(wanted):
+                            return
+                    raise AssertionError(f"{wanted} was never reported")
+
+                mac = a.mac()
+                eth0 = ("eth0", True, True, True, mac)
+                until([eth0])
+                a.attach("veth9")
+                a.attach("spare", mac="02:00:00:00:00:05")
+                until([eth0, ("spare", True, True, True, "02:00:00:00:00:05")])
+                a.ip("link", "add", "br1", "type", "bridge")
+                a.ip("link", "set", "spare", "master", "br1")
+                until([eth0])
+                a.ip("link", "set", "spare", "nomaster")
+                until([eth0, ("spare", True, True, True, "02:00:00:00:00:05")])
+                a.ip("link", "del", "spare")
+                until([eth0])
+                a.ip("link", "set", "eth0", "address", "02:00:00:00:00:06")
+                until([("eth0", True, True, True, "02:00:00:00:00:06")])
+                a.ip("link", "set", "eth0", "down")
+                until([])
+            finally:
+                process.kill()

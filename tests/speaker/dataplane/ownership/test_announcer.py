@@ -1,0 +1,394 @@
+"""Tests the announcer: which node answers for a VIP, and when it starts and stops."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.dataplane.ownership.announcer import LEARN_TIME, LONGEST_WAIT, SAMPLE, Announcer
+from speaker.dataplane.ownership.effects import (
+    Announce,
+    AskSuccessor,
+    Effect,
+    QueryVip,
+    ReportEvent,
+    StartAnswering,
+    StopAnnouncing,
+    StopAnswering,
+    TellRecord,
+)
+from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.handover import (
+    ASK_INTERVAL,
+    HANDOVER_TIMEOUT,
+    JOIN_TIMEOUT,
+    MIN_ASK_INTERVAL,
+    RETURN_TIMEOUT,
+)
+from speaker.dataplane.ownership.phases import Owned
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.sender import Sender
+from speaker.ipc.messages import DesiredState, Vip
+from speaker.settings import ConflictPolicy
+from tests.speaker.announcers import (
+    MAC,
+    OLDER,
+    OTHER_HOST,
+    SENDERS,
+    SPEAKER_B,
+    UNKNOWN,
+    VIP,
+    acts,
+    apply,
+    desired,
+    member,
+    phase,
+    record,
+    sees,
+    take,
+)
+
+STARTS = [StartAnswering(VIP, None)]
+HANDS_OVER = [StopAnnouncing(VIP), AskSuccessor(VIP, "b")]
+UNCONFIRMED: list[Effect] = [
+    StopAnswering(VIP),
+    ReportEvent("handed_over", VIP, "b did not confirm that it answers"),
+]
+
+
+def until_idle(announcer: Announcer, now: float) -> list[Effect]:
+    """Run the announcer until nothing is due any more."""
+    effects: list[Effect] = []
+    while (at := announcer.next_deadline()) < float("inf"):
+        effects += announcer.tick(max(now, at))
+    return effects
+
+
+def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
+    announcer = Announcer("a", membership=False)
+    assert apply(announcer, desired("a", "b"), 0.0) == [
+        StartAnswering(VIP, None),
+        ReportEvent("took_over", VIP, "the API has other candidates"),
+    ]
+    assert apply(announcer, desired("a", "b", generation=2), 1.0) == []
+
+
+def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> None:
+    """Its kernel would not know where to send the packets of open connections."""
+
+    def start() -> Announcer:
+        announcer = Announcer("a", membership=True)
+        apply(announcer, desired("a"), 0.0)
+        announcer.open(0.0)
+        sees(announcer, {"b", "c"}, 0.1)
+        announcer.wait(0.1)
+        assert acts(announcer.tick(5.0)) == []
+        return announcer
+
+    assert acts(start().joined(5.0)) == [StartAnswering(VIP, None)]
+    assert acts(start().tick(0.1 + LONGEST_WAIT)) == [StartAnswering(VIP, None)]
+    after_failure = start()
+    assert acts(sees(after_failure, {"b"}, 6.0)) == []
+    assert acts(after_failure.tick(after_failure.next_deadline())) == [StartAnswering(VIP, None)]
+    assert after_failure.next_deadline() > 6.0
+
+
+def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
+    announcer = Announcer("a", membership=True)
+    assert apply(announcer, desired("a"), 0.0) == []
+    assert announcer.tick(100.0) == [], "gossip is not open yet"
+    announcer.open(100.0)
+    assert announcer.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
+    assert announcer.next_deadline() == 100.0 + JOIN_TIMEOUT
+    assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartAnswering(VIP, None)]
+    joined = Announcer("a", membership=True)
+    apply(joined, desired("a"), 0.0)
+    joined.open(0.0)
+    assert acts(joined.joined(0.2)) == [StartAnswering(VIP, None)]
+    assert joined.joined(0.3) == []
+
+
+def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
+    announcer = member("c", "a", "b", "c", others=["a", "b", "d"])
+    assert announcer.list_successors("a") == {"b"}
+    assert announcer.list_successors("b") == set(), "it has no VIP"
+    sees(announcer, {"a", "d"}, 1.0)
+    assert announcer.list_successors("a") == {"c"}
+
+
+def test_the_successor_of_a_stand_in_is_known_too() -> None:
+    """The stand-in answers, although the VIP belongs to `a`, which works without its speaker."""
+    announcer = member("c", "a", "b", "c", "d", others=["a", "b", "d"])
+    announcer.learn([(VIP, Record(1, "a", "b"))], 1.0)
+    sees(announcer, {"b", "d"}, 1.0, away={"a": {"eth0"}})
+    assert announcer.list_successors("b") == {"c"}
+
+
+def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It delays the votes against the failed node.  The last VIPs count, too."""
+    candidates = [("a", "b", "c")] * 5 * SAMPLE + [("a", "c", "b")] * 5 * SAMPLE
+    vips = (Vip(f"10.0.{i >> 8}.{i & 255}", ("ns/svc",), order) for i, order in enumerate(candidates))
+    announcer = member("c", others=["a", "b"])
+    apply(announcer, DesiredState(2, tuple(vips)), 1.0)
+    while announcer.busy:
+        announcer.tick(1.0)
+    searched: list[Vip] = []
+
+    def find(_: OwnerElection, vip: Vip, without: str = "") -> str:
+        searched.append(vip)
+        return next(name for name in vip.candidates if name != without)
+
+    monkeypatch.setattr(OwnerElection, "find_speaker", find)
+    assert announcer.list_successors("a") == {"b", "c"}
+    assert len(searched) <= SAMPLE
+
+
+# ------------------------------------------------------------------------------------------------ hand-over
+
+
+def handing_over(abilities: Ability = ABILITIES) -> Announcer:
+    """Return the announcer of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
+    announcer = member("a", "b", "a")
+    assert acts(sees(announcer, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
+    return announcer
+
+
+def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
+    announcer = handing_over()
+    assert announcer.answering
+    effects = take(announcer, "b", 1.2)
+    assert effects[:2] == [StopAnswering(VIP), ReportEvent("handed_over", VIP, "b answers")]
+    assert acts(until_idle(announcer, 1.2)) == []
+
+
+def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
+    announcer = handing_over(OLDER)
+    assert announcer.replied([VIP, "198.51.100.1"], "c", 1.1, answers=True) == []
+    sees(announcer, set(), 1.2)
+    assert announcer.replied([VIP], "b", 1.3, answers=True) == []
+    assert phase(announcer) is Owned
+    assert StopAnswering(VIP) in handing_over(OLDER).replied([VIP], "b", 1.1, answers=True)
+
+
+@pytest.mark.parametrize("sender", SENDERS)
+def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) -> None:
+    announcer = handing_over()
+    effects = [
+        effect for number in range(1000) for effect in announcer.heard(VIP, sender, 2.1 + number / 1e4)
+    ]
+    assert effects == ([TellRecord(VIP, "b")] if sender is SPEAKER_B else [])
+    assert announcer.answering
+
+
+def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answer() -> None:
+    announcer = member("a", "a", "b", others=["b"], abilities=Ability(0))
+    assert acts(apply(announcer, desired("b", "a"), 1.0)) == HANDS_OVER
+    assert acts(announcer.tick(1.0 + ASK_INTERVAL)) == [AskSuccessor(VIP, "b")]
+    assert announcer.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+
+
+def test_one_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
+    """It answers gossip pings up to `JOIN_TIMEOUT` seconds before it answers for VIPs."""
+    announcer = handing_over(Ability(0))
+    while UNCONFIRMED[0] not in announcer.tick(now := announcer.next_deadline()):
+        assert announcer.answering
+    assert now == 1.0 + RETURN_TIMEOUT
+
+
+def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
+    """It may not know yet that the VIP is for it, because it does not reach the API server."""
+    announcer = handing_over()
+    for _ in range(100):
+        assert UNCONFIRMED[0] not in announcer.tick(now := announcer.next_deadline())
+    assert now > 1.0 + RETURN_TIMEOUT
+    assert acts(announcer.leave(now)) == HANDS_OVER, "a speaker that stops waits no longer than a second"
+    assert announcer.tick(now + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+
+
+def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
+    announcer = handing_over()
+    assert acts(sees(announcer, set(), 1.1)) == [StartAnswering(VIP, None), Announce(VIP, None)]
+    assert acts(until_idle(announcer, 1.1)) == []
+
+
+def test_a_hand_over_goes_on_with_another_new_owner() -> None:
+    announcer = member("a", "b", "c", "a")
+    sees(announcer, {"b", "c"}, 1.0)
+    assert acts(sees(announcer, {"c"}, 1.5)) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
+    assert acts(take(announcer, "c", 1.6)) == [StopAnswering(VIP)]
+
+
+def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() -> None:
+    announcer = member("a", "a", "b", others=["b"])
+    assert acts(announcer.leave(1.0)) == HANDS_OVER
+    assert announcer.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+    assert announcer.answering is False
+    alone = member("a", "a", "b")
+    assert acts(alone.leave(1.0)) == [StopAnswering(VIP)]
+    assert acts(sees(alone, {"b"}, 1.1)) == []
+    without_gossip = Announcer("a", membership=False)
+    apply(without_gossip, desired("a", "b"), 0.0)
+    assert acts(without_gossip.leave(1.0)) == [StopAnswering(VIP)]
+
+
+def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
+    for sender, ends in (
+        (Sender(MAC, "b"), True),
+        (UNKNOWN, True),
+        (Sender(MAC, "c"), False),
+        (OTHER_HOST, False),
+    ):
+        announcer = handing_over(Ability(0))
+        announcer.heard(VIP, sender, 1.5)
+        assert (StopAnswering(VIP) in announcer.tick(1.5 + MIN_ASK_INTERVAL)) is ends
+
+
+def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
+    """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
+    announcer = member("a", "b", "a")
+    assert QueryVip(VIP, None) in sees(announcer, {"b"}, 1.0, speakers={})
+    announcer.heard(VIP, Sender(MAC, "b"), 1.1)  # its answer
+    assert StopAnswering(VIP) in announcer.tick(1.1 + MIN_ASK_INTERVAL)
+
+
+def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
+    """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
+    announcer = member("a", "a", "b")
+    assert acts(announcer.leave(1.0, staying=True)) == [StopAnnouncing(VIP)]
+    assert TellRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
+    assert acts(announcer.learn([(VIP, Record(9, "a", "b"))], 1.6)) == [StopAnswering(VIP)]
+    announcer = member("a", "a", "b")
+    announcer.leave(1.0, staying=True)
+    assert acts(announcer.tick(1.0 + HANDOVER_TIMEOUT)) == [StopAnswering(VIP)]
+
+
+# -------------------------------------------------------------------------------------------- desired state
+
+
+@pytest.mark.parametrize("candidates", [("b",), ("z",)], ids=["a live one", "a dead one"])
+def test_other_candidates_in_the_desired_state(candidates: tuple[str, ...]) -> None:
+    announcer = member("a", "a", "b", others=["b"])
+    effects = acts(apply(announcer, desired(*candidates), 1.0))
+    assert effects == (HANDS_OVER if candidates == ("b",) else [StopAnswering(VIP)])
+
+
+def test_a_vip_that_is_removed_is_silent_at_once() -> None:
+    announcer = handing_over()
+    assert acts(apply(announcer, DesiredState(2, ()), 1.1)) == [StopAnswering(VIP)]
+    assert announcer.vip(VIP) is None
+    assert announcer.heard(VIP, SPEAKER_B, 1.2) == []
+    assert announcer.next_deadline() == float("inf")
+
+
+def test_a_change_of_interfaces_is_passed_on() -> None:
+    announcer = member("a")
+    eth1 = [StartAnswering(VIP, frozenset({"eth1"}))]
+    assert acts(apply(announcer, desired("a", interfaces=("eth1",)), 1.0)) == eth1
+
+
+def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
+    """Their candidates can differ, but only one node can answer."""
+    announcer = member("a", "a", others=["b"])
+    both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
+    assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
+    effects = acts(sees(announcer, set(), 2.0))
+    assert effects == [StartAnswering(VIP, frozenset({"eth1"})), Announce(VIP, None)]
+
+
+# ----------------------------------------------------------------------------- addresses of the node itself
+
+
+def test_a_vip_that_an_interface_of_the_node_has_is_left_to_the_kernel() -> None:
+    announcer = member("a")
+    assert announcer.node_addresses({VIP: "eth0"}, 1.0)[:2] == [
+        StopAnswering(VIP),
+        ReportEvent("withdrew", VIP, "interface eth0 has the address"),
+    ]
+    assert apply(announcer, desired("a", interfaces=("eth1",), generation=2), 2.0) == []
+    assert acts(announcer.node_addresses({}, 3.0)) == [StartAnswering(VIP, frozenset({"eth1"}))]
+
+
+def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
+    announcer = member("a", "b")
+    announcer.node_addresses({VIP: "eth0"}, 1.0)
+    assert apply(announcer, desired("a"), 2.0) == []
+    assert not announcer.answering
+
+
+# ------------------------------------------------------------------------------ interfaces that do not work
+
+
+def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
+    announcer = member("b", "a", "b", others={"a"})
+    assert sees(announcer, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
+    assert acts(sees(announcer, {"a"}, 2.0, {"a": {0}})) == [StartAnswering(VIP, None)]
+    assert acts(sees(announcer, {"a"}, 3.0, {})) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
+
+
+@pytest.mark.parametrize("others", [{"b"}, set()])
+def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
+    announcer = member("a", "a", "b", others={"b"})
+    effects = sees(announcer, others, 1.0, {"a": {0}})
+    assert acts(effects) == [StopAnswering(VIP)]
+    assert announcer.heard(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
+    assert acts(sees(announcer, {"b"}, 9.0, {})) == [StartAnswering(VIP, None)]
+
+
+def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
+    announcer = Announcer("a", membership=False)
+    apply(announcer, desired("a", "b"), 0.0)
+    assert sees(announcer, set(), 1.0, {"a": {0}}) == []
+    assert phase(announcer) is Owned
+
+
+@given(
+    st.lists(st.permutations(["a", "b", "c", "d"]), min_size=1, max_size=5),
+    st.dictionaries(st.sampled_from("abcd"), st.sets(st.integers(0, 2))),
+)
+def test_all_nodes_agree_on_the_first_candidate_that_works(
+    rankings: list[list[str]], unable: dict[str, set[int]]
+) -> None:
+    vips = tuple(
+        Vip(f"192.0.2.{n}", ("n/s",), tuple(ranking), None, n % 3) for n, ranking in enumerate(rankings)
+    )
+    nodes = {}
+    for name in "abcd":
+        announcer = nodes[name] = Announcer(name, membership=True)
+        announcer.open(0.0)
+        apply(announcer, DesiredState(1, vips), 0.0)
+        sees(announcer, set("abcd"), 0.0, unable)
+        announcer.joined(0.0)
+        announcer.tick(LEARN_TIME)
+    for vip in vips:
+        able = [name for name in vip.candidates if vip.restriction not in unable.get(name, ())]
+        assert [name for name in "abcd" if nodes[name].owns(vip.address)] == able[:1]
+
+
+# -------------------------------------------------------------------------------------------- forged frames
+
+
+@pytest.mark.parametrize("policy", list(ConflictPolicy))
+@pytest.mark.parametrize("sender", [*SENDERS, Sender(MAC, "a"), Sender(MAC, "z")])
+@pytest.mark.parametrize("probing", [False, True])
+def test_no_frame_makes_an_owner_stop_answering(
+    policy: ConflictPolicy, sender: Sender, probing: bool
+) -> None:
+    """The better candidate `a` is dead; any host can send frames with its hardware address."""
+    announcer = member("b", "a", "b", "c", others={"a", "c"}, policy=policy)
+    sees(announcer, {"c"}, 1.0)
+    effects = []
+    for step in range(1, 600):
+        now = 1.0 + step / 10
+        effects += [*announcer.heard(VIP, sender, now, probing=probing), *announcer.tick(now)]
+        assert announcer.owns(VIP)
+    assert {type(effect) for effect in effects} <= {Announce, ReportEvent, TellRecord}
+
+
+def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
+    """Otherwise a third node would take it, which ends its connections."""
+    announcer = member("b", "a", "c", others="ac", tiers=(2,))
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    announcer.learn([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
+    assert record(announcer) == Record(7, "a", "")

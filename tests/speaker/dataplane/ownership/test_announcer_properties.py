@@ -1,0 +1,95 @@
+"""Properties of the announcer after any history, and clusters of announcers on a simulated LAN."""
+
+from __future__ import annotations
+
+import copy
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.dataplane.ownership.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.ipc.availability import split
+from speaker.ipc.messages import DesiredState, Vip
+from tests.speaker.announcers import VIP, apply, member, sees
+
+NAMES = st.sampled_from("abcde")
+RANKINGS = st.permutations("abcde")
+TIERS = st.sampled_from([(), (5,), (2, 3), (1, 3, 1)])
+
+
+@given(
+    st.lists(st.tuples(RANKINGS, TIERS), min_size=1, max_size=4),
+    st.sets(NAMES, min_size=1),
+    st.dictionaries(st.integers(0, 3), NAMES),
+    st.data(),
+)
+def test_nodes_with_the_same_view_agree_on_one_owner(
+    rankings: list[tuple[list[str], tuple[int, ...]]],
+    alive: set[str],
+    holders: dict[int, str],
+    data: st.DataObject,
+) -> None:
+    """The result depends on the newest records, and not on earlier states.
+
+    `holders`: the nodes of some VIPs, as the records say.
+    """
+    wanted = DesiredState(
+        9,
+        tuple(
+            Vip(f"192.0.2.{n}", ("n/s",), tuple(ranking), tiers=tiers)
+            for n, (ranking, tiers) in enumerate(rankings)
+        ),
+    )
+    records = {
+        vip.address: Record(99, holders[number], holders[number])
+        for number, vip in enumerate(wanted.vips)
+        if number in holders
+    }
+    announcers: dict[str, Announcer] = {}
+    now = 0.0
+    for name in sorted(alive):
+        announcer = announcers[name] = Announcer(name, membership=True)
+        announcer.open(0.0)
+        now = 0.0
+        for _ in range(data.draw(st.integers(0, 4))):
+            now += 0.3
+            sees(announcer, data.draw(st.sets(NAMES)), now)
+            if data.draw(st.booleans()):
+                apply(
+                    announcer,
+                    DesiredState(1, data.draw(st.sampled_from([wanted.vips, (), wanted.vips[:1]]))),
+                    now,
+                )
+    now = 2.0
+    for announcer in announcers.values():
+        apply(announcer, wanted, now)
+        sees(announcer, alive, now)
+        announcer.learn(records.items(), now)
+        announcer.joined(now)
+        announcer.tick(now + LEARN_TIME)
+    for vip in wanted.vips:
+        holder = records.get(vip.address, NOBODY).node
+        best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
+        first = next(name for name in best if name in alive)
+        owner = holder if holder in alive else first
+        assert [name for name in announcers if announcers[name].vip(vip.address).answering] == [owner]
+        stays = holder in best and vip.tiers
+        assert {each.vip(vip.address).owner for each in announcers.values()} <= {
+            owner,
+            owner if stays else first,
+        }
+
+
+@given(RANKINGS, st.sets(NAMES), NAMES, NAMES)
+def test_the_loss_of_another_node_than_the_owner_moves_nothing(
+    ranking: list[str], alive: set[str], me: str, lost: str
+) -> None:
+    alive |= {me}
+    announcer = member(me, *ranking, others=alive)
+    owner = next(name for name in ranking if name in alive)
+    before = copy.copy(announcer.vip(VIP))
+    effects = sees(announcer, alive - {lost}, 5.0)
+    if lost not in (owner, me):
+        assert effects == []
+        assert announcer.vip(VIP) == before

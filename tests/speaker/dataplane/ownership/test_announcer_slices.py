@@ -1,0 +1,204 @@
+"""Tests changes of 10,000 VIPs: each call of the announcer does a limited part of the work."""
+
+from __future__ import annotations
+
+import random
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from speaker.dataplane.ownership.announcer import SLICE, Announcer
+from speaker.dataplane.ownership.effects import (
+    Announce,
+    Effect,
+    StartAnswering,
+    StopAnnouncing,
+    StopAnswering,
+)
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.ownership.phases import Idle, Owned
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.rules import OFFER_TIME
+from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
+from speaker.ipc.messages import DesiredState, Vip
+from tests.speaker.announcers import apply, member, sees, take
+
+MANY = 10_000
+
+
+def address(number: int) -> str:
+    return f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
+
+
+def plan(*candidates: str, generation: int = 1, count: int = MANY) -> DesiredState:
+    return DesiredState(generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count)))
+
+
+def cluster_of_two(me: str, other: str, *candidates: str) -> Announcer:
+    announcer = Announcer(me, membership=True)
+    announcer.open(0.0)
+    sees(announcer, {other}, 0.0, speakers={})
+    announcer.joined(0.0)
+    apply(announcer, plan(*candidates), 0.0)
+    drain(announcer, 0.0)
+    return announcer
+
+
+def drain(announcer: Announcer, now: float) -> list[Effect]:
+    """Do everything that is due, and check that each call does only a limited part of it."""
+    found: list[Effect] = []
+    while announcer.next_deadline() <= now:
+        effects = announcer.tick(now)
+        assert (
+            sum(isinstance(e, StartAnswering | StopAnnouncing | StopAnswering | Announce) for e in effects)
+            <= 2 * SLICE
+        )
+        found += effects
+    return found
+
+
+def test_a_take_over_of_ten_thousand_vips_is_done_in_slices_the_first_at_once() -> None:
+    announcer = cluster_of_two("b", "a", "a", "b")
+    assert not announcer.answering
+    first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartAnswering)]
+    assert len(first) == SLICE
+    rest = [e.address for e in drain(announcer, 1.0) if isinstance(e, StartAnswering)]
+    assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
+
+
+def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> None:
+    announcer = cluster_of_two("b", "a", "a", "b")
+    own = plan("b", "a", count=MANY // 2).vips
+    apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
+    drain(announcer, 1.0)
+    assert sum(map(announcer.owns, announcer.addresses())) == len(own)
+    assert sum(isinstance(e, StartAnswering) for e in sees(announcer, set(), 2.0)) == SLICE
+
+
+def test_ten_thousand_new_vips_are_applied_in_slices() -> None:
+    announcer = Announcer("a", membership=False)
+    assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartAnswering)]) == SLICE
+    assert announcer.busy
+    assert sum(isinstance(e, StartAnswering) for e in drain(announcer, 0.0)) == MANY - SLICE
+    assert not announcer.changing
+    assert apply(announcer, plan("a", generation=2), 1.0) == [], "the same again"
+    assert not announcer.busy
+
+
+def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> None:
+    announcer = cluster_of_two("b", "a", "a", "b")
+    apply(announcer, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
+    apply(announcer, plan("a", "b", "c", generation=3), 1.0)
+    effects = sees(announcer, set(), 1.0)
+    assert sum(isinstance(e, StartAnswering) for e in effects) == SLICE
+    drain(announcer, 1.0)
+    assert all(announcer.owns(address(n)) for n in range(MANY))
+    assert announcer.vip("192.0.2.1") is None
+
+
+def test_ten_thousand_unconfirmed_hand_overs_end_in_slices() -> None:
+    announcer = cluster_of_two("a", "b", "a", "b")
+    effects = [*announcer.leave(1.0), *drain(announcer, 1.0)]
+    assert sum(isinstance(e, StopAnnouncing) for e in effects) == MANY
+    assert announcer.answering
+    assert sum(isinstance(e, StopAnswering) for e in drain(announcer, 1.0 + HANDOVER_TIMEOUT)) == MANY
+    assert not announcer.answering
+
+
+def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
+    """Otherwise two speakers would answer."""
+    announcer = member("b", "b", "a", others="a")
+    addresses = [address(number) for number in range(3 * SLICE)]
+    announcer.learn([(each, Record(5, "a", "a")) for each in addresses], 0.0)
+    apply(announcer, plan("b", "a", generation=2, count=len(addresses)), 0.0)
+    drain(announcer, 0.0)
+    announcer.asked(addresses[-1:], "a", 1.0, takes_over=False)
+    announcer.learn([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
+    assert not [effect for effect in drain(announcer, 1.0 + OFFER_TIME) if isinstance(effect, StartAnswering)]
+
+
+def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
+    announcer = cluster_of_two("b", "a", "b", "a")
+    sees(announcer, {"a"}, 0.5)  # a speaker that keeps records
+    apply(announcer, plan("a", "b", generation=2), 1.0)
+    last = address(MANY - 1)
+    assert announcer.owns(last), "its turn has not come yet"
+    effects = take(announcer, "a", 1.0, last)
+    assert StopAnswering(last) in effects
+
+
+@settings(max_examples=25, deadline=None)
+@given(st.integers(0, 2**32))
+def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int) -> None:
+    """Compare an announcer that gets inputs between slices with one that finishes everything first."""
+    rng = random.Random(seed)
+    count = 5 * SLICE
+    hurried, patient = (Announcer("a", membership=True) for _ in range(2))
+    for announcer in (hurried, patient):
+        announcer.open(0.0)
+        announcer.joined(0.0)
+    now = 0.0
+    for generation in range(1, 12):
+        now += rng.uniform(0.0, 0.2)
+        names = ["a", "b", "c"]
+        rng.shuffle(names)
+        if rng.random() < 0.5:
+            news = plan(*names, generation=generation, count=rng.randrange(count))
+            apply(hurried, news, now)
+            apply(patient, news, now)
+        else:
+            alive = {name for name in names if rng.random() < 0.6}
+            sees(hurried, alive, now, speakers={})
+            sees(patient, alive, now, speakers={})
+        drain(patient, now)
+        if rng.random() < 0.5:
+            hurried.tick(now)
+    for announcer in (hurried, patient):
+        while announcer.next_deadline() < float("inf"):
+            announcer.tick(max(now, announcer.next_deadline()))
+    assert hurried.addresses() == patient.addresses()
+    for each in hurried.addresses():
+        mine, other = hurried.vip(each), patient.vip(each)
+        assert mine is not None
+        assert other is not None
+        assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))
+        assert type(mine.phase) in (Idle, Owned)
+    assert hurried.answering is any(hurried.owns(each) for each in hurried.addresses())
+
+
+# ----------------------------------------------------------------------------------------- the structures
+
+
+@given(st.lists(st.tuples(st.sampled_from("abcdef"), st.none() | st.integers(0, 9))), st.integers(0, 9))
+def test_a_timer_queue_has_one_time_for_each_key(steps: list[tuple[str, int | None]], now: int) -> None:
+    agenda, model = TimerQueue(), dict[str, float]()
+    for key, at in steps:
+        if at is None:
+            agenda.drop(key)
+            model.pop(key, None)
+        else:
+            agenda.set(key, at)
+            model[key] = at
+    assert agenda.next() == min(model.values(), default=float("inf"))
+    due = sorted((at, key) for key, at in model.items() if at <= now)
+    assert [*agenda.due(now, 2), *agenda.due(now, 99)] == [key for _, key in due]
+    assert len(agenda) == len(model) - len(due)
+
+
+@given(st.lists(st.tuples(st.sampled_from("abcdef"), st.sampled_from(["put", "pop", "take"]))))
+def test_a_work_queue_keeps_the_newest_value_and_the_order(steps: list[tuple[str, str]]) -> None:
+    queue: WorkQueue[int] = WorkQueue()
+    model: dict[str, int] = {}
+    for number, (key, what) in enumerate(steps):
+        if what == "put":
+            queue.put(key, number)
+            model[key] = number
+        elif what == "pop":
+            assert queue.pop(key) == model.pop(key, None)
+        else:
+            for taken, value in queue.take(1):
+                assert model.pop(taken) == value
+        assert len(queue) == len(model)
+    assert dict(queue.take(99)) == model
+    queue.put_all("xy", 1)
+    assert [key for key, _ in queue.take(99)] == ["x", "y"]

@@ -1,0 +1,180 @@
+"""Properties of clusters of any size, with the control planes and announcers of all nodes in one process.
+
+`tests/e2e` checks fewer sizes on a LAN of network namespaces.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from crier.election.candidates import ServiceOptions
+from speaker.controlplane.l2.plan import L2Planner
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.effects import Effect, StartAnswering
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.ipc.messages import DesiredState, Vip
+from tests.speaker.announcers import VIP, apply, sees
+from tests.speaker.controlplane.builders import (
+    ad_object,
+    configuration,
+    endpoint,
+    nodes,
+    pool_object,
+    service,
+    slice_of,
+    view,
+)
+from tests.speaker.dataplane.ownership.test_kills import seeds
+from tests.speaker.speaker_simulation import SpeakerSimulation
+
+SIZES = pytest.mark.parametrize("size", [3, 5, 10])
+
+
+# ------------------------------------------------------------------------------ 255 addresses on 5 nodes
+
+
+def plans(names: list[str], count: int) -> dict[str, tuple[Vip, ...]]:
+    """Return each node's plan for the same cluster."""
+    pools = [pool_object("p", "10.20.0.0/16")]
+    services: list[Any] = [service(f"s{n}", f"10.20.0.{n}") for n in range(1, count + 1)]
+    slices = [slice_of(f"s{n}", endpoint(names[n % len(names)])) for n in range(1, count + 1)]
+    world = view(services, slices, nodes(*names), configuration(ad_object(), pools=pools))
+    return {name: L2Planner(name, ServiceOptions()).plan(world).vips for name in names}
+
+
+class Cluster:
+    def __init__(self, names: list[str], count: int) -> None:
+        self.vips = plans(names, count)
+        self.announcers = {name: Announcer(name, membership=True) for name in names}
+        for name, announcer in self.announcers.items():
+            announcer.open(0.0)
+            announcer.joined(0.0)
+            apply(announcer, DesiredState(1, self.vips[name]), 0.0)
+        self.members(0.0)
+
+    def members(self, now: float) -> dict[str, list[Effect]]:
+        """Report all nodes as members to every announcer, and do everything that is due."""
+        effects: dict[str, list[Effect]] = {}
+        for name, announcer in self.announcers.items():
+            effects[name] = sees(announcer, set(self.announcers), now)
+        for at in (now, now + HANDOVER_TIMEOUT):
+            for name, announcer in self.announcers.items():
+                while announcer.next_deadline() <= at:
+                    effects[name] += announcer.tick(at)
+        return effects
+
+    def owners(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        for name, announcer in self.announcers.items():
+            for address in announcer.addresses():
+                if announcer.owns(address):
+                    assert found.setdefault(address, name) == name, "exactly one"
+        return found
+
+    def opinions(self) -> set[tuple[tuple[str, str | None], ...]]:
+        """Return the different results for the owners of all VIPs.  If all nodes agree, there is only one."""
+        return {
+            tuple(
+                sorted((vip, state.owner) for vip in each.addresses() if (state := each.vip(vip)) is not None)
+            )
+            for each in self.announcers.values()
+        }
+
+
+def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_move() -> None:
+    names = [f"node-{n}" for n in range(5)]
+    cluster = Cluster(names, 255)
+    assert len(set(cluster.vips.values())) == 1, "every control plane has the same"
+    before = cluster.owners()
+    assert len(before) == 255
+    assert cluster.opinions() == {tuple(sorted(before.items()))}
+    share = Counter(before.values())
+    assert set(share) == set(names)
+    assert min(share.values()) > 255 / 5 / 2, "and each has its share"
+
+    for number, gone in enumerate(names, 1):
+        announcer = cluster.announcers.pop(gone)
+        effects = cluster.members(10.0 * number)
+        after = cluster.owners()
+        assert cluster.opinions() == {tuple(sorted(after.items()))}
+        moved = {address for address in before if after[address] != before[address]}
+        assert moved == {address for address, owner in before.items() if owner == gone}
+        gained = {e.address for done in effects.values() for e in done if isinstance(e, StartAnswering)}
+        assert gained == moved, "nothing else was even touched"
+        cluster.announcers[gone] = announcer
+        cluster.members(10.0 * number + 5.0)
+        assert cluster.owners() == before, "and back to where they were"
+
+
+# ----------------------------------------------------------------------- each scenario of the demo, by size
+
+
+def cluster_of(size: int, seed: int) -> tuple[SpeakerSimulation, str, str]:
+    """Return a cluster with one VIP, its owner and the next candidate."""
+    lan = SpeakerSimulation(seed=seed, size=size, vips=1)
+    lan.run(6.0)
+    owner, heir, *_ = lan.state.vips[0].candidates
+    assert lan.answering(VIP) == [owner]
+    return lan, owner, heir
+
+
+def check(lan: SpeakerSimulation, owner: str) -> None:
+    """Check that only this node answers, and that no other one has heard a later announcement."""
+    assert lan.answering(VIP) == [owner]
+    assert {lan.last_heard[VIP][name] for name in lan.running if name != owner} == {owner}
+
+
+@SIZES
+@seeds
+@pytest.mark.parametrize("scenario", ["stop", "kill", "cut", "halves", "asymmetric", "return", "freeze"])
+def test_each_scenario_ends_with_one_owner(scenario: str, size: int, seed: int) -> None:
+    lan, owner, heir = cluster_of(size, seed)
+    others = set(lan.running) - {owner}
+    match scenario:
+        case "stop" | "kill":
+            (lan.stop if scenario == "stop" else lan.crash)(owner)
+            lan.run(8.0)
+            check(lan, heir)
+            return
+        case "cut" | "halves":
+            side = {owner} if scenario == "cut" else {owner, *sorted(others - {heir})[: size // 2 - 1]}
+            lan.partition(side, others - side)
+            lan.run(10.0)
+            assert set(lan.answering(VIP)) == {owner, heir}, "both sides serve their side"
+            lan.heal()
+        case "asymmetric":  # one node believes that the owner is dead, but all frames still arrive
+            mistaken = random.Random(seed).choice(sorted(others))
+            lan.believe(mistaken, others)
+            lan.run(random.Random(seed).uniform(0.5, 4.0))
+            lan.believe(mistaken, {owner, *others})
+        case "return":
+            lan.crash(owner)
+            lan.run(8.0)
+            lan.start(owner)
+        case "freeze":
+            lan.freeze(owner, 8.0)
+            lan.run(7.9)
+            assert heir in lan.answering(VIP)
+    lan.run(14.0)
+    check(lan, owner)
+
+
+@SIZES
+@seeds
+def test_one_owner_remains_after_members_have_flapped(size: int, seed: int) -> None:
+    """With 20 % packet loss members seem to come and go, differently at each node."""
+    lan, owner, _ = cluster_of(size, seed)
+    rng = random.Random(seed)
+    for _ in range(30):
+        name = rng.choice(lan.running)
+        lan.believe(name, {other for other in lan.running if other == name or rng.random() < 0.8})
+        lan.run(rng.uniform(0.05, 0.5))
+        assert lan.answering(VIP), "the VIP is always answered"
+    for name in lan.running:
+        lan.believe(name, set(lan.running))
+    lan.run(14.0)
+    check(lan, owner)

@@ -1,0 +1,168 @@
+"""Tests conflicts about VIPs with other hosts, on a LAN of network namespaces."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6NDOptDstLLAddr, IPv6
+from scapy.layers.l2 import ARP, Ether
+
+from speaker.dataplane.l2.gratuitous import ROUNDS
+from speaker.ipc.messages import NodeAddresses
+from tests.speaker.dataplane.test_dataplane import ALL, V4, V6, arrived, vips, who_has, who_has_v6
+from tests.speaker.lan import Station, lan
+from tests.speaker.running import DataPlane, dataplane
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.netns, pytest.mark.system]
+
+
+@contextmanager
+def owner(
+    tmp_path: Path, policy: str, *, gossip: bool = False
+) -> Iterator[tuple[Station, Station, DataPlane]]:
+    with (
+        lan(["client", "a"]) as (client, a),
+        dataplane(a, tmp_path / "a", gossip=gossip, environ={"CRIER_CONFLICT_POLICY": policy}) as running,
+    ):
+        running.set_vips(*vips("a"))
+        running.until_answering(V4, V6)
+        yield client, a, running
+
+
+def announce_from(client: Station, mac: str) -> None:
+    """Announce the VIPs with this hardware address."""
+    advertisement = ICMPv6ND_NA(tgt=V6, R=0, S=0, O=1) / ICMPv6NDOptDstLLAddr(lladdr=mac)
+    with client.packet_socket() as sock:
+        sock.send(bytes(Ether(dst=ALL, src=mac) / ARP(op=1, hwsrc=mac, psrc=V4, pdst=V4)))
+        sock.send(
+            bytes(
+                Ether(dst="33:33:00:00:00:01", src=client.mac())
+                / IPv6(src=V6, dst="ff02::1", hlim=255)
+                / advertisement
+            )
+        )
+
+
+def test_forged_announcements_of_a_dead_node_do_not_silence_the_owner(tmp_path: Path) -> None:
+    environ = {"CRIER_STAND_IN_TIME": "0"}  # b owns the VIPs as soon as the speaker of a is dead
+    with (
+        lan(["client", "a", "b"]) as (client, a, b),
+        dataplane(a, tmp_path / "a", gossip=True, environ=environ) as first,
+        dataplane(b, tmp_path / "b", gossip=True, environ=environ) as second,
+    ):
+        for running in (first, second):
+            running.set_vips(*vips("a", "b"), seeds=(a.ipv4, b.ipv4))
+        first.until_answering(V4, V6)
+        wait_until(lambda: second.vip(V4)["owner"] == "a")  # b knows a
+        first.process.kill()
+        second.until_answering(V4, V6)
+        for _ in range(5):
+            announce_from(client, a.mac())
+            assert who_has(client) == {b.mac()}
+            assert who_has_v6(client) == b.mac()
+        wait_until(lambda: len(second.happened("contradicted")) >= 2)  # reported for both VIPs
+        assert not second.happened("handed_over") + second.happened("withdrew"), "it never stopped"
+
+
+def test_an_address_of_the_node_itself_is_answered_by_its_kernel_alone(tmp_path: Path) -> None:
+    with owner(tmp_path, "defend") as (client, a, running):
+        a.ip("address", "add", f"{V6}/128", "dev", "lo")
+        a.ip("address", "add", f"{V4}/32", "dev", "eth0")
+        wait_until(lambda: not running.vip(V4)["answering"])  # the data plane stops
+        assert who_has(client) == {a.mac()}, "the kernel answers"
+        reported = running.reports(NodeAddresses)[-1]["addresses"]
+        assert {(each["address"], each["interface"]) for each in reported} == {
+            *((address, "eth0") for address in (a.ipv4, a.ipv6, V4))
+        }
+        a.ip("address", "del", f"{V4}/32", "dev", "eth0")
+        running.until_answering(V4)
+        assert running.vip(V6)["answering"], "an address of the loopback interface does not count"
+
+
+@pytest.mark.parametrize("policy", ["defend", "report", "yield"])
+def test_another_host_is_reported_with_its_hardware_address(tmp_path: Path, policy: str) -> None:
+    """Without gossip, it could be another speaker."""
+    with owner(tmp_path, policy, gossip=True) as (client, a, running):
+        announce_from(client, client.mac())
+        conflict = wait_until(lambda: running.happened("conflict"))[0]
+        assert (conflict["subject"], conflict["mac"]) == (V4, client.mac())
+        wait_until(lambda: running.vip(V4).get("claimed_by") == client.mac())  # in the snapshot
+        assert who_has(client) == {a.mac()}
+        assert running.vip(V4)["answering"]
+
+
+def test_the_kernel_of_another_host_finds_the_vip_taken(tmp_path: Path) -> None:
+    """The host runs duplicate address detection for the VIP."""
+    with owner(tmp_path, "defend") as (client, _, __):
+        client.run("sysctl", "-qw", "net.ipv6.conf.eth0.accept_dad=1", "net.ipv6.conf.all.accept_dad=1")
+        client.ip("address", "add", f"{V6}/64", "dev", "eth0")
+        wait_until(lambda: "dadfailed" in client.ip("address", "show", "dev", "eth0"))  # found a duplicate
+
+
+def test_owned_vips_are_announced_regularly_if_configured(tmp_path: Path) -> None:
+    with (
+        lan(["a"]) as (a,),
+        dataplane(a, tmp_path / "a", environ={"CRIER_GRATUITOUS_INTERVAL": "2"}) as running,
+    ):
+        running.set_vips(*vips("a"))
+        wait_until(lambda: running.vip(V6).get("gratuitous_sent", 0) > ROUNDS)  # more than after a take-over
+
+
+@pytest.mark.parametrize("policy", ["defend", "yield"])
+def test_an_address_of_another_host_is_found_before_the_first_answer(tmp_path: Path, policy: str) -> None:
+    """The other host's kernel answers the probe.  A free address is answered after the probes."""
+    environ = {"CRIER_CONFLICT_POLICY": policy, "CRIER_PROBE_TIME": "300"}
+    with lan(["client", "a"]) as (client, a), dataplane(a, tmp_path / "a", environ=environ) as running:
+        for address in (f"{V4}/24", f"{V6}/64"):
+            client.ip("address", "add", address, "dev", "eth0", "nodad")
+        running.set_vips({"address": "10.77.0.99", "candidates": ("a",)})
+        running.until_answering("10.77.0.99")
+        free = {"address": "10.77.0.98", "candidates": ("a",)}
+        with client.packet_socket() as sock:
+            running.set_vips({"address": "10.77.0.99", "candidates": ("a",)}, free, *vips("a"))
+            running.until_answering("10.77.0.98")
+            wait_until(lambda: len(running.happened("conflict")) >= 2)  # events for both families
+            mac, about = a.mac(), list[tuple[str, int]]()
+
+            def announced() -> bool:
+                about.extend(
+                    (frame[ARP].psrc, frame[ARP].op)
+                    for frame in arrived(sock)
+                    if ARP in frame and frame.src == mac and frame[ARP].pdst == "10.77.0.98"
+                )
+                return len(about) >= 4
+
+            wait_until(announced)  # the announcement on the wire
+        assert {event["subject"]: event["mac"] for event in running.happened("conflict")} == {
+            V4: client.mac(),
+            V6: client.mac(),
+        }
+        for address in (V4, V6):
+            wait_until(lambda: "claimed_by" in running.vip(address))  # noqa: B023
+            assert running.vip(address)["answering"] is (policy == "defend")
+        assert about[:4] == [("0.0.0.0", 1)] * 3 + [("10.77.0.98", 1)], "three probes, then the announcement"
+
+
+def test_other_nodes_report_a_vip_that_is_answered_twice_and_its_end(tmp_path: Path) -> None:
+    environ = {"CRIER_SELF_CHECK_INTERVAL": "1", "CRIER_CONFLICT_POLICY": "report"}
+    with (
+        lan(["client", "a", "b"]) as (client, a, b),
+        dataplane(a, tmp_path / "a", gossip=True, environ=environ) as owner,
+        dataplane(b, tmp_path / "b", gossip=True, environ=environ) as other,
+    ):
+        for running in (owner, other):
+            running.set_vips(*vips("a", "b"), seeds=(a.ipv4, b.ipv4))
+        for address in (V4, V6):
+            wait_until(lambda: other.vip(address).get("answered_by") == ["a"])  # noqa: B023
+        client.ip("address", "add", f"{V4}/24", "dev", "eth0")
+        found = wait_until(lambda: other.happened("answered_twice"))[0]
+        assert (found["subject"], found["mac"]) == (V4, client.mac())
+        wait_until(lambda: other.vip(V4).get("anomaly") == "answered_twice")  # in the snapshot
+        wait_until(lambda: set(other.vip(V4)["answered_by"]) == {client.mac(), "a"})  # by both
+        wait_until(lambda: owner.happened("conflict"))  # the owner asks, too
+        client.ip("address", "del", f"{V4}/24", "dev", "eth0")
+        wait_until(lambda: other.happened("answered_well"))  # that it ended

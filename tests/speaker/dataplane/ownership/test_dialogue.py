@@ -1,0 +1,102 @@
+"""Two speakers exchange questions and records.  The test carries their messages."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from memberlist import UserMessage
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.ownership.announcer import RETURN_DELAY
+from speaker.dataplane.ownership.dialogue import ANSWER_TIMEOUT, Dialogue
+from speaker.dataplane.ownership.effects import Announce, CheckAnswers, Send
+from speaker.dataplane.ownership.messages import Confirmation, Question, Records, Unheard, decode, encode
+from speaker.dataplane.ownership.record import FIRST_LIMIT, Record, group
+from speaker.dataplane.peers.view import Peers
+from tests.speaker.announcers import OLDER, VIP, apply, desired, member, sees
+
+PACKED = pack(VIP)
+
+
+class Speaker:
+    def __init__(self, announcer):
+        self.announcer = announcer
+        self.dialogue = Dialogue(announcer, Peers(announcer.me, lambda _: None, 0.0), random.Random(1))
+        self.dialogue.texts = {PACKED: VIP}
+
+    def gets(self, message, now=1.0, unix_time=0.0):
+        return self.dialogue.handle(UserMessage(encode(message)), now, unix_time)
+
+    def sends(self, effects, now=1.0):
+        return [
+            decode(each.payload) for each in self.dialogue.address(effects, now) if isinstance(each, Send)
+        ]
+
+
+def handing_over():
+    """Return a speaker that waits for the confirmation of b, and its question."""
+    announcer = member("a", "a", "b", abilities=OLDER)
+    sees(announcer, {"b"}, 0.0, speakers={"b": OLDER})
+    a = Speaker(announcer)
+    (question,) = a.sends(apply(announcer, desired("b", "a"), 1.0))
+    assert (question.sender, question.addresses) == ("a", (PACKED,))
+    return a, question
+
+
+def test_a_speaker_replies_for_which_vips_it_answers():
+    a = Speaker(member("a"))
+    assert a.sends(a.gets(Question(7, "b", (PACKED, bytes(4)), takes_over=True))) == [
+        Confirmation(7, (PACKED,))
+    ]
+
+
+def test_a_speaker_that_starts_gives_no_reply():
+    a = Speaker(member("a", now=1.0))
+    assert a.gets(Question(7, "b", (PACKED,), takes_over=True), 0.1) == []
+
+
+def test_a_confirmation_ends_the_hand_over():
+    a, question = handing_over()
+    a.gets(Confirmation(question.number, (PACKED,)), 1.1)
+    assert not a.announcer.answering
+
+
+@pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
+def test_only_the_first_answer_to_a_recent_question_counts(fault):
+    a, question = handing_over()
+    if fault == "repeated":
+        a.gets(Confirmation(question.number, ()), 1.1)
+    number, address = question.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
+    a.gets(Confirmation(number, (address,)), 1.0 + ANSWER_TIMEOUT if fault == "late" else 1.2)
+    assert a.announcer.answering
+
+
+def test_a_report_of_missing_answers_causes_a_check():
+    a = Speaker(member("a"))
+    assert a.gets(Unheard("b", PACKED)) == [CheckAnswers(VIP, "b")]
+    assert a.gets(Unheard("b", bytes(4))) == []
+
+
+def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
+    a = Speaker(member("a", "b", "c", "a", others="bc"))
+
+    def tell(version, name, unix_time):
+        a.gets(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
+        return a.announcer.record(VIP).node
+
+    assert tell(2**62 - 1, "c", 1.0) == ""
+    assert tell(FIRST_LIMIT + 1000, "c", 1.0) == "c"
+    assert tell(FIRST_LIMIT + 1001, "b", 1.01) == "b"
+
+
+@pytest.mark.parametrize(
+    ("told", "announces"), [(None, False), (Record(1, "a", "a"), True), (Record(0, "b", "b"), True)]
+)
+def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_it(told, announces):
+    a = Speaker(member("a", "a", "b"))
+    a.announcer.tick(1.0), a.announcer.tick(2.0)
+    sees(a.announcer, {"b"}, 5.0)
+    if told is not None:
+        a.gets(Records("b", group({PACKED: told})), 5.0)
+    assert (Announce(VIP, None) in a.announcer.tick(5.0 + RETURN_DELAY)) is announces

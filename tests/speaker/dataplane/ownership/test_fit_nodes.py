@@ -1,0 +1,165 @@
+"""A VIP goes to a node that can serve it: one with kube-proxy, whose answers the others hear."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.effects import AskSuccessor, Effect, TellRecord
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.self_check.monitor import ANSWER_TIME, Query, VipMonitor
+from speaker.dataplane.self_check.unheard import DOUBT_TIME, UnheardOwner
+from speaker.ipc.messages import DesiredState, Vip
+from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
+
+HAS, LACKS, OLD = Ability.HAS_KUBE_PROXY, Ability.LACKS_KUBE_PROXY, Ability(0)
+
+
+class Cluster:
+    """The announcers of the nodes a, b and c, between which no message is lost."""
+
+    def __init__(self, order: str, tiers: tuple[int, ...] = (3,), **running: Ability) -> None:
+        self.now = 0.0
+        self.announcers: dict[str, Announcer] = {}
+        self.state = desired(*order, tiers=tiers)
+        self.update(**running)
+
+    def update(self, unheard: str = "", **running: Ability) -> str:
+        """Start and end speakers, and return the nodes that answer afterwards."""
+        before = self.announcers
+        self.announcers = {name: before.get(name) or Announcer(name, membership=True) for name in running}
+        records = [record for each in before.values() for record in each.records()]
+        speakers = {name: ABILITIES | ability for name, ability in running.items()}
+        pairs = {(name, 0) for name in unheard}
+        effects = {}
+        for name, each in self.announcers.items():
+            effects[name] = sees(each, set(running), self.now, None, None, speakers, pairs)
+            effects[name] += apply(each, self.state, self.now) + each.learn(records, self.now)
+            effects[name] += each.joined(self.now)
+        for name in running:
+            self._perform(name, effects[name])
+        return self._rest()
+
+    def order(self, order: str) -> str:
+        """Name other candidates in the API, and return the nodes that answer afterwards."""
+        self.state = desired(*order, tiers=(len(order),))
+        for name, each in self.announcers.items():
+            self._perform(name, apply(each, self.state, self.now))
+        return self._rest()
+
+    def _rest(self) -> str:
+        for _ in range(50):
+            self.now += 0.1
+            for name, each in self.announcers.items():
+                self._perform(name, each.tick(self.now))
+        return "".join(name for name, each in self.announcers.items() if each.answering)
+
+    def _perform(self, sender: str, effects: list[Effect]) -> None:
+        for effect in effects:
+            for name, each in self.announcers.items():
+                if isinstance(effect, TellRecord) and name != sender and effect.speaker in ("", name):
+                    record = self.announcers[sender].record(VIP)
+                    self._perform(name, each.learn([(VIP, record)], self.now, sender))
+                elif isinstance(effect, AskSuccessor) and effect == AskSuccessor(VIP, name):
+                    self._perform(name, each.asked([VIP], sender, self.now, takes_over=False)[1])
+
+
+@pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])
+def test_a_node_that_boots_gets_its_vip_when_its_kube_proxy_works(tiers: tuple[int, ...]) -> None:
+    cluster = Cluster("bac", tiers, a=HAS)
+    assert cluster.update(a=HAS, b=LACKS) == "a"
+    assert cluster.update(a=HAS, b=HAS) == "b"
+
+
+@pytest.mark.parametrize(("a", "b"), [(LACKS, LACKS), (OLD, LACKS), (HAS, OLD)])
+def test_vips_move_without_kube_proxy_and_beside_older_speakers(a: Ability, b: Ability) -> None:
+    assert Cluster("bac", a=a).update(a=a, b=b) == "b"
+
+
+def test_metallbs_election_does_not_ask_for_kube_proxy() -> None:
+    assert Cluster("bac", (), a=HAS).update(a=HAS, b=LACKS) == "b"
+
+
+def test_a_move_by_a_user_waits_and_a_drain_passes_the_node_over() -> None:
+    cluster = Cluster("abc", a=HAS, b=LACKS, c=HAS)
+    assert cluster.order("bac") == "a"
+    assert cluster.order("bc") == "c"
+    assert cluster.order("b") == "b", "no other one is left"
+
+
+def test_a_take_over_prefers_a_node_with_kube_proxy() -> None:
+    assert Cluster("abc", a=HAS, b=LACKS, c=HAS).update(b=LACKS, c=HAS) == "c"
+
+
+def test_an_owner_keeps_its_vip_when_kube_proxy_ends_because_the_rules_stay() -> None:
+    assert Cluster("abc", a=HAS, b=HAS).update(a=LACKS, b=HAS) == "a"
+
+
+@pytest.mark.parametrize("tiers", [(3,), (1, 2)])
+def test_an_unheard_owner_gives_the_vip_away_but_never_to_nobody(tiers: tuple[int, ...]) -> None:
+    cluster = Cluster("abc", tiers, a=HAS, b=HAS, c=HAS)
+    assert cluster.update("a", a=HAS, b=HAS, c=HAS) == "b"
+    assert cluster.update("abc", a=HAS, b=HAS, c=HAS) == "b"
+    assert cluster.update("abc", a=HAS) == "a"
+
+
+# ------------------------------------------------------------------------------------------- the evidence
+
+OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
+
+
+def owner(*addresses: str, in_subnet: bool = True) -> tuple[UnheardOwner, VipMonitor]:
+    """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
+    announcer, monitor = member("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
+    announcer.learn([(each, Record(1, "b", "b")) for each in addresses], 0.0)
+    vips = (Vip(each, (), tuple("abc"), None, 7, (3,), in_subnet) for each in (VIP, *addresses))
+    apply(announcer, DesiredState(2, tuple(vips)), 0.0)
+    return UnheardOwner(announcer, monitor), monitor
+
+
+def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
+    unheard, _ = owner()
+    assert unheard.reported(VIP, "b", SPEAKERS, 1.0) == ["c"]
+    for witness in ("b", "a", "stranger"):
+        assert unheard.reported(VIP, witness, SPEAKERS, 2.0) == []
+    assert not unheard.decide(SPEAKERS, set(), 2.0)
+    later = 1.0 + DOUBT_TIME
+    assert unheard.reported(VIP, "c", SPEAKERS, later) == ["b"]
+    assert not unheard.decide(SPEAKERS, set(), later)
+    unheard.reported(VIP, "b", SPEAKERS, later)
+    assert not unheard.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
+    assert (unheard.decide(SPEAKERS, {("b", 8)}, later), unheard.restrictions) == (VIP, (7,))
+
+
+def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:
+    unheard, _ = owner(in_subnet=False)
+    for witness in "bc":
+        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+    assert not unheard.decide(SPEAKERS, set(), 1.0)
+
+
+@pytest.mark.parametrize("b_is_heard", [True, False])
+def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> None:
+    unheard, monitor = owner(OTHER_VIP)
+    for witness in "bc":
+        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+    assert not unheard.decide(SPEAKERS, set(), 1.0)
+    assert OTHER_VIP in monitor.choose(set(), 1.0)
+    monitor.sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
+    if b_is_heard:
+        monitor.answered(OTHER_VIP, Sender(MAC, "b"))
+    monitor.evaluate(1.0 + ANSWER_TIME, lambda _: "b")
+    assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is b_is_heard
+
+
+def test_a_witness_speaks_after_the_second_query_and_after_each_further_one() -> None:
+    monitor, query, found = VipMonitor("b", 60.0, random.Random(1)), Query(VIP, "a", tuple("abc")), []
+    for now in range(3):
+        monitor.sent(query, now)
+        monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+        found.append(monitor.unanswered)
+    assert found == [[], [query], [query]]

@@ -1,0 +1,121 @@
+"""An event of one node costs the others little, also in a large cluster."""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+
+import pytest
+
+from bench.large.simulation import LargeCluster
+from memberlist import Node, State
+from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.election import WITNESSES
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
+from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.reports.members import MemberReport
+from tests.speaker.announcers import VIP, apply, desired, member, sees, take, told
+
+
+@cache
+def happen(nodes, event):
+    """Return the packets that an event causes, the VIPs that are announced, and those of the victim."""
+    cluster = LargeCluster(nodes, 2 * nodes)
+    victim, idle = cluster.find_victim(set()), cluster.happen("nothing", "", 1.0)
+    own = {address for address, node in cluster.places.items() if node == victim}
+    packets = cluster.happen(event, victim, 4.0) - 4 * idle
+    assert cluster.taken.keys() == (own if event == "power-off" else set())
+    return packets, cluster.announced - own
+
+
+@pytest.mark.parametrize("event", ["update", "power-off"])
+def test_packets_grow_with_the_nodes_and_no_faster_and_no_other_vip_is_announced(event):
+    (few, announced), (many, more) = happen(12, event), happen(48, event)
+    assert many < 1.5 * 4 * few
+    assert announced == more == set()
+
+
+class Members(dict):
+    def add(self, name, state=State.ALIVE, **metadata):
+        meta = member_metadata.encode(MemberMetadata(**{"abilities": int(ABILITIES), **metadata}))
+        self[name] = Node(name, "192.0.2.1", 7946, state, state is State.ALIVE, 1, meta, 0.0)
+
+
+def know(*names, **options):
+    members = Members()
+    peers = Peers("a", members.get, 300.0, **options)
+    for name in names:
+        members.add(name, macs=(name.encode().ljust(6),), addresses=(bytes(4),))
+        peers.notice(name)
+    peers.refresh(0.0)
+    return members, peers
+
+
+def count_calls(work):
+    calls = []
+    sys.setprofile(lambda _, event, __: calls.append(event))
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return calls.count("call")
+
+
+def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
+    def cost(size):
+        names = [f"n{number}" for number in range(size)]
+        (members, peers), announcer = know(*names), Announcer("a", membership=True)
+        announcer.update_members(peers.view, 0.0)
+        announcer.joined(0.0)
+        apply(announcer, desired(*names, "a", tiers=(size + 1,)), 1.0)
+        take(announcer, "n0", 1.0)
+        members.add("n0", State.LEFT)
+        peers.notice("n0")
+        calls = count_calls(lambda: announcer.update_members(peers.refresh(2.0), 2.0))
+        assert announcer.vip(VIP).owner == "n1"
+        return calls
+
+    assert cost(1000) < 1.1 * cost(20)
+
+
+def test_only_a_few_speakers_remind_the_one_that_must_answer():
+    names = [f"n{number}" for number in range(100)]
+    reminding = [name for name in names if told(member(name, *names, others=names).tick(1.0)) == ["n0"]]
+    assert reminding == names[1:WITNESSES]
+
+
+def test_a_member_that_gossip_has_removed_no_longer_counts():
+    members, peers = know("b", "c")
+    members.add("b", State.LEFT)
+    peers.notice("b")
+    view = peers.refresh(1.0)
+    assert (view.reachable, view.keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
+    del members["b"]
+    later = peers.refresh(2.0)
+    assert set(later.members) == set(later.abilities) == set(later.macs) == {"c"}
+    assert set(view.members) == {"b", "c"}, "a view does not change"
+
+
+def test_the_report_names_the_nodes_that_are_not_fit_or_do_not_run():
+    members, peers = know("b", "c", "d")
+    report = MemberReport("a")
+    assert all(each.reachable for each in report.make(peers.view, MemberMetadata())[0])
+    members.add("b", abilities=int(Ability.LACKS_KUBE_PROXY), unheard=(7,))
+    members.add("c", abilities=int(Ability.HAS_KUBE_PROXY))
+    members.add("d", State.LEFT)
+    for name in "bcd":
+        peers.notice(name)
+    statuses, _ = report.make(peers.refresh(1.0), MemberMetadata())
+    assert [(each.name, each.reachable, each.lacks_kube_proxy, each.unheard) for each in statuses] == [
+        ("b", True, True, (7,)),
+        ("c", True, False, ()),
+        ("d", False, False, ()),
+    ]
+
+
+def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
+    announcer = member("d", "a", "b", "c", "d", others="abc", tiers=(4,))
+    take(announcer, "a", 0.0)
+    sees(announcer, {"c"}, 1.0, away={"b": {"eth0"}})
+    assert announcer.vip(VIP).owner == announcer.peers.find_owner("abcd", 0, (4,), "a") == "c"

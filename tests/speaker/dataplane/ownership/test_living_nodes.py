@@ -1,0 +1,205 @@
+"""Speakers that are killed, stopped and restarted on nodes that live or die, simulated as whole clusters.
+
+A VIP stays on its node while the node lives.  CRIER_SEEDS=n runs n simulations of each kind.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+
+import pytest
+
+from memberlist import Unreachable
+from tests.speaker.dataplane.ownership.test_kills import AWAY, KNOWN, PATIENCE, seeds
+from tests.speaker.speaker_simulation import SpeakerSimulation
+
+JUDGED = 0.04
+"""Seconds that the questions to a node's kernel take after its speaker was found unreachable."""
+SILENT = 0.16
+"""Seconds until the stand-in finds out that a node died that had lived without its speaker."""
+SHARED = 1.1
+"""Seconds for which the old and the new owner may both answer during a hand-over."""
+
+
+@dataclass
+class Story:
+    lan: SpeakerSimulation
+    killed: list[float] = field(default_factory=list)
+    """Times of the kills."""
+    powered_off: list[float] = field(default_factory=list)
+
+
+def tell(seed: int, size: int, *, power: bool, loss: float = 0.0, lateness: float = 0.0) -> Story:
+    """Simulate four accidents of random kinds, each with a return of the speaker."""
+    rng = random.Random(f"living nodes {seed} {size} {power} {loss} {lateness}")
+    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0, lateness=lateness)
+    lan.network.loss = loss
+    lan.run(5.0)
+    for record in (lan.outages, lan.moves, lan.shared):
+        record.clear()
+    story = Story(lan)
+    for _ in range(4):
+        victim = rng.choice(lan.running)
+        what = rng.choice(("kill", "stop", "power off", "kill and power off") if power else ("kill", "stop"))
+        if what == "stop":
+            lan.stop(victim)
+        elif what != "power off":
+            story.killed.append(lan.now)
+            lan.crash(victim)
+        if what == "kill and power off":
+            lan.run(rng.uniform(0.05, 5.0))
+        if "power off" in what:
+            story.powered_off.append(lan.now)
+            lan.power_off(victim)
+        lan.run(rng.choice(AWAY))
+        lan.start(victim)
+        lan.run(rng.choice((2.0, 8.0, 20.0)))
+    return story
+
+
+def check_end(lan: SpeakerSimulation) -> None:
+    """Check that in the end hosts find only the first candidate."""
+    lan.network.loss = 0.0
+    lan.run(40.0)
+    for vip in lan.state.vips:
+        assert lan.owners(vip.address) == {vip.candidates[0]}, f"seed {lan.seed}"
+        assert lan.answering(vip.address) == [vip.candidates[0]], f"seed {lan.seed}"
+
+
+@seeds
+@pytest.mark.parametrize("size", [2, 3, 5])
+def test_no_vip_moves_while_only_speakers_die_and_return(seed: int, size: int) -> None:
+    story = tell(seed, size, power=False)
+    assert story.lan.moves == [], f"seed {seed}"
+    for address, since, until in story.lan.outages:
+        assert since in story.killed, f"seed {seed}: {address} at {since:.3f}, a stop causes no outage"
+        assert until - since < KNOWN + PATIENCE + JUDGED, f"seed {seed}: {address} at {since:.3f}"
+    check_end(story.lan)
+
+
+@seeds
+@pytest.mark.parametrize("size", [3, 5])
+def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
+    """A speaker that starts does not know that other nodes live without their speakers.  The others do."""
+    rng = random.Random(f"several away {seed} {size}")
+    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan.run(5.0)
+    lan.moves.clear()
+    away: list[str] = []
+    for _ in range(8):
+        if len(away) == size - 1 or (away and rng.random() < 0.5):
+            lan.start(away.pop(rng.randrange(len(away))))
+        else:
+            away.append(rng.choice(lan.running))
+            rng.choice((lan.stop, lan.crash))(away[-1])
+        lan.run(rng.choice((5.0, 5.0, 40.0)))
+    assert lan.moves == [], f"seed {seed}"
+    for name in away:
+        lan.start(name)
+    check_end(lan)
+
+
+@seeds
+@pytest.mark.parametrize("size", [2, 3, 5])
+@pytest.mark.parametrize("whole", [False, True], ids=["speakers", "nodes"])
+def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, whole: bool) -> None:
+    """A busy speaker gets 0.5 s, because the kernel of its node answers.  A whole node gets 50 ms."""
+    rng = random.Random(f"stand still {seed} {size} {whole}")
+    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan.run(5.0)
+    lan.moves.clear()
+    for _ in range(10):
+        for name in lan.running:
+            if whole:
+                lan.at(rng.uniform(0, 6), partial(lan.pause, name, 0.05))
+            else:
+                lan.at(rng.uniform(0, 6), partial(lan.freeze, name, rng.uniform(0.1, 0.5)))
+        lan.run(6.0)
+    assert lan.moves == [], f"seed {seed}"
+    check_end(lan)
+
+
+@seeds
+@pytest.mark.parametrize(("loss", "lateness"), [(0.0, 0.0), (0.02, 0.0), (0.0, 0.05)])
+def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lateness: float) -> None:
+    story = tell(seed, 3, power=True, loss=loss, lateness=lateness)
+    accidents = (*story.killed, *story.powered_off)
+    bound = KNOWN + PATIENCE + max(JUDGED, SILENT) + 8 * lateness + (0.1 if loss else 0.0)
+    for address, since, until in story.lan.outages:
+        assert since in accidents, f"seed {seed}: {address} at {since:.3f}, for {until - since:.3f} s"
+        assert until - since < bound, f"seed {seed}: {address} at {since:.3f}"
+    for address, since, until in story.lan.shared:
+        assert until - since < SHARED, f"seed {seed}: two nodes have {address} at {since:.3f}"
+    check_end(story.lan)
+
+
+@seeds
+@pytest.mark.parametrize("size", [3, 10])
+def test_the_new_owner_answers_as_soon_as_gossip_has_lost_the_old_one(seed: int, size: int) -> None:
+    """It has already asked the kernel of the old owner, even if it is not one of its watchers."""
+    lan = SpeakerSimulation(seed=seed, size=size, vips=3, stand_in_time=300.0)
+    lan.run(5.0)
+    victim = lan.state.vips[0].candidates[0]
+    lan.log.clear()
+    lan.moves.clear()
+    lan.power_off(victim)
+    lan.run(1.0)
+    lost = {who: when for when, who, event in lan.log if isinstance(event, Unreachable)}
+    assert lan.moves
+    for _, when, owner in lan.moves:
+        assert when - lost[owner] < 0.001, f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_leaves_hands_over_without_an_outage(seed: int) -> None:
+    lan = SpeakerSimulation(seed=seed, size=3, vips=3, stand_in_time=300.0)
+    lan.run(5.0)
+    lan.outages.clear()
+    owner, successor, _ = lan.state.vips[0].candidates
+    lan.set_leaving(owner)
+    lan.run(1.0)
+    lan.stop(owner)
+    lan.run(5.0)
+    assert lan.owners(lan.state.vips[0].address) == {successor}
+    assert lan.outages == []
+
+
+@seeds
+def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leaves(seed: int) -> None:
+    lan = SpeakerSimulation(seed=seed, size=3, vips=3, stand_in_time=300.0)
+    lan.run(5.0)
+    owner, successor, _ = lan.state.vips[0].candidates
+    lan.crash(owner)
+    lan.run(5.0)
+    lan.outages.clear()
+    assert lan.owners(lan.state.vips[0].address) == {owner}
+    lan.set_leaving(owner)
+    lan.run(1.0)
+    assert lan.owners(lan.state.vips[0].address) == {successor}
+    assert lan.outages == []
+
+
+@seeds
+@pytest.mark.parametrize("later", [0.0, 0.02, 0.1])
+@pytest.mark.parametrize("end", [SpeakerSimulation.stop, SpeakerSimulation.crash])
+def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(
+    seed: int, later: float, end: Callable[[SpeakerSimulation, str], None]
+) -> None:
+    """The new speaker learns from the others which nodes work without their speakers."""
+    lan = SpeakerSimulation(seed=seed, size=4, vips=6, stand_in_time=300.0, equal=True)
+    lan.run(5.0)
+    owner, starting, *_ = lan.state.vips[0].candidates
+    lan.crash(starting)
+    lan.run(1.0)
+    lan.crash(owner)
+    lan.run(2.0)
+    lan.moves.clear()
+    (stand_in,) = lan.answering(lan.state.vips[0].address)
+    end(lan, stand_in)
+    lan.run(later)
+    lan.start(starting)
+    lan.run(6.0)
+    assert lan.moves == [], f"seed {seed}"

@@ -1,0 +1,271 @@
+"""Nodes that return after a failure: their VIPs stay with the nodes that took them over.
+
+CRIER_SEEDS=n runs n simulations of each kind.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.ipc.availability import Availability, split
+from tests.speaker.dataplane.ownership.test_kills import seeds
+from tests.speaker.speaker_simulation import SpeakerSimulation
+
+NODES = st.permutations("abcdef")
+
+
+def cluster(seed: int, size: int, *, equal: bool = True) -> SpeakerSimulation:
+    lan = SpeakerSimulation(seed=seed, size=size, vips=6, stand_in_time=300.0, equal=equal)
+    lan.run(4.0)
+    lan.moves.clear()
+    return lan
+
+
+def separate_owner(lan: SpeakerSimulation, address: str) -> str:
+    """Cut off the owner of a VIP for a while.  Return its name.
+
+    The controller records the new owners.  When the node is back, it has not read this yet.
+    """
+    (owner,) = lan.owners(address)
+    others = sorted(lan.speakers.keys() - {owner})
+    lan.partition([owner], others)
+    lan.run(6.0)
+    lan.record_owners(others)
+    lan.run(1.0)
+    lan.heal()
+    lan.run(3.0)
+    return owner
+
+
+def owners(lan: SpeakerSimulation) -> dict[str, set[str]]:
+    return {vip.address: lan.owners(vip.address) for vip in lan.state.vips}
+
+
+@seeds
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_node_that_loses_power_and_returns_takes_no_vip_back(seed: int, size: int) -> None:
+    lan = cluster(seed, size)
+    lan.power_off("n0")
+    lan.run(6.0)
+    after_failure = owners(lan)
+    lan.moves.clear()
+    lan.start("n0")
+    lan.run(6.0)
+    for name in [name for name in lan.running if name != "n0"]:  # the others remember it while they restart
+        lan.crash(name)
+        lan.run(2.0)
+        lan.start(name)
+        lan.run(2.0)
+    assert lan.moves == [], f"seed {seed}"
+    assert owners(lan) == after_failure
+
+
+@seeds
+def test_if_one_node_after_another_loses_power_no_return_moves_a_vip(seed: int) -> None:
+    lan = cluster(seed, 3)
+    for _ in range(5):
+        found = Counter(name for names in owners(lan).values() for name in names)
+        ((victim, _),) = found.most_common(1)
+        lan.power_off(victim)
+        lan.run(3.3)
+        lan.record_owners(lan.running)
+        lan.run(1.7)
+        lan.moves.clear()
+        lan.start(victim)
+        lan.run(7.0)
+        assert lan.moves == [], f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize("seconds", [0.5, 4.0, 40.0])
+def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, seconds: float) -> None:
+    lan = cluster(seed, 5)
+    lan.partition(["n0", "n1"], ["n2", "n3", "n4"])
+    lan.run(seconds)
+    of_the_majority = {vip: found - {"n0", "n1"} for vip, found in owners(lan).items()}
+    lan.heal()
+    lan.run(3.0)
+    assert owners(lan) == of_the_majority, f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize("size", [2, 3, 5])
+@pytest.mark.parametrize("seconds", [0.4, 1.0, 15.0])
+def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size: int, seconds: float) -> None:
+    lan = cluster(seed, size)
+    before = owners(lan)
+    lan.unplug(*lan.speakers)
+    lan.run(seconds)
+    lan.heal()
+    lan.run(4.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize(("cut_off", "other"), [("n0", "n1"), ("n1", "n0")])
+@pytest.mark.parametrize("seconds", [1.0, 12.0])
+def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
+    seed: int, cut_off: str, other: str, seconds: float
+) -> None:
+    lan = cluster(seed, 2)
+    lan.unplug(cut_off)
+    lan.run(seconds)
+    lan.heal()
+    lan.run(4.0)
+    assert all(found == {other} for found in owners(lan).values()), f"seed {seed}"
+
+
+@seeds
+@pytest.mark.parametrize("older", ["n0", "n1", "n2"])
+def test_one_owner_remains_beside_a_speaker_whose_take_overs_are_all_final(seed: int, older: str) -> None:
+    lan = cluster(seed, 3)
+    lan.speakers[older].announcer._decisions.election.provisional.add = lambda *_: None
+    lan.unplug(*lan.speakers)
+    lan.run(2.0)
+    lan.heal()
+    lan.run(4.0)
+    assert all(len(lan.answering(vip)) == len(found) == 1 for vip, found in owners(lan).items())
+    assert max(until - since for _, since, until in lan.shared) < 1.0, f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_has_served_since_the_silence_gives_nothing_back(seed: int) -> None:
+    lan = cluster(seed, 2)
+    lan.unplug("n0", "n1")
+    lan.power_off("n0")
+    lan.run(10.0)
+    lan.heal()
+    lan.run(5.0)
+    lan.start("n0")
+    lan.run(4.0)
+    assert all(found == {"n1"} for found in owners(lan).values()), f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_was_cut_off_follows_the_new_order_before_it_has_read_it(seed: int) -> None:
+    """The controller records the new owners during the partition, when this node cannot reach the API."""
+    lan = cluster(seed, 3)
+    lan.partition(["n0"], ["n1", "n2"])
+    lan.run(6.0)
+    lan.record_owners(["n1", "n2"])
+    lan.run(6.0)
+    recorded = {vip.address: {vip.candidates[0]} for vip in lan.state.vips}
+    lan.heal()
+    lan.moves.clear()
+    lan.run(5.0)
+    assert owners(lan) == recorded, f"seed {seed}"
+    assert lan.moves == [], f"seed {seed}"
+
+
+@seeds
+def test_after_a_partition_two_owners_with_different_orders_find_each_other(seed: int) -> None:
+    """The API server is on the side of the node that was cut off, and records this node as the owner."""
+    lan = SpeakerSimulation(seed=seed, size=3, vips=1, stand_in_time=300.0, equal=True)
+    lan.run(4.0)
+    owner, cut_off, third = lan.state.vips[0].candidates
+    lan.partition([cut_off], [owner, third])
+    lan.run(6.0)
+    lan.record_owners([cut_off])
+    lan.run(1.0)
+    lan.shared.clear()
+    lan.heal()
+    lan.run(3.0)
+    assert max(until - since for _, since, until in lan.shared) < 0.5, f"seed {seed}"
+    assert len(lan.owners(lan.state.vips[0].address)) == 1
+
+
+@seeds
+@pytest.mark.parametrize("size", [3, 5])
+def test_a_machine_that_stood_still_learns_at_once_that_others_have_its_vips(seed: int, size: int) -> None:
+    """It has missed the packets that were sent meanwhile, as after a live migration."""
+    lan = cluster(seed, size)
+    lan.pause("n0", 1.0)
+    lan.run(0.999)
+    lan.hosts["n0"].inbox.clear()
+    lan.speakers["n0"].frames.clear()
+    of_the_others = {vip: found - {"n0"} for vip, found in owners(lan).items()}
+    lan.run(0.5)
+    assert owners(lan) == of_the_others, f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_was_cut_off_takes_nothing_from_an_owner_with_an_older_order(seed: int) -> None:
+    """In the order that the new owner knows, it is the first, so no node comes before it."""
+    lan = cluster(seed, 3)
+    vip = lan.state.vips[0].address
+    separate_owner(lan, vip)
+    (second,) = lan.owners(vip)
+    lan.partition([second], sorted({"n0", "n1", "n2"} - {second}))
+    lan.run(6.0)
+    (third,) = lan.owners(vip) - {second}
+    lan.heal()
+    lan.run(5.0)
+    assert lan.owners(vip) == {third}, f"seed {seed}"
+
+
+@seeds
+def test_a_node_that_was_cut_off_takes_nothing_if_the_new_owners_speaker_crashes(seed: int) -> None:
+    """The node still knows the old order, and the new owner's speaker has lost its memory."""
+    lan = cluster(seed, 3)
+    vip = lan.state.vips[0].address
+    owner = separate_owner(lan, vip)
+    (second,) = lan.owners(vip)
+    lan.crash(second)
+    lan.run(2.0)
+    lan.start(second)
+    lan.run(3.0)
+    assert owner != second
+    assert lan.owners(vip) == {second}, f"seed {seed}"
+
+
+@seeds
+def test_with_two_nodes_the_vips_stay_too(seed: int) -> None:
+    lan = cluster(seed, 2)
+    lan.power_off("n0")
+    lan.run(6.0)
+    lan.moves.clear()
+    lan.start("n0")
+    lan.run(6.0)
+    assert lan.moves == [], f"seed {seed}"
+
+
+@seeds
+def test_when_a_whole_cluster_boots_the_first_node_keeps_only_its_own_vips(seed: int) -> None:
+    lan = cluster(seed, 3)
+    before = owners(lan)
+    for name in ("n0", "n1", "n2"):
+        lan.power_off(name)
+    for name in ("n0", "n1", "n2"):
+        lan.start(name)
+        lan.run(8.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+@seeds
+def test_in_metallbs_election_the_vips_move_back(seed: int) -> None:
+    lan = cluster(seed, 3, equal=False)
+    before = owners(lan)
+    lan.power_off("n0")
+    lan.run(6.0)
+    lan.start("n0")
+    lan.run(6.0)
+    assert owners(lan) == before, f"seed {seed}"
+
+
+# -------------------------------------------------------------------------------------- the rule itself
+
+
+@given(NODES, st.integers(1, 5), st.sets(st.sampled_from("abcdef"), min_size=1), st.sampled_from("abcdef"))
+def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(
+    candidates: list[str], size: int, reachable: set[str], present: str
+) -> None:
+    tiers = (size, 6 - size)
+    speakers = Availability(frozenset(reachable))
+    best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))
+    able = [node for node in best if node in reachable]
+    assert speakers.find_owner(candidates, 0, tiers, present) == (present if present in able else able[0])
+    assert speakers.find_owner(candidates, present=present) == able[0], "MetalLB's election has no tiers"

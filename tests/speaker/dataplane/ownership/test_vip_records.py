@@ -1,0 +1,447 @@
+"""Tests what the records decide: who answers for a VIP after failures, returns and partitions."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.dataplane.ownership.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.ownership.effects import (
+    Announce,
+    AskPredecessor,
+    AskSuccessor,
+    StartAnswering,
+    StopAnnouncing,
+    StopAnswering,
+    TellRecord,
+)
+from speaker.dataplane.ownership.election import SETTLED
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.ownership.messages import Records, decode, encode
+from speaker.dataplane.ownership.phases import Idle, StandingIn, Waiting
+from speaker.dataplane.ownership.record import NOBODY, Record, group, ungroup
+from speaker.dataplane.ownership.record_repeats import REMIND_INTERVAL, TELL_AGAIN
+from speaker.dataplane.ownership.rules import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME
+from speaker.dataplane.ownership.spare_records import KEPT, SpareRecords
+from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.sender import Sender
+from speaker.ipc.messages import DesiredState
+from tests.speaker.announcers import MAC, OLDER, VIP, acts, apply, desired, member, phase, record, sees, told
+
+STARTS = [StartAnswering(VIP, None)]
+OTHERS = {"a", "b", "c"}
+
+
+def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Announcer:
+    """Return an announcer that knows from the record that another node has the VIP."""
+    announcer = member(me, *candidates, others=OTHERS - {me}, tiers=tiers)
+    announcer.learn([(VIP, Record(5, owner, owner))], 0.0)
+    assert phase(announcer) is Idle
+    return announcer
+
+
+# ------------------------------------------------------------------------------------------------ failures
+
+
+def test_the_next_candidate_takes_over_at_once_and_tells_all_others() -> None:
+    announcer = idle("b", "a", "b", "c")
+    effects = sees(announcer, {"c"}, 1.0)
+    assert (acts(effects), told(effects)) == (STARTS, [""])
+    assert record(announcer) == Record(6, "b", "b")
+    again = [announcer.tick(announcer.next_deadline()) for _ in TELL_AGAIN]
+    assert again == [[TellRecord(VIP)], [TellRecord(VIP)]], "a datagram can be lost"
+    assert announcer.next_deadline() == float("inf")
+
+
+def test_if_it_does_not_answer_the_others_do_one_after_another() -> None:
+    """It may know another order of the candidates, because the API server failed during a change."""
+    for name, turns in (("c", 1), ("d", 2)):
+        announcer = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
+        announcer.learn([(VIP, Record(5, "a", "a"))], 0.0)
+        assert sees(announcer, set("bcd"), 1.0) == []
+        assert acts(announcer.tick(0.99 + turns * NEXT_DELAY)) == []
+        assert acts(announcer.tick(1.0 + turns * NEXT_DELAY)) == STARTS
+        prompt = member(name, *"abcd", others=set("abcd") - {name}, tiers=(4,))
+        prompt.learn([(VIP, Record(5, "a", "a"))], 0.0)
+        sees(prompt, set("bcd"), 1.0)
+        prompt.learn([(VIP, Record(6, "b", "b"))], 1.01)
+        assert prompt.next_deadline() == float("inf")
+
+
+def test_a_vip_stays_when_the_failed_node_returns() -> None:
+    announcer = idle("b", "a", "b", "c")
+    sees(announcer, {"c"}, 1.0)
+    effects = sees(announcer, {"a", "c"}, 9.0)
+    assert (acts(effects), told(effects)) == ([], ["a"]), "the returned node learns who has it"
+    effects = apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 12.0)
+    assert acts(effects) == [], "the API names the new node"
+    effects = apply(announcer, desired("a", "b", "c", tiers=(3,), generation=3), 20.0)
+    assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")], "a user moves it back"
+
+
+def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
+    announcer = Announcer("a", membership=True)
+    apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
+    announcer.open(0.0)
+    sees(announcer, {"b", "c"}, 0.1)
+    announcer.learn([(VIP, Record(6, "b", "b"))], 0.1)
+    assert announcer.joined(0.1) == []
+    assert announcer.next_deadline() == float("inf")
+    assert announcer.asked([VIP], "b", 7.1, takes_over=False) == ([], [])
+    assert acts(announcer.tick(7.1 + OFFER_TIME)) == STARTS, "a user moves the VIP back"
+
+
+def test_a_speaker_that_fails_right_after_its_offer_delays_no_later_hand_over() -> None:
+    announcer = idle("b", "a", "b", "c")
+    apply(announcer, desired("b", "a", "c", tiers=(3,), generation=2), 1.0)
+    assert announcer.asked([VIP], "a", 1.0, takes_over=False) == ([], [])
+    assert acts(sees(announcer, {"c"}, 1.001)) == STARTS
+    effects = apply(announcer, desired("c", "b", "a", tiers=(3,), generation=3), 1.002)
+    assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
+    assert acts(announcer.tick(announcer.next_deadline())) == [AskSuccessor(VIP, "c")], "it asks again"
+
+
+def test_a_record_of_a_speaker_that_failed_ends_no_handover() -> None:
+    announcer = idle("b", "a", "b", "c")
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert AskSuccessor(VIP, "a") in sees(announcer, {"a"}, 2.0)
+    announcer.learn([(VIP, Record(8, "c", "c"))], 2.001)
+    effects = [effect for step in range(1, 40) for effect in announcer.tick(2.0 + step / 10)]
+    assert record(announcer) == Record(9, "a", "b")
+    assert effects.count(AskSuccessor(VIP, "a")) > 2
+
+
+def test_a_record_from_before_the_last_start_changes_nothing() -> None:
+    """Another speaker, which hung meanwhile, still knows it."""
+    announcer = idle("b", "a", "b", "c")
+    sees(announcer, set(), 1.0, away={"a": {"eth0"}})
+    assert record(announcer) == Record(6, "a", "b")
+    effects = announcer.learn([(VIP, Record(8, "c", "b"))], 2.0, "c")
+    assert (acts(effects), told(effects)) == ([], [""])
+    assert record(announcer) == Record(9, "a", "b")
+
+
+def test_a_speaker_that_stood_still_takes_no_vip_that_it_should_have_taken_before() -> None:
+    """Meanwhile the other one has taken it back."""
+    announcer = idle("b", "b", "a", "c")
+    announcer.asked([VIP], "a", 1.0, takes_over=False)
+    announcer.learn([(VIP, Record(6, "a", "a"))], 1.001, "a")
+    assert acts(announcer.tick(1.0 + OFFER_TIME)) == []
+    assert phase(announcer) is Idle
+
+
+def test_a_vip_moves_to_the_node_that_the_api_names_as_soon_as_this_node_works() -> None:
+    announcer = member("a", "a", "b", "c", others={"b"}, tiers=(3,))
+    assert acts(apply(announcer, desired("c", "b", "a", tiers=(3,), generation=2), 1.0)) == []
+    assert AskSuccessor(VIP, "c") in sees(announcer, {"b", "c"}, 2.0)
+
+
+def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate() -> None:
+    for tiers, moves in (((1, 2), True), ((), True), ((3,), False)):
+        announcer = idle("b", "a", "b", "c", tiers=tiers)
+        sees(announcer, {"c"}, 1.0)
+        assert (AskSuccessor(VIP, "a") in sees(announcer, {"a", "c"}, 2.0)) is moves
+
+
+def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
+    announcer = Announcer("b", membership=True)
+    apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
+    announcer.open(0.0)
+    sees(announcer, {"a", "c"}, 0.1)
+    announcer.learn([(VIP, Record(6, "b", "b"))], 0.1)
+    assert acts(announcer.joined(0.1)) == STARTS
+
+
+def test_a_node_without_an_interface_says_that_nobody_has_the_vip() -> None:
+    announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
+    effects = sees(announcer, {"b"}, 1.0, {"a": {0}})
+    assert (acts(effects), told(effects)) == ([StopAnswering(VIP)], [""])
+    released = record(announcer)
+    other = idle("b", "a", "b", "c")
+    assert released is not None
+    assert (released.node, released.speaker) == ("", "")
+    effects = other.learn([(VIP, Record(6, "", ""))], 1.0)
+    assert acts(effects) == [], "a works, as far as b knows"
+    assert acts(sees(other, {"a", "c"}, 1.1, {"a": {0}})) == STARTS
+
+
+# ---------------------------------------------------------------------------------------------- stand-ins
+
+
+def test_a_stand_in_answers_with_the_nodes_address_and_hands_back() -> None:
+    announcer = idle("b", "a", "b", "c")
+    effects = sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert acts(effects) == [StartAnswering(VIP, None, "a")]
+    assert record(announcer) == Record(6, "a", "b")
+    effects = sees(announcer, {"a", "c"}, 2.0)
+    assert acts(effects) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
+    assert acts(announcer.learn([(VIP, Record(7, "a", "a"))], 2.1, "a")) == [StopAnswering(VIP)]
+
+
+def test_a_stand_in_takes_over_when_the_kernel_is_silent() -> None:
+    announcer = idle("b", "a", "b", "c")
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    assert acts(sees(announcer, {"c"}, 2.0)) == STARTS
+    assert record(announcer) == Record(7, "b", "b")
+
+
+def test_a_stand_in_keeps_in_mind_what_the_api_wants() -> None:
+    """A user moves the VIP to `c` while neither the speaker of `a` nor that of `c` runs."""
+    announcer = idle("b", "a", "b", "c")
+    sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
+    sees(announcer, set(), 2.0, away={"a": {"eth0"}})
+    apply(announcer, desired(*"cab", tiers=(3,), generation=2), 3.0)
+    assert phase(announcer) is StandingIn
+    assert AskSuccessor(VIP, "c") in sees(announcer, {"c"}, 4.0, away={"a": {"eth0"}})
+
+
+# ------------------------------------------------------------------------------------------------ two owners
+
+
+def test_the_highest_record_wins_and_the_sender_of_a_lower_one_gets_it() -> None:
+    announcer = member("b", others=OTHERS, tiers=(1,))
+    mine = record(announcer)
+    assert mine is not None
+    effects = announcer.learn([(VIP, NOBODY)], 1.0, "a")
+    assert effects == [TellRecord(VIP, "a")]
+    assert announcer.learn([(VIP, NOBODY)], 1.0) == [], "a push/pull goes both ways"
+    apply(announcer, desired("b", "a", tiers=(2,), generation=2), 1.0)
+    higher = Record(mine.version + 1, "a", "a")
+    assert acts(announcer.learn([(VIP, higher)], 2.0)) == [StopAnswering(VIP)]
+
+
+def test_after_a_partition_the_node_of_the_majority_keeps_the_vip() -> None:
+    """The minority has an owner of its own, whose record is newer."""
+    announcer = idle("a", "a", "b", "c", owner="c")
+    announcer.learn([(VIP, Record(6, "a", "a"))], 0.0)
+    sees(announcer, {"b"}, 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    sees(announcer, {"b", "c"}, 9.0)
+    effects = announcer.learn([(VIP, Record(7, "c", "c"))], 9.01, "c")
+    assert (acts(effects), told(effects)) == ([Announce(VIP, None)], [""])
+    assert record(announcer) == Record(8, "a", "a")
+
+
+def test_two_nodes_that_both_had_a_majority_insist_only_once() -> None:
+    """A third node was first on the side of the one, and then on that of the other."""
+    nodes = {name: member(name, name, *(OTHERS - {name}), others=OTHERS, tiers=(3,)) for name in "ab"}
+    for name, other in ("ab", "ba"):
+        speakers = dict.fromkeys(OTHERS, ABILITIES)
+        sees(nodes[name], OTHERS - {other}, 5.0, speakers=speakers)
+        sees(nodes[name], OTHERS, 9.0, speakers=speakers)
+    sender, messages = "a", 0
+    while messages < 20:
+        receiver = "b" if sender == "a" else "a"
+        newest = record(nodes[sender])
+        assert newest is not None
+        if not told(nodes[receiver].learn([(VIP, newest)], 9.001 + messages / 1000, sender)):
+            break
+        sender, messages = receiver, messages + 1
+    assert messages < 5
+    assert sorted(phase(node).__name__ for node in nodes.values()) == ["Idle", "Owned"]
+
+
+def test_a_node_that_was_cut_off_stops_although_it_reaches_the_majority_again() -> None:
+    announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
+    sees(announcer, set(), 1.0, speakers=dict.fromkeys(OTHERS, ABILITIES))
+    sees(announcer, {"a", "b"}, 9.0)
+    assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0 + SETTLED / 2)) == [StopAnswering(VIP)]
+
+
+def test_a_node_that_was_cut_off_stops_for_a_record_that_a_third_speaker_has_told_before() -> None:
+    """It meets that one first.  Gossip reports the return of the new owner only a round later."""
+    announcer = member("c", "c", "a", "b", others=OTHERS, tiers=(3,))
+    speakers = dict.fromkeys(OTHERS, ABILITIES)
+    sees(announcer, set(), 1.0, speakers=speakers)
+    sees(announcer, {"b"}, 9.0, speakers=speakers)
+    assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.0)) == [], "perhaps it has failed"
+    assert acts(announcer.learn([(VIP, Record(9, "a", "a"))], 9.001, "a")) == [StopAnswering(VIP)]
+
+
+def test_a_record_of_a_node_that_has_failed_meanwhile_ends_nothing() -> None:
+    announcer = member("a", "a", "b", others=set(), tiers=(2,))
+    assert announcer.learn([(VIP, Record(9, "b", "b"))], 1.0) == [], "perhaps gossip is late"
+    assert acts(announcer.tick(1.0 + NEXT_DELAY)) == [Announce(VIP, None)]
+    assert record(announcer) == Record(10, "a", "a")
+
+
+def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
+    announcer = member("a", others={"b"})
+    effects = [
+        effect
+        for number in range(300)
+        for effect in announcer.heard(VIP, Sender(MAC, "b"), 5.0 + number / 100)
+    ]
+    assert effects == [TellRecord(VIP, "b")] * round(3.0 / CONFLICT_INTERVAL)
+
+
+# ---------------------------------------------------------------------------------------------------- starts
+
+
+def test_a_speaker_that_starts_waits_for_records() -> None:
+    announcer = Announcer("a", membership=True)
+    apply(announcer, desired("a", "b"), 0.0)
+    announcer.open(0.0)
+    sees(announcer, {"b"}, 0.0)
+    assert announcer.joined(0.0) == []
+    assert acts(announcer.tick(LEARN_TIME - 0.01)) == []
+    assert acts(announcer.tick(LEARN_TIME)) == STARTS
+
+
+def test_a_record_can_come_before_its_vip() -> None:
+    for seconds, answers in ((1.0, False), (KEPT, True)):
+        announcer = member("a", others={"b"})
+        apply(announcer, DesiredState(2, ()), 1.0)
+        announcer.learn([(VIP, Record(5, "b", "b"))], 2.0)
+        assert bool(acts(apply(announcer, desired("a", "b", generation=3), 2.0 + seconds))) is answers
+
+
+def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
+    monkeypatch.setattr("speaker.dataplane.ownership.spare_records.MAX_RECORDS", 2)
+    early = SpareRecords()
+    for second, (address, version) in enumerate([("1", 5), ("2", 1), ("1", 4), ("3", 1)]):
+        early.put(address, Record(version, "b", "b"), float(second))
+    assert early.pop("3", 3.0) is None, "there were too many"
+    assert early.pop("1", 3.0) == Record(5, "b", "b"), "an older record came later"
+    early.put("1", Record(5, "b", "b"), 3.0)
+    early.put("3", Record(1, "b", "b"), 1.0 + KEPT)
+    assert early.pop("2", 1.0 + KEPT) is None
+    assert early.pop("3", 1.0 + KEPT) == Record(1, "b", "b")
+
+
+# ------------------------------------------------------------------------------------ VIPs that vanish
+
+
+def test_a_vip_that_returns_gets_a_higher_record_than_it_had() -> None:
+    """A speaker that has missed the gap still has the old one."""
+    announcer = idle("b", "a", "b", "c")
+    apply(announcer, DesiredState(2, ()), 1.0)
+    assert acts(apply(announcer, desired("b", tiers=(1,), generation=3), 2.0)) == STARTS
+    assert announcer.record(VIP) > Record(6, "", "")
+
+
+def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_go() -> None:
+    """The only pod moves from `a` to `b`, and only `a` sees the moment without a pod."""
+    for pods in ((), ("b",)):  # what `a` knows now
+        old, new = member("a", others={"b"}, tiers=(1,)), member("b", "a", others={"a"}, tiers=(1,))
+        new.learn([(VIP, old.record(VIP))], 0.0, "a")
+        apply(old, DesiredState(2, ()), 1.0)
+        apply(old, desired(*pods, tiers=(1,), generation=3), 2.0 + KEPT)
+        assert apply(new, desired("b", tiers=(1,), generation=3), 3.0 + KEPT) == []
+        now = 3.0 + KEPT + REMIND_INTERVAL
+        assert new.tick(now) == [TellRecord(VIP, "a")]
+        assert told(old.learn([(VIP, new.record(VIP))], now, "b"))
+        assert acts(new.learn([(VIP, old.record(VIP))], now, "a")) == STARTS
+
+
+def test_speakers_that_know_different_orders_take_turns_for_a_released_vip() -> None:
+    announcer = idle("b", "a", "b", "c")
+    assert acts(announcer.learn([(VIP, Record(6, "", ""))], 1.0)) == []
+    assert acts(announcer.tick(1.0 + NEXT_DELAY)) == STARTS
+
+
+def test_a_node_that_gets_the_address_itself_keeps_the_record() -> None:
+    """Its kernel answers now, so no other speaker must."""
+    announcer = member("a", "a", "b", others={"b"}, tiers=(2,))
+    assert announcer.node_addresses({VIP: "eth0"}, 1.0)[0] == StopAnswering(VIP)
+    sees(announcer, {"b", "c"}, 2.0)
+    assert announcer.record(VIP) == Record(1, "a", "a")
+    assert acts(announcer.node_addresses({}, 3.0)) == STARTS
+
+
+def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
+    """The record may come from a third speaker, and the one that it names may not know it."""
+    announcer = member("a", "a", "b", others=OTHERS, tiers=(2,))
+    effects = announcer.learn([(VIP, Record(5, "b", "b"))], 2.0, "c")
+    assert (acts(effects), told(effects)) == ([StopAnswering(VIP)], [""])
+
+
+# ------------------------------------------------------------------------------ speakers that keep no records
+
+
+def starting(**speakers: Ability) -> Announcer:
+    announcer = Announcer("b", membership=True)
+    apply(announcer, desired("b", "a", "c"), 0.0)
+    announcer.open(0.0)
+    sees(announcer, set(speakers), 0.0, speakers=speakers)
+    return announcer
+
+
+def test_a_speaker_that_starts_asks_those_that_keep_no_records() -> None:
+    announcer = starting(a=OLDER, c=OLDER)
+    assert acts(announcer.joined(0.0)) == [AskPredecessor(VIP, "a"), AskPredecessor(VIP, "c")]
+    assert announcer.replied([VIP], "a", 0.1, answers=False) == []
+    assert acts(announcer.replied([VIP], "c", 0.1, answers=False)) == STARTS
+
+
+def test_it_leaves_the_vip_to_the_one_that_answers_until_this_one_hands_it_over() -> None:
+    announcer = starting(a=OLDER, c=OLDER)
+    announcer.joined(0.0)
+    assert acts(announcer.replied([VIP], "c", 0.1, answers=True)) == []
+    assert phase(announcer) is Idle
+    assert announcer.next_deadline() == float("inf")
+    assert announcer.asked([VIP], "c", 3.0, takes_over=False) == ([], [])
+    assert acts(announcer.tick(3.0 + OFFER_TIME)) == STARTS
+
+
+def test_it_answers_if_they_do_not_reply() -> None:
+    announcer = starting(a=OLDER)
+    announcer.joined(0.0)
+    while (now := announcer.next_deadline()) < HANDOVER_TIMEOUT:
+        assert acts(announcer.tick(now)) == [AskPredecessor(VIP, "a")]
+    assert acts(announcer.tick(now)) == STARTS
+
+
+def test_speakers_of_metallb_are_not_asked() -> None:
+    """They stop as soon as their election names another node."""
+    assert acts(starting(a=Ability(0)).joined(0.0)) == STARTS
+    announcer = starting(a=Ability(0))
+    announcer.learn([(VIP, Record(5, "a", "a"))], 0.0)
+    assert acts(announcer.joined(0.0)) == STARTS
+
+
+def test_another_speaker_writes_the_record_for_one_that_keeps_none() -> None:
+    announcer = idle("c", "a", "b", "c")
+    speakers = {"a": ABILITIES, "b": OLDER}
+    assert sees(announcer, {"b"}, 1.0, speakers=speakers) == []
+    effects = announcer.tick(1.0 + NEXT_DELAY)
+    assert (acts(effects), told(effects)) == ([], [""])
+    assert record(announcer) == Record(6, "b", "b")
+
+
+def test_if_such_a_speaker_answers_too_the_first_by_name_remains() -> None:
+    for name, other in ("ab", "ba"):
+        announcer = member(name, name, other, others={other}, abilities=OLDER)
+        if phase(announcer) is Waiting:
+            announcer.replied([VIP], other, 0.1, answers=False)
+        assert acts(announcer.heard(VIP, Sender(MAC, other), 2.0)) == [AskPredecessor(VIP, other)]
+        assert announcer.asked([VIP], other, 2.0, takes_over=True) == ([VIP], [])
+        effects = acts(announcer.replied([VIP], other, 2.1, answers=True))
+        assert effects == ([StopAnswering(VIP)] if name == "b" else [])
+
+
+def test_if_each_of_two_nodes_wants_to_hand_over_to_the_other_one_of_them_stops() -> None:
+    confirmed = {}
+    for name, other in ("ab", "ba"):
+        announcer = member(name, others={other})
+        apply(announcer, desired(other, name), 1.0)
+        confirmed[name], _ = announcer.asked([VIP], other, 1.1, takes_over=False)
+    assert confirmed == {"a": [VIP], "b": []}
+
+
+# --------------------------------------------------------------------------------------------- the format
+
+NAMES = st.text(max_size=5)
+RECORDS = st.builds(Record, st.integers(0, 99), NAMES, NAMES)
+
+
+@given(st.dictionaries(st.binary(min_size=4, max_size=4) | st.binary(min_size=16, max_size=16), RECORDS))
+def test_records_survive_their_message(records: dict[bytes, Record]) -> None:
+    message = decode(encode(Records("a", group(records))))
+    assert isinstance(message, Records)
+    assert dict(ungroup(message.groups, 2.0**62)) == records
+
+
+@pytest.mark.parametrize("length", [5, 15])
+def test_what_is_no_address_is_left_out(length: int) -> None:
+    assert list(ungroup(group({bytes(length): NOBODY}), 0.0)) == []

@@ -1,0 +1,115 @@
+"""The speaker's membership in the gossip cluster."""
+
+import socket
+
+import pytest
+import trio
+
+from memberlist import Config, Event, open_member
+from speaker.dataplane.peers.gossip import ADDRESS_TIMEOUT, Gossip
+from tests.places import free_port
+from tests.waiting import PATIENCE, until
+
+
+class Hooks:
+    def __init__(self) -> None:
+        self.dialled: list[str] = []
+        self.states: list[bytes] = []
+
+    def reconnecting(self, address: str) -> None:
+        self.dialled.append(address)
+
+    def inform_first(self, name: str) -> tuple[str, ...]:
+        return ()
+
+    def get_state(self, *, join: bool) -> bytes:
+        return b"records"
+
+    def merge_state(self, state: bytes) -> None:
+        self.states.append(state)
+
+
+async def test_a_speaker_joins_its_seeds_and_those_that_start_late() -> None:
+    opened, joined = trio.Event(), trio.Event()
+    events: list[Event] = []
+    hooks = Hooks()
+    config = Config.local(name="node-1", bind=("127.0.0.1", 0), tcp_timeout=PATIENCE)
+    gossip = Gossip(config, opened=opened.set, joined=joined.set, on_event=events.append, hooks=hooks)
+    late = ("127.0.0.1", free_port())
+
+    async def until_known(name: str) -> None:
+        await until(lambda: {node.name for node in gossip.nodes()}, lambda names: name in names)
+
+    with trio.fail_after(PATIENCE):
+        async with (
+            open_member(Config.local(name="first", bind=("127.0.0.1", 0))) as first,
+            trio.open_nursery() as nursery,
+        ):
+            nursery.start_soon(gossip.run)
+            gossip.open()
+            await opened.wait()
+            gossip.set_seeds(tuple(f"{host}:{port}" for host, port in (first.address, late)))
+            await joined.wait()
+            await until_known("first")
+            async with open_member(Config.local(name="late", bind=late)):
+                await until_known("late")
+            assert "127.0.0.1" in hooks.dialled
+            nursery.cancel_scope.cancel()
+
+
+def make(address: str, port: int = 0) -> Gossip:
+    config = Config.local(name="node-1", bind=(address, port))
+    return Gossip(config, opened=list, joined=list, on_event=lambda _: None, hooks=Hooks())
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["TCP", "UDP"])
+async def test_gossip_has_a_problem_until_its_port_is_free(kind: int, autojump_clock: object) -> None:
+    gossip = make("127.0.0.1", port := free_port())
+    assert gossip.problem
+    async with trio.open_nursery() as nursery:
+        with socket.socket(type=kind) as other:
+            other.bind(("127.0.0.1", port))
+            nursery.start_soon(gossip.run)
+            gossip.open()
+            assert not await find_lost_address(gossip)
+            assert f"port {port}: Address already in use" in gossip.problem
+        await until(lambda: not gossip.problem)
+        nursery.cancel_scope.cancel()
+
+
+async def find_lost_address(gossip: Gossip) -> str:
+    with trio.move_on_after(2 * ADDRESS_TIMEOUT):
+        return await gossip.wait_for_lost_address()
+    return ""
+
+
+async def test_gossip_gives_up_an_address_that_the_node_never_gets(autojump_clock: object) -> None:
+    """After a change by DHCP, the kubelet may start the next speaker with the old address."""
+    gossip = make("192.0.2.77")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gossip.run)
+        gossip.open()
+        assert await find_lost_address(gossip) == "this node does not have the address 192.0.2.77"
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_lost"),
+    [
+        ([{}, {"192.0.2.2": "eth0"}], True),
+        ([{"192.0.2.1": "eth0", "192.0.2.2": "eth0"}, {"192.0.2.2": "eth0"}], True),
+        ([{"192.0.2.1": "eth0", "192.0.2.2": "eth0"}], False),
+        ([{"2001:db8::1": "eth0", "198.51.100.1": "eth1"}], False),
+        ([{}, {"192.0.2.1": "br0", "192.0.2.2": "eth0"}], False),
+        ([{"192.0.2.2": "eth0"}, {}], False),
+    ],
+    ids=["replaced", "new one first", "second one", "missing", "moved to a bridge", "all vanish in turn"],
+)
+async def test_gossip_gives_up_only_an_address_that_was_replaced(
+    steps: list[dict[str, str]], is_lost: bool, autojump_clock: object
+) -> None:
+    gossip = make("192.0.2.1")
+    for addresses in ({"192.0.2.1": "eth0"}, *steps):
+        gossip.set_node_addresses(addresses)
+    expected = "eth0 has the address 192.0.2.2 instead of 192.0.2.1" if is_lost else ""
+    assert await find_lost_address(gossip) == expected

@@ -1,0 +1,124 @@
+"""Changes of the gossip key while speakers run."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+import trio.testing
+from hypothesis import given
+from hypothesis import strategies as st
+
+from memberlist import Keyring, metallb_key
+from speaker.dataplane.peers import key_rotation
+from speaker.dataplane.peers.key_rotation import FORGET_AFTER, MAX_RETIRED, READ_INTERVAL, USE_AFTER, Rotation
+
+OLD, NEW, NEXT = (bytes([number]) * 32 for number in range(3))
+
+
+def kept(ring: Keyring) -> list[bytes]:
+    return list(ring.keys)
+
+
+def test_a_new_key_is_accepted_at_once_and_used_later_and_the_old_one_is_removed_last() -> None:
+    ring = Keyring([OLD])
+    rotation = Rotation(ring)
+    assert not rotation.seen(OLD, 0.0)
+    assert rotation.seen(NEW, 10.0)
+    assert kept(ring) == [OLD, NEW]
+    assert rotation.tick(10.0 + USE_AFTER - 1) == (False, 0)
+    assert ring.primary == OLD
+    assert rotation.tick(10.0 + USE_AFTER) == (True, 0)
+    assert kept(ring) == [NEW, OLD]
+    assert rotation.tick(10.0 + USE_AFTER + FORGET_AFTER) == (False, 1)
+    assert kept(ring) == [NEW]
+
+
+def test_a_key_that_is_taken_back_in_time_is_never_used() -> None:
+    ring = Keyring([OLD])
+    rotation = Rotation(ring)
+    rotation.seen(NEW, 0.0)
+    assert rotation.seen(OLD, 60.0)
+    assert rotation.tick(USE_AFTER + 60.0) == (False, 0)
+    assert ring.primary == OLD
+    assert rotation.tick(60.0 + FORGET_AFTER) == (False, 1)
+    assert kept(ring) == [OLD]
+
+
+@given(st.lists(st.integers(0, 255), min_size=20, max_size=60))
+def test_frequent_key_changes_do_not_fill_the_keyring(numbers: list[int]) -> None:
+    ring = Keyring([OLD])
+    rotation = Rotation(ring)
+    for moment, number in enumerate(numbers):
+        rotation.seen(bytes([number]) * 32, float(moment))
+        rotation.tick(float(moment))
+        assert len(ring) <= MAX_RETIRED + 2
+
+
+@given(
+    st.lists(st.floats(1, 1000), min_size=1, max_size=3),
+    st.lists(
+        st.lists(st.floats(0, USE_AFTER / 2 - READ_INTERVAL), min_size=3, max_size=3), min_size=2, max_size=4
+    ),
+)
+def test_all_nodes_can_decrypt_each_other_during_a_rotation(
+    pauses: list[float], delays: list[list[float]]
+) -> None:
+    """Each kubelet updates its node's file after a different delay."""
+    changes = [sum(pauses[: number + 1]) for number in range(len(pauses))]
+    rings = [Keyring([OLD]) for _ in delays]
+    rotations = [Rotation(ring) for ring in rings]
+    for step in range(int((changes[-1] + USE_AFTER + FORGET_AFTER) / READ_INTERVAL) + 12):
+        now = step * READ_INTERVAL
+        for rotation, late in zip(rotations, delays, strict=True):
+            # a kubelet that brings a later state has brought the earlier ones with it
+            there = [
+                n
+                for n, at in enumerate(changes)
+                if any(c + late[m] <= now for m, c in enumerate(changes) if m >= n)
+            ]
+            rotation.seen(bytes([len(there)]) * 32, now)
+            rotation.tick(now)
+        for speaker in rings:
+            assert all(kept(speaker)[0] in listener for listener in rings), f"at {now} s"
+    assert all(kept(ring) == [bytes([len(changes)]) * 32] for ring in rings)
+
+
+async def test_the_keyring_follows_the_file(tmp_path: Path, autojump_clock: trio.testing.MockClock) -> None:
+    file = tmp_path / "secretkey"
+    ring = Keyring.metallb(b"one")
+    (first,) = kept(ring)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(key_rotation.follow, ring, file)  # it is not there
+        await trio.sleep(3 * READ_INTERVAL)
+        file.write_bytes(b"")
+        await trio.sleep(3 * READ_INTERVAL)
+        assert kept(ring) == [first]
+        file.write_bytes(b"two")
+        await trio.sleep(READ_INTERVAL + 1)
+        (second,) = kept(Keyring.metallb(b"two"))
+        assert kept(ring) == [first, second]
+        await trio.sleep(USE_AFTER + READ_INTERVAL)
+        assert kept(ring) == [second, first]
+        await trio.sleep(FORGET_AFTER + READ_INTERVAL)
+        assert kept(ring) == [second]
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_speaker_waits_for_a_key_that_does_not_exist_yet(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock
+) -> None:
+    ring, file = Keyring(), tmp_path / "secretkey"
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(key_rotation.wait_for_key, ring, file)
+        await trio.sleep(60)
+        assert kept(ring) == []
+        file.write_bytes(b"secret")
+    assert kept(ring) == [metallb_key(b"secret")]
+
+
+async def test_an_empty_key_means_no_encryption(tmp_path: Path) -> None:
+    ring, file = Keyring(), tmp_path / "secretkey"
+    file.touch()
+    await key_rotation.wait_for_key(ring, file)
+    assert kept(ring) == []

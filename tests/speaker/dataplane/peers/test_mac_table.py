@@ -1,0 +1,78 @@
+"""Identification of speakers by their hardware addresses."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crier.net.ethernet import render_mac
+from speaker.dataplane.peers.mac_table import CACHE_TIME, MacTable, MemberMacs, parse_arp_table
+
+B, GO, STRANGER = b"\2\0\0\0\0\x0b", b"\2\0\0\0\0\x0c", b"\2\0\0\0\0\x99"
+HEAD = "IP address       HW type     Flags       HW address            Mask     Device\n"
+LINE = "10.0.0.3         0x1         0x2         02:00:00:00:00:0c     *        eth0\n"
+UNRESOLVED = "10.0.0.4         0x1         0x0         00:00:00:00:00:00     *        eth0\n"
+
+
+def test_speakers_are_identified_by_the_addresses_that_they_report(tmp_path: Path) -> None:
+    peers = MacTable(tmp_path / "absent")
+    assert peers.identify(STRANGER, 0.0).is_other_host
+    peers.update([MemberMacs("b", "10.0.0.2", (B,))])
+    assert peers.identify(B, 0.0).speaker == "b"
+    assert peers.identify(STRANGER, 0.0).is_other_host
+
+
+def test_a_speaker_that_joins_later_is_identified(tmp_path: Path) -> None:
+    peers = MacTable(tmp_path / "absent")
+    assert not peers.is_speaker(render_mac(B))
+    peers.update([MemberMacs("b", "10.0.0.2", (B,))])
+    assert peers.is_speaker(render_mac(B))
+    assert not peers.is_speaker(render_mac(STRANGER))
+    assert not peers.is_speaker("")
+    assert peers.macs("10.0.0.2") == (B,)
+    assert peers.macs("10.0.0.3") == ()
+    peers.update([])
+    assert peers.macs("10.0.0.2") == (B,), "gossip has forgotten it"
+
+
+def test_speakers_that_report_nothing_are_found_in_the_arp_table(tmp_path: Path) -> None:
+    table = tmp_path / "arp"
+    table.write_text(HEAD + LINE + UNRESOLVED)
+    peers = MacTable(table)
+    peers.update([MemberMacs("b", "10.0.0.2", (B,)), MemberMacs("go", "10.0.0.3", ())])
+    assert peers.identify(GO, 0.0).speaker == "go"
+    assert peers.identify(STRANGER, 0.0).is_other_host
+
+
+def test_no_sender_is_certain_while_a_speaker_is_unresolved(tmp_path: Path) -> None:
+    table = tmp_path / "arp"
+    table.write_text(HEAD + UNRESOLVED)
+    peers = MacTable(table)
+    peers.update([MemberMacs("go", "10.0.0.3", ()), MemberMacs("more", "10.0.0.4", ())])
+    assert not peers.identify(STRANGER, 0.0).certain
+    table.write_text(HEAD + LINE + LINE.replace(".3 ", ".4 "))
+    assert not peers.identify(STRANGER, CACHE_TIME / 2).certain, "not read again so soon"
+    assert peers.identify(STRANGER, CACHE_TIME).is_other_host
+
+
+def test_a_speaker_that_left_is_identified_but_causes_no_uncertainty(tmp_path: Path) -> None:
+    table = tmp_path / "arp"
+    table.write_text(HEAD + LINE + UNRESOLVED)
+    peers = MacTable(table)
+    peers.update(
+        [MemberMacs("go", "10.0.0.3", (), has_left=True), MemberMacs("more", "10.0.0.4", (), has_left=True)]
+    )
+    assert peers.identify(GO, 0.0).speaker == "go"
+    assert peers.identify(STRANGER, 0.0).is_other_host
+
+
+@given(st.text())
+def test_any_text_can_be_parsed_as_arp_table(text: str) -> None:
+    assert all(len(mac) == len("02:00:00:00:00:0c") for mac in parse_arp_table(HEAD + text).values())
+
+
+def test_without_gossip_any_sender_may_be_a_speaker() -> None:
+    sender = MacTable(has_gossip=False).identify(B, 0.0)
+    assert (sender.speaker, sender.is_other_host) == (None, False)

@@ -1,0 +1,115 @@
+"""Metadata of Crier's speakers, of other programs, and invalid metadata."""
+
+from __future__ import annotations
+
+import contextlib
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import (
+    ABILITIES,
+    MAX_MACS,
+    MAX_SIZE,
+    MAX_UNABLE,
+    Ability,
+    AwayNode,
+    BadMetadata,
+    MemberMetadata,
+    find_abilities,
+)
+from speaker.ipc.availability import Availability
+
+CARDS = st.builds(
+    MemberMetadata,
+    st.lists(st.binary(min_size=6, max_size=6), max_size=MAX_MACS).map(tuple),
+    st.lists(st.integers(0, (1 << 32) - 1), max_size=MAX_UNABLE).map(tuple),
+    ranks=st.lists(st.tuples(st.integers(0, (1 << 32) - 1), st.integers(1, 99)), max_size=4).map(tuple),
+    follows_placement=st.booleans(),
+    passed_over=st.lists(st.integers(0, (1 << 32) - 1), max_size=4).map(tuple),
+)
+LIVING = AwayNode("a-node-with-a-rather-long-name.example.org", bytes(16), b"123456")
+
+
+@given(CARDS)
+def test_metadata_survives_encoding_and_fits_the_limit(made: MemberMetadata) -> None:
+    octets = member_metadata.encode(made)
+    assert len(octets) <= MAX_SIZE
+    assert member_metadata.decode(octets) == made
+
+
+def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
+    made = MemberMetadata((b"123456",), (), (bytes(16),), away_nodes=(LIVING,))
+    assert member_metadata.decode(member_metadata.encode(made)) == made
+
+
+@pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
+def test_all_members_learn_which_vips_lose_their_interfaces(failing: int, working: int) -> None:
+    """One interface can have hundreds of VLANs, each with VIPs of its own."""
+    restrictions = set(range(failing + working))
+    made = MemberMetadata(
+        (b"123456",) * MAX_MACS, member_metadata.list_unable(set(range(failing)), restrictions)
+    )
+    read = member_metadata.decode(member_metadata.encode(made))
+    available = Availability(unable={"a": frozenset(read.unable)})
+    assert {each for each in restrictions if not available.has_interface("a", each)} == set(range(failing))
+
+
+def test_metadata_of_other_programs_counts_as_empty() -> None:
+    for meta in (None, b"", b"{}", b"\x80"):
+        assert member_metadata.decode(meta) == MemberMetadata()
+        assert not member_metadata.decode(meta).follows_placement
+
+
+@given(st.binary(max_size=600), st.booleans())
+def test_any_input_is_decoded_or_raises_bad_metadata(octets: bytes, ours: bool) -> None:
+    with contextlib.suppress(BadMetadata):
+        member_metadata.decode(member_metadata.encode(MemberMetadata())[:7] + octets if ours else octets)
+
+
+def test_bounds() -> None:
+    for bad in (
+        MemberMetadata((b"12345",)),
+        MemberMetadata((b"123456",) * 17),
+        MemberMetadata((), (1,) * 65),
+        MemberMetadata((), (-1,)),
+        MemberMetadata(ranks=((1, 0),)),
+        MemberMetadata(ranks=((1, 1),) * 33),
+    ):
+        with pytest.raises(BadMetadata):
+            member_metadata.decode(member_metadata.encode(bad))
+    with pytest.raises(BadMetadata, match="at most"):
+        member_metadata.decode(member_metadata.encode(MemberMetadata()) + bytes(MAX_SIZE))
+
+
+def test_unreadable_metadata_of_a_later_version_do_not_change_the_election() -> None:
+    newer = member_metadata.encode(MemberMetadata()) + b"?"
+    with pytest.raises(BadMetadata):
+        member_metadata.decode(newer)
+    assert member_metadata.read(newer).follows_placement
+    assert not member_metadata.read(b"").follows_placement, "a speaker of MetalLB"
+
+
+FIRST = b"\xc1crier\x01\x92\x91\xc4\x06\x02\xc7\x1e\x07\x00\x0b\x90"
+"""Metadata with the two fields of the first speakers."""
+EIGHT_FIELDS = (
+    b"\xc1crier\x01\x98\x91\xc4\x06\x02\xc7\x1e\x07\x00\x0b\x90\x91\xc4\x04\n\x00\x00\x01\xc2\x90\x90\xc3\x90"
+)
+"""Metadata of later speakers, which do not name their abilities."""
+
+
+def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
+    ours = MemberMetadata(abilities=int(ABILITIES | 1 << 20))  # a later version can do more
+    assert find_abilities(member_metadata.encode(ours)) & ABILITIES == ABILITIES
+    assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN
+    assert find_abilities(FIRST) == Ability(0)
+    assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)
+
+
+def test_fields_of_later_versions_are_ignored() -> None:
+    longer = bytearray(EIGHT_FIELDS + b"\x07\x90" + b"\x81\x01\x02")
+    longer[len(b"\xc1crier\x01")] += 3
+    read = member_metadata.decode(bytes(longer))
+    assert (read.macs, read.abilities) == ((b"\x02\xc7\x1e\x07\x00\x0b",), 7)

@@ -1,0 +1,28 @@
+"""The data plane tells the control plane when it may answer for VIPs."""
+
+from __future__ import annotations
+
+import trio
+
+from memberlist import Config
+from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.l2.links import Excluded
+from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
+from speaker.ipc.messages import Members
+from speaker.settings import ConflictPolicy
+
+
+async def test_a_speaker_that_reaches_no_other_one_reports_that_it_has_joined(autojump_clock: object) -> None:
+    """Otherwise the only speaker of a cluster would write no ServiceL2Status."""
+    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    outbox, reports = plane.reports.outbox, []
+    plane.announcer.open(trio.current_time())
+    outbox.mark("members")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(plane.run_timers)
+        with trio.move_on_after(2 * JOIN_TIMEOUT):
+            while True:
+                if isinstance(message := await outbox.next(), Members):
+                    reports.append(message.joined)
+        nursery.cancel_scope.cancel()
+    assert reports == [False, True]

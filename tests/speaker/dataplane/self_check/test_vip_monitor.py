@@ -1,0 +1,275 @@
+"""Queries for VIPs, and findings from their answers."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+
+import pytest
+import trio
+from hypothesis import given
+from hypothesis import strategies as st
+
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.self_check.driver import VipChecks
+from speaker.dataplane.self_check.monitor import (
+    ANSWER_TIME,
+    MAX_ANSWERS,
+    MAX_QUERIES,
+    RECHECK_AFTER,
+    ROUND,
+    CheckResult,
+    Finding,
+    Query,
+    VipMonitor,
+)
+
+VIP = "192.0.2.1"
+A, B, C = (Sender(f"02:00:00:00:00:0{n}", name) for n, name in enumerate("abc"))
+A_TOO = Sender("02:00:00:00:01:00", "a")
+STRANGER, UNKNOWN = Sender("02:00:00:00:00:99"), Sender("02:00:00:00:00:98", certain=False)
+
+
+@dataclass
+class MonitoredVip:
+    """Monitor of the speaker `me`, which queries one VIP repeatedly."""
+
+    me: str
+    owner: str
+    candidates: tuple[str, ...] = ("a", "b", "c")
+    now: float = 0.0
+    monitor: VipMonitor = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.monitor = VipMonitor(self.me, 60.0, random.Random(1))
+
+    def ask(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
+        self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
+        for sender in senders:
+            self.monitor.answered(VIP, sender)
+        self.now += ROUND
+        return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
+
+    def ask_twice(self, *senders: Sender) -> list[Finding]:
+        assert self.ask(*senders) == [], "once may be a hand-over"
+        return self.ask(*senders)
+
+
+@pytest.mark.parametrize(
+    ("me", "owner", "senders", "result", "mac"),
+    [
+        ("b", "a", (), CheckResult.UNANSWERED, ""),
+        ("b", "a", (A, C), CheckResult.TWICE, C.mac),
+        ("b", "a", (A, STRANGER), CheckResult.TWICE, STRANGER.mac),
+        ("b", "a", (B, C), CheckResult.TWICE, B.mac),
+        ("b", "a", (C,), CheckResult.WRONG_HOST, C.mac),
+        ("b", "a", (STRANGER,), CheckResult.WRONG_HOST, STRANGER.mac),
+        ("a", "a", (STRANGER,), CheckResult.TWICE, STRANGER.mac),
+    ],
+)
+def test_a_fault_is_reported_once_and_so_is_its_end(
+    me: str, owner: str, senders: tuple[Sender, ...], result: CheckResult, mac: str
+) -> None:
+    monitored = MonitoredVip(me, owner)
+    (finding,) = monitored.ask_twice(*senders)
+    assert isinstance(finding, Finding)
+    assert (finding.result, finding.mac) == (result, mac)
+    assert all(sender.name in finding.why for sender in senders)
+    for _ in range(5):
+        assert monitored.ask(*senders) == []
+        assert monitored.monitor.state(VIP)[1] == result.value
+    well = () if me == owner else (A,)
+    (finding,) = monitored.ask(*well)
+    assert isinstance(finding, Finding)
+    assert finding.result is CheckResult.OK
+    assert monitored.monitor.state(VIP) == (("a",), "")
+
+
+@pytest.mark.parametrize(
+    "senders", [(A,), (A, A_TOO), (UNKNOWN,)], ids=["owner", "two interfaces", "unknown"]
+)
+def test_correct_answers_are_not_reported(senders: tuple[Sender, ...]) -> None:
+    monitored = MonitoredVip("b", "a")
+    for _ in range(5):
+        assert monitored.ask(*senders) == []
+    assert monitored.monitor.state(VIP)[0] == tuple(sorted({sender.name for sender in senders}))
+
+
+def test_silence_is_no_fault_for_a_node_that_is_no_candidate() -> None:
+    monitored = MonitoredVip("z", "a")
+    for _ in range(5):
+        assert monitored.ask() == []
+    (finding,) = monitored.ask_twice(C)
+    assert isinstance(finding, Finding)
+    assert finding.result is CheckResult.WRONG_HOST
+
+
+def test_a_query_is_ignored_if_the_vip_has_moved() -> None:
+    monitored = MonitoredVip("b", "a")
+    monitored.ask()
+    assert monitored.ask(owner_after="c") == []
+    assert monitored.ask() == [], "and counts anew"
+    assert len(monitored.ask()) == 1
+
+
+def test_two_different_faults_do_not_confirm_each_other() -> None:
+    monitored = MonitoredVip("b", "a")
+    assert monitored.ask() == []
+    assert monitored.ask(C) == []
+    assert monitored.ask() == []
+
+
+def test_answers_without_a_query_are_ignored() -> None:
+    monitor = VipMonitor("a", 60.0, random.Random(1))
+    monitor.answered(VIP, B)
+    assert monitor.evaluate(ROUND, lambda _: "a") == []
+    assert monitor.state(VIP) == ((), "")
+
+
+def test_the_number_of_answers_is_bounded() -> None:
+    monitored = MonitoredVip("b", "a")
+    monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    for number in range(1000):
+        monitored.monitor.answered(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
+    monitored.monitor.evaluate(ROUND, lambda _: "a")
+    assert len(monitored.monitor.state(VIP)[0]) == MAX_ANSWERS
+
+
+@given(st.integers(0, 500), st.floats(60.0, 3600.0), st.integers(0, 2**32))
+def test_all_vips_are_queried_in_turn_at_a_bounded_rate(count: int, interval: float, seed: int) -> None:
+    monitor = VipMonitor("a", interval, random.Random(seed))
+    addresses = {f"10.0.{n >> 8}.{n & 255}" for n in range(count)}
+    asked: dict[str, int] = dict.fromkeys(addresses, 0)
+    round_takes = max(interval / ROUND, count / MAX_QUERIES)
+    for tick in range(int(2 * round_takes) + 3):
+        chosen = monitor.choose(addresses, tick * ROUND)
+        assert len(chosen) <= MAX_QUERIES
+        assert len(chosen) == len(set(chosen))
+        for address in chosen:
+            asked[address] += 1
+    assert all(1 <= times <= 3 for times in asked.values()), "as good as equally often"
+
+
+def test_a_suspected_fault_is_queried_again_soon_and_first() -> None:
+    monitor = VipMonitor("b", 3600.0, random.Random(1))
+    monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    assert monitor.evaluate(ROUND, lambda _: "a") == []
+    assert monitor.choose({VIP, "192.0.2.2"}, ROUND + RECHECK_AFTER - 0.1) == []
+    assert monitor.choose({VIP, "192.0.2.2"}, ROUND + RECHECK_AFTER) == [VIP]
+
+
+def test_removed_vips_are_forgotten() -> None:
+    monitored = MonitoredVip("b", "a")
+    monitored.ask(A)
+    for number in range(200):
+        monitored.monitor.choose(frozenset({"192.0.2.2"}), number * ROUND)
+    assert monitored.monitor.state(VIP)[0] == ()
+
+
+def test_pauses_between_rounds_vary() -> None:
+    monitor = VipMonitor("a", 60.0, random.Random(1))
+    pauses = {monitor.pause() for _ in range(100)}
+    assert len(pauses) > 50
+    assert all(0.8 * ROUND <= pause <= 1.2 * ROUND for pause in pauses)
+
+
+def test_the_next_round_comes_sooner_while_answers_are_awaited_or_a_vip_must_be_checked() -> None:
+    monitor = VipMonitor("b", 60.0, random.Random(1))
+    monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
+    assert ANSWER_TIME < monitor.pause() < 1
+    assert monitor.evaluate(ANSWER_TIME, lambda _: "a") == []
+    assert monitor.pause() < 1, "no host has answered, so the VIP is queried again"
+    assert monitor.choose({VIP}, RECHECK_AFTER + ANSWER_TIME) == [VIP]
+    assert monitor.pause() > 1
+    monitor.check_soon(VIP, 9.0)
+    assert monitor.pause() < 1
+
+
+def test_each_vip_is_queried_once_per_interval() -> None:
+    monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {f"192.0.2.{n}" for n in range(100)}
+    now, number = 0.0, 0
+    while now < 3600:
+        now += monitor.pause()
+        monitor.evaluate(now, lambda _: "a")
+        for address in monitor.choose(vips, now):
+            monitor.sent(Query(address, "a", ("a", "b")), now)
+            monitor.answered(address, A)
+            number += 1
+    assert 57 <= number / len(vips) <= 63
+
+
+def test_each_query_has_its_time() -> None:
+    """An old answer shows nothing about the present."""
+    monitored = MonitoredVip("b", "a")
+    assert monitored.monitor.answered_at(VIP) is None
+    for _ in range(3):
+        monitored.monitor.changed.clear()
+        monitored.ask(A)
+        assert monitored.monitor.answered_at(VIP) == monitored.now
+        assert monitored.monitor.changed == {VIP}
+
+
+async def test_a_user_who_asks_gets_an_answer_at_once(autojump_clock: object) -> None:
+    """`crier why` shows who answers at this moment, and not what was true a minute ago."""
+    vip = SimpleNamespace(owner="a", stand_in_for="")
+    entry = SimpleNamespace(candidates=("a", "b"))
+    announcer = SimpleNamespace(
+        me="b", may_answer=True, vip=lambda address: vip if address == VIP else None, owns=lambda _: False,
+        addresses=lambda: {VIP}, entries=lambda _: (entry,), select_interfaces=lambda _: None,
+        is_witness=lambda _: True, peers=SimpleNamespace(reachable={"a", "b"}),
+    )  # fmt: skip
+    monitor = VipMonitor("b", 3600.0, random.Random(1))
+
+    def query(*_: object) -> bool:
+        nursery.start_soon(answer)
+        return True
+
+    async def answer() -> None:
+        await trio.sleep(0.001)
+        monitor.answered(VIP, A)
+
+    checks = VipChecks(
+        monitor,
+        announcer,
+        SimpleNamespace(query=query),
+        lambda *_: None,
+    )
+    answered = trio.Event()
+    checks.answered = answered.set
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(checks.run)
+        await trio.sleep(60)
+        first = monitor.answered_at(VIP)
+        assert first is not None, "a new VIP does not wait for its turn"
+        vip.owner = "c"
+        await trio.sleep(20)
+        assert (monitor.answered_at(VIP) or 0) > first, "nor does one that has moved"
+        vip.owner = "a"
+        await trio.sleep(20)
+        began = trio.current_time()
+        checks.ask([VIP, "192.0.2.99"], began)
+        await answered.wait()
+        assert monitor.state(VIP) == (("a",), "")
+        assert 0 < (monitor.answered_at(VIP) or 0) - began < 2
+        nursery.cancel_scope.cancel()
+
+
+def test_another_host_that_no_longer_answers_has_given_the_vip_up() -> None:
+    monitored = MonitoredVip("b", "a")
+    monitored.ask(A, STRANGER)
+    assert not monitored.monitor.refutes(VIP, STRANGER.mac, 0.0)
+    claimed_at = monitored.now
+    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "the answers are older"
+    monitored.ask()
+    assert not monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at), "no answer shows nothing"
+    monitored.ask(A)
+    assert monitored.monitor.refutes(VIP, STRANGER.mac, claimed_at)
+
+
+def test_the_speakers_of_a_large_cluster_share_the_queries_and_ask_for_their_own_vips() -> None:
+    monitor, vips = VipMonitor("b", 60.0, random.Random(1)), {str(number) for number in range(5000)}
+    mine = {str(number) for number in range(50)}
+    chosen = [vip for now in range(0, 1000, 5) for vip in monitor.choose(vips, now, 1000, mine.__contains__)]
+    assert 40 <= len(chosen) <= 51, "1,000 speakers send 50 queries a second"
+    assert len(set(chosen) & mine) == min(len(chosen), len(mine))

@@ -1,0 +1,213 @@
+"""Tests the supervision of control plane processes.  The processes are real, and the time is simulated."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import signal
+import socket
+import sys
+from collections.abc import Awaitable
+from pathlib import Path
+
+import pytest
+import trio
+import trio.testing
+
+from speaker.dataplane import supervisor
+from speaker.dataplane.reports.outbox import Outbox
+from speaker.dataplane.supervisor import BACKOFF_MAX, BACKOFF_RESET_AFTER, HANG_TIMEOUT, Supervisor
+from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, Hello, LazyControlPlaneMessage, Seeds
+from tests.virtual.steady import on_steady_clock
+from tests.waiting import until
+
+pytestmark = on_steady_clock
+
+PULSE = DataPlaneHealth(1.0, 0.0, 0.0, 0, 0)
+
+
+# --------------------------------------------------------------------------------------- real processes
+
+TALK = """
+import os, socket, sys, time
+sys.path.insert(0, {root!r})
+from speaker.ipc.messages import *
+sock = socket.socket(fileno=int(os.environ["CRIER_DATAPLANE_FD"]))
+def read():
+    header = b""
+    while len(header) < HEADER:
+        header += sock.recv(HEADER - len(header)) or sys.exit()
+    body = b""
+    while len(body) < frame_length(header):
+        body += sock.recv(frame_length(header) - len(body)) or sys.exit()
+    return decode(body)
+"""
+
+
+class Supervised:
+    """A control plane process that runs `script`, and the messages that it has sent."""
+
+    def __init__(self, script: str) -> None:
+        root = str(Path(__file__).parents[3])
+        self.taken: list[LazyControlPlaneMessage] = []
+        self.outbox = Outbox({"pulse": self._pulse})
+        self.controlplane = Supervisor(
+            (sys.executable, "-c", TALK.format(root=root) + script),
+            os.environ,
+            self.outbox,
+            hello=lambda starts: Hello(1, "a", 7, True, starts),
+            handle=self._handle,
+        )
+
+    async def _pulse(self) -> DataPlaneHealth:
+        return PULSE
+
+    async def _handle(self, message: LazyControlPlaneMessage) -> None:
+        self.taken.append(message)
+
+    async def until_taken(self, count: int) -> None:
+        await until(lambda: self.taken, lambda taken: len(taken) >= count)
+
+
+async def running(supervised: Supervised, end: Awaitable[None]) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(supervised.controlplane.run)
+        await end
+        await supervised.controlplane.stop()
+
+
+async def test_hello_is_the_first_message_and_snapshots_follow() -> None:
+    supervised = Supervised(
+        "said = [read(), read(), read()]\nsock.sendall(encode(Seeds(tuple(repr(m) for m in said))))\nread()\n"
+    )
+    happened = DataPlaneEvent(1.0, "took_over", "192.0.2.1")
+    supervised.outbox.add_event(happened)
+    await running(supervised, supervised.until_taken(1))
+    assert supervised.taken == [Seeds((repr(Hello(1, "a", 7, True, 1)), repr(PULSE), repr(happened)))]
+
+
+async def test_a_message_can_arrive_byte_by_byte() -> None:
+    supervised = Supervised(
+        "for octet in encode(Seeds(('10.0.0.1',))): sock.sendall(bytes([octet])); time.sleep(0.001)\n"
+        "time.sleep(60)"
+    )
+    await running(supervised, supervised.until_taken(1))
+    assert supervised.taken == [Seeds(("10.0.0.1",))]
+
+
+def has_ended(pid: int) -> bool:
+    try:
+        return ") Z " in Path(f"/proc/{pid}/stat").read_text()
+    except FileNotFoundError:  # its parent has noticed the end already
+        return True
+
+
+async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -> None:
+    class Slow(Supervised):
+        async def _handle(self, message: LazyControlPlaneMessage) -> None:
+            assert isinstance(message, Seeds)
+            while not has_ended(int(message.addresses[0])):
+                await trio.lowlevel.checkpoint()
+            for _ in range(20):
+                await trio.lowlevel.checkpoint()
+            await super()._handle(message)
+
+    supervised = Slow("sock.sendall(encode(Seeds((str(os.getpid()),))))")
+    await running(supervised, supervised.until_taken(1))
+    assert supervised.taken
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [
+        "sys.exit(3)",
+        "os.kill(os.getpid(), 9)",
+        "sock.close(); time.sleep(60)",
+        "sock.shutdown(2); time.sleep(60)",
+        "sock.sendall(bytes(4)); time.sleep(60)",
+        "sock.sendall(b'\\xff' * 4); time.sleep(60)",
+        "sock.sendall(b'\\0\\0\\0\\1x'); time.sleep(60)",
+        "sock.sendall(encode(DataPlaneHealth(1, 0, 0, 0, 0))); time.sleep(60)",
+    ],
+)
+async def test_a_control_plane_that_fails_in_any_way_is_restarted(ending: str) -> None:
+    hello = "first = read()\nsock.sendall(encode(Seeds((str(first.controlplane_starts),))))\n"
+    supervised = Supervised(f"{hello}{ending}")
+    await running(supervised, supervised.until_taken(3))
+    assert supervised.taken[:3] == [Seeds(("1",)), Seeds(("2",)), Seeds(("3",))]
+
+
+async def test_a_missing_program_is_tried_again_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
+    supervised = Supervised("")
+    supervised.controlplane._command = ("/nonexistent/controlplane",)
+    starts: list[float] = []
+
+    async def five_starts() -> None:
+        while len(starts) < 5:
+            if supervised.controlplane.starts > len(starts):
+                starts.append(trio.current_time())
+            await trio.sleep(0.01)
+
+    await running(supervised, five_starts())
+    waits = [after - before for before, after in itertools.pairwise(starts)]
+    # The simulated time advances only while all tasks sleep, so a pause is at least the backoff.
+    assert all(wait >= backoff - 0.02 for wait, backoff in zip(waits, (0.1, 0.2, 0.4, 0.8), strict=True))
+
+
+def test_a_hung_control_plane_is_restarted_before_the_kubelet_restarts_the_pod() -> None:
+    assert BACKOFF_MAX <= BACKOFF_RESET_AFTER
+    assert HANG_TIMEOUT < 30
+
+
+async def test_a_control_plane_that_reads_nothing_counts_as_hung(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    ours, theirs = socket.socketpair()
+    slow_reads = 4
+    with ours, theirs:
+        async with trio.open_nursery() as nursery:
+
+            @nursery.start_soon
+            async def read_ever_so_slowly() -> None:
+                for _ in range(100):
+                    ours.send(b"news")
+                for _ in range(slow_reads):
+                    await trio.sleep(HANG_TIMEOUT - 1)
+                    theirs.recv(4)
+
+            why = await supervisor._wait_until_hung(ours)
+    assert why == "read nothing for 25 s"
+    last_read = slow_reads * (HANG_TIMEOUT - 1)
+    assert last_read + HANG_TIMEOUT <= trio.current_time() < last_read + HANG_TIMEOUT + 1
+
+
+async def test_a_control_plane_that_reads_at_once_never_counts_as_hung(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs, trio.move_on_after(600) as ten_minutes:
+        async with trio.open_nursery() as nursery:
+
+            @nursery.start_soon
+            async def read_each_pulse_a_little_later() -> None:
+                while True:
+                    ours.send(b"pulse")
+                    await trio.sleep(0.01)
+                    theirs.recv(5)
+                    await trio.sleep(0.99)
+
+            raise AssertionError(await supervisor._wait_until_hung(ours))
+    assert ten_minutes.cancelled_caught
+
+
+async def test_a_control_plane_that_ignores_sigterm_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "STOP_TIMEOUT", 0.1)
+    supervised = Supervised(
+        "import signal\nsignal.signal(signal.SIGTERM, lambda *_: None)\n"
+        "sock.sendall(encode(Seeds((str(os.getpid()),))))\nwhile True: time.sleep(60)"
+    )
+    await running(supervised, supervised.until_taken(1))
+    (message,) = supervised.taken
+    assert isinstance(message, Seeds)
+    with pytest.raises(ProcessLookupError):
+        os.kill(int(message.addresses[0]), signal.SIG_DFL)
