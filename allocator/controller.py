@@ -32,7 +32,7 @@ from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advert
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
+from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
@@ -51,7 +51,7 @@ from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import monotonic, unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 
 log = logs.get(__name__)
 
@@ -78,7 +78,7 @@ class Controller:
         self.nodes: Mirror[Node] = Mirror(Node.decode)
         self.states: Mirror[ConfigurationState] = Mirror(ConfigurationState.decode)
         """All ConfigurationStates.  Each running speaker has one."""
-        self.node_records: Mirror[NodeRecord] = Mirror(NodeRecord.decode)
+        self.node_records: Mirror[NodeFacts] = Mirror(NodeFacts.decode)
         """The facts that speakers publish about their nodes, such as their addresses."""
         self.l2_advertisements: Mirror[L2AdvertisementObject] = Mirror(L2AdvertisementObject.decode)
         self.l2_statuses: Mirror[ServiceL2Status] = Mirror(ServiceL2Status.decode, keep_changes=True)

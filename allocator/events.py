@@ -5,7 +5,7 @@ Reasons and texts are MetalLB's, because people and programs search for them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
@@ -133,3 +133,26 @@ def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEv
         f'annotation {NODE_ANNOTATION} named "{printable(wanted, 100)}": {reason}; it now names "{node}"'
     )
     return ServiceEvent(service, "Warning", "NodeRefused", message)
+
+
+class ReportedEvents:
+    def __init__(self) -> None:
+        self._current: dict[str, frozenset[ServiceEvent]] = {}
+        """The events that apply to each Service."""
+
+    @property
+    def warnings(self) -> list[ServiceEvent]:
+        """The warnings that still apply."""
+        return [
+            event
+            for _, events in sorted(self._current.items())
+            for event in sorted(events, key=str)
+            if event.type == "Warning"
+        ]
+
+    def replace(self, service: str, events: Collection[ServiceEvent]) -> list[ServiceEvent]:
+        """Replace the events that apply to a Service.  Return the new ones."""
+        before = self._current.pop(service, frozenset())
+        if events:
+            self._current[service] = frozenset(events)
+        return [event for event in events if event not in before]

@@ -40,7 +40,7 @@ from crier.kube.model.addresses import parse_address
 from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import NodeRecord, combine
+from crier.kube.model.node_facts import NodeFacts, combine
 from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
 from crier.kube.model.pool import Pool
 from crier.kube.model.scheduling import REPELLING
@@ -164,7 +164,7 @@ class Placement:
         self,
         nodes: Mapping[str, Node],
         states: Collection[ConfigurationState],
-        records: Iterable[NodeRecord] = (),
+        records: Iterable[NodeFacts] = (),
     ) -> None:
         """Replace the nodes.
 

@@ -12,7 +12,7 @@ async with open_member(config) as member:
 
 from typing import TYPE_CHECKING, Final
 
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.delegate import Delegate
 from memberlist.driver.event_stream import Events
 from memberlist.driver.member import Member
@@ -37,7 +37,7 @@ from memberlist.events import (
 from memberlist.keyfile import load as load_keys
 from memberlist.statistics import Statistics
 from memberlist.wire.keyring import Keyring, metallb_key
-from memberlist.wire.messages import State
+from memberlist.wire.messages import Address, State
 
 if TYPE_CHECKING:
     from memberlist.driver.blocking import BlockingMember, open_blocking_member

@@ -13,16 +13,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 from memberlist.arguments import Field, Host, default
 from memberlist.errors import ConfigError
 from memberlist.wire.keyring import Keyring
-
-Address: TypeAlias = tuple[str, int]
-"""An IP address as text, and a port."""
+from memberlist.wire.messages import MAX_LABEL, Address
 
 Network: TypeAlias = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 DEFAULT_PORT: Final = 7946
-MAX_META: Final = 512
-"""Limit for the metadata that a member announces, in octets."""
-MAX_LABEL: Final = 255
 MAX_NAME: Final = 255
 """Limit for a member's name, in octets.  hashicorp/memberlist has no limit."""
 MAX_MEMBERS: Final = 16384

@@ -11,7 +11,7 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.delegate import Delegate, SafeDelegate
 from memberlist.effects import (
     BroadcastFinished,
@@ -27,7 +27,7 @@ from memberlist.events import Node, Suspected, UserMessage
 from memberlist.log_limit import LimitedLog
 from memberlist.swim import timing
 from memberlist.swim.awareness import Awareness, LatenessBudget
-from memberlist.swim.entry import MemberRecord, address_text, remote_node, return_address
+from memberlist.swim.entry import MemberEntry, address_text, remote_node, return_address
 from memberlist.swim.incarnation_reset import IncarnationReset
 from memberlist.swim.indirect_ping import IndirectPings
 from memberlist.swim.piggyback import Piggyback
@@ -47,6 +47,7 @@ from memberlist.watchers.host_monitor import HostReport
 from memberlist.wire import codec
 from memberlist.wire.messages import (
     Ack,
+    Address,
     Alive,
     Dead,
     IndirectPing,
@@ -172,7 +173,7 @@ class Core:
         rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
         return 1 + rounds * ((config.gossip_nodes and config.gossip_interval) or config.probe_interval)
 
-    def send_user(self, to: MemberRecord, payload: bytes) -> list[Effect]:
+    def send_user(self, to: MemberEntry, payload: bytes) -> list[Effect]:
         """Send a user message in one datagram, which may get lost."""
         return [SendPacket(to.to, (User(payload),), to.speaks(5))]
 
@@ -181,7 +182,7 @@ class Core:
         parts, members = (codec.encode(User(payload)),), filter(None, map(self.table.members.get, names))
         return [SendPacket(member.to, parts, member.speaks(5)) for member in members]
 
-    def ping(self, to: MemberRecord, now: float) -> tuple[int, list[Effect]]:
+    def ping(self, to: MemberEntry, now: float) -> tuple[int, list[Effect]]:
         """Send one ping for the application.  Return its sequence number and the effects.
 
         The effect `PingAnswered` has the same sequence number.
@@ -556,7 +557,7 @@ class Core:
     def _suspect(self, suspicion: Suspect, now: float) -> list[Effect]:
         return self._apply(self.table.suspect(suspicion, now), now)
 
-    def _ping_indirectly(self, probe: Probe, member: MemberRecord) -> list[Effect]:
+    def _ping_indirectly(self, probe: Probe, member: MemberEntry) -> list[Effect]:
         probe.indirect = True
         me = self.table.me
         effects: list[Effect] = []

@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection
 from typing import TypeVar
 
 from memberlist.arguments import check_callback, check_octets
-from memberlist.config import MAX_META
 from memberlist.errors import MemberlistError, UsageError
 from memberlist.events import Node
 from memberlist.wire.codec import MAX_USER_STATE
+from memberlist.wire.gomsgpack import MAX_META
 from memberlist.wire.packet import MAX_PAYLOAD
 
 log = logging.getLogger(__name__)

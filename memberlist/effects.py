@@ -5,9 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from memberlist.config import Address
 from memberlist.events import MemberEvent, UserMessage
-from memberlist.wire.messages import PacketMessage, Ping
+from memberlist.wire.messages import Address, PacketMessage, Ping
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from typing import Any, Final, TypeAlias
 
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.core import Core
 from memberlist.delegate import Delegate
 from memberlist.effects import (
@@ -37,7 +37,7 @@ from memberlist.events import Event, Node
 from memberlist.watchers.host_monitor import INTERVAL, HostMonitor
 from memberlist.wire import codec
 from memberlist.wire.keyring import Keyring
-from memberlist.wire.messages import PacketMessage, PushPull, StreamMessage
+from memberlist.wire.messages import Address, PacketMessage, PushPull, StreamMessage
 from memberlist.wire.packet import Wire
 
 PORT: Final = 7946

@@ -20,8 +20,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import LEASES
 from crier.ops import logs
-from crier.ops.backoff import backoff
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 
 log = logs.get(__name__)
 

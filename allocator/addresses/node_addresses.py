@@ -2,7 +2,7 @@
 
 keepalived or kube-vip moves an address from one node to another, and for a moment no node has it.  If a
 Service got it then, two hosts would answer.  Speakers publish the addresses that their nodes have lost
-(`crier/kube/model/node_record.py`).  Older speakers do not, so the controller remembers their addresses.
+(`crier/kube/model/node_facts.py`).  Older speakers do not, so the controller remembers their addresses.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 from crier.kube.model.addresses import Address
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_node_addresses
-from crier.kube.model.node_record import NodeRecord
+from crier.kube.model.node_facts import NodeFacts
 
 FORMER_TIME: Final = 600.0
 """Seconds for which an address that a node has lost stays reserved."""
@@ -33,7 +33,7 @@ class ReservedNodeAddresses:
         """Those that they no longer publish, and the Unix time at which the reservation ends."""
 
     def update(
-        self, nodes: Iterable[Node], records: Collection[NodeRecord], now: float
+        self, nodes: Iterable[Node], records: Collection[NodeFacts], now: float
     ) -> dict[Address, NodeAddress]:
         """Return the addresses, each with the node that has it or had it.  `now`: the Unix time."""
         present = find_node_addresses(nodes, records)

@@ -34,10 +34,9 @@ from allocator.addresses.choose import (
 )
 from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import FormerAddresses, is_assignable
-from allocator.addresses.reported_events import ReportedEvents
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable, Assignment, Reservation
-from allocator.events import ServiceEvent
+from allocator.events import ReportedEvents, ServiceEvent
 from crier.kube.model.addresses import Address, Family, family_of_all, valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM, deprecated
 from crier.kube.model.node_addresses import NodeAddress

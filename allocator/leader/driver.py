@@ -22,7 +22,7 @@ from crier.kube.access import SHORT_PATIENCE
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.errors import DecodeError
-from crier.kube.model.lease import CONTROLLER_LEASE, READS_RECORDS_ANNOTATION, Lease
+from crier.kube.model.lease import CONTROLLER_LEASE, READS_NODE_FACTS_ANNOTATION, Lease
 from crier.kube.model.timestamps import format_micro_time
 from crier.kube.resources import LEASES
 from crier.ops import logs
@@ -138,7 +138,7 @@ class LeaderElector:
         metadata: dict[str, Any] = {
             "name": LEASE_NAME,
             "namespace": self._namespace,
-            "annotations": {READS_RECORDS_ANNOTATION: "true"},
+            "annotations": {READS_NODE_FACTS_ANNOTATION: "true"},
         }
         if write.resource_version:
             metadata["resourceVersion"] = write.resource_version

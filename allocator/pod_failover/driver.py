@@ -41,10 +41,9 @@ from crier.kube.model.service import Service
 from crier.kube.transport import Transport, WrappedTransport
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
 from crier.ops.metrics import Counter, Reported
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 
 log = logs.get(__name__)
 

@@ -18,7 +18,7 @@ from crier.kube.model.wire import decode_meta
 from crier.kube.pages import decode_page
 from crier.kube.resources import PODS
 from crier.ops import logs
-from crier.ops.backoff import backoff
+from crier.ops.pacing import backoff
 
 log = logs.get(__name__)
 

@@ -18,7 +18,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.resources import BGP_PEERS, ROLES
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 
 log = logs.get(__name__)
 

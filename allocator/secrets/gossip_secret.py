@@ -16,7 +16,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
 from crier.ops import logs
-from crier.ops.backoff import backoff
+from crier.ops.pacing import backoff
 
 log = logs.get(__name__)
 

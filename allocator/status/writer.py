@@ -30,9 +30,8 @@ from crier.kube.model.states import (
 )
 from crier.kube.resources import CONFIGURATION_STATES, IP_ADDRESS_POOLS, PODS
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 
 log = logs.get(__name__)
 

@@ -19,10 +19,9 @@ from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
 from crier.kube.resources import NODES, Resource
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.http.server import Request, Response, Server
 from crier.ops.http.tls import BadTls, Tls, load_pem
-from crier.ops.rate_limit import RateLimit
+from crier.ops.pacing import RateLimit, backoff
 
 log = logs.get(__name__)
 

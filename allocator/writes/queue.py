@@ -23,8 +23,8 @@ from crier.kube.errors import ApiError, Conflict, Forbidden, Invalid, TooManyReq
 from crier.kube.model.service import Service
 from crier.kube.watch_events import version_number
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import monotonic
+from crier.ops.pacing import backoff
 
 log = logs.get(__name__)
 

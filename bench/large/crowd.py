@@ -17,7 +17,6 @@ from typing import Final
 import trio
 
 from bench.large.objects import address_vip
-from memberlist.config import Address
 from memberlist.driver import tcp
 from memberlist.watchers.assignment import rank
 from memberlist.wire import codec
@@ -25,6 +24,7 @@ from memberlist.wire.keyring import NONCE_SIZE, Keyring
 from memberlist.wire.messages import (
     VSN,
     Ack,
+    Address,
     PacketMessage,
     Ping,
     PushNodeState,

@@ -5,6 +5,7 @@ A client asks for the VIPs of the real nodes all the time.  A late answer shows 
 
 from __future__ import annotations
 
+import operator
 import select
 import sys
 import time
@@ -184,13 +185,13 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
 async def _wait_for_rest(cluster: Cluster) -> None:
     """Wait until the speakers have started, and use little CPU time."""
 
-    def read() -> float:
-        pids = [cluster.speaker(name).pid for name in crowd.REAL]
-        return sum(objects.read_cpu(each) for pid in pids for each in (pid, *descendants(pid)))
+    def read(name: str) -> float:
+        pid = cluster.speaker(name).pid
+        return sum(map(objects.read_cpu, (pid, *descendants(pid))))
 
-    before = -1.0
+    before = [-1.0] * len(crowd.REAL)
     with trio.move_on_after(PATIENCE):
-        while (used := read()) - before > 0.6:
+        while max(map(operator.sub, used := [*map(read, crowd.REAL)], before)) > 0.5:
             before = used
             await trio.sleep(3.0)
 

@@ -65,7 +65,7 @@ class LargeCluster(SpeakerSimulation):
         records = {address: Record(2, node, node) for address, node in self.places.items()}
         for name, speaker in self.speakers.items():
             own = {address: Record(1, name, name) for address, node in self.places.items() if node == name}
-            speaker.announcer.learn((records | own).items(), self.now)  # the owner writes the second
+            speaker.ownership.learn((records | own).items(), self.now)  # the owner writes the second
             super()._configure(speaker)
         self.run(1.5)
         for speaker in self.speakers.values():

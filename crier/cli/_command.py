@@ -73,15 +73,20 @@ class Parser(argparse.ArgumentParser):
         return super().parse_args(args, namespace)
 
 
+class Completing(BaseException):
+    """Ends a verb as soon as it has its parser, and gives this parser to `crier.cli.completion`."""
+
+    def __init__(self, flags: argparse.ArgumentParser) -> None:
+        self.flags = flags
+
+
 def complete(flags: argparse.ArgumentParser) -> None:
-    """Print the choices and exit, if a shell has started this process to complete a word.
+    """Raise Completing if a shell has started this process to complete a word.
 
     A verb that does not use `Parser.parse_args` must call this before it does anything.
     """
     if "_ARGCOMPLETE" in os.environ:
-        from crier.cli.completion import offer
-
-        offer(flags)
+        raise Completing(flags)
 
 
 class _Format(argparse.Action):

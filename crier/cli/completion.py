@@ -17,7 +17,7 @@ import trio
 from argcomplete.completers import FilesCompleter
 from argcomplete.lexers import split_line
 
-from crier.cli._command import Exit, Parser, connect, usual_namespace, verb_parser
+from crier.cli._command import Completing, Exit, Parser, connect, usual_namespace, verb_parser
 from crier.cli._names import list_names
 from crier.cli._output import Output
 from crier.cli.main import module_of, split_verb, verbs
@@ -49,10 +49,13 @@ def complete_line() -> None:
     """Print the choices for the word at the cursor, and exit."""
     line = os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]
     verb, _ = split_verb(split_line(line)[3][1:])
-    if verb in verbs():  # its parser calls `offer`, and does not know the verb itself
+    if verb in verbs():  # its parser does not know the verb itself
         line = re.sub(rf"\s{verb}(?=\s)", "", line, count=1)
         os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
-        module_of(verb).main([])
+        try:
+            module_of(verb).main([])
+        except Completing as stopped:
+            offer(stopped.flags)
     else:
         flags = verb_parser("", "")
         flags.add_argument("verb", choices=verbs())

@@ -39,7 +39,7 @@ from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import LABEL, LABEL_VALUE, NodeRecord, combine
+from crier.kube.model.node_facts import LABEL, LABEL_VALUE, NodeFacts, combine
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
@@ -106,7 +106,7 @@ class ClusterState:
     l2_statuses: tuple[ServiceL2Status, ...] = ()
     bgp_statuses: tuple[ServiceBgpStatus, ...] = ()
     states: tuple[ConfigurationState, ...] = ()
-    leases: tuple[NodeRecord, ...] = ()
+    leases: tuple[NodeFacts, ...] = ()
     """The Leases of the speakers."""
     events: tuple[Event, ...] = ()
     """The Events of controller and speakers, the newest last."""
@@ -179,7 +179,7 @@ class ClusterState:
         return {node: services[service] for node, services in plans.items() if service in services}
 
     @property
-    def node_records(self) -> tuple[NodeRecord, ...]:
+    def node_records(self) -> tuple[NodeFacts, ...]:
         """The facts that speakers publish about their nodes."""
         return combine(self.leases, self.states)
 
@@ -247,7 +247,7 @@ SOURCES: Final = (
     Source(resources.SERVICE_L2_STATUSES, ServiceL2Status.decode),
     Source(resources.SERVICE_BGP_STATUSES, ServiceBgpStatus.decode),
     Source(resources.CONFIGURATION_STATES, ConfigurationState.decode),
-    Source(resources.LEASES, NodeRecord.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
+    Source(resources.LEASES, NodeFacts.decode, labels=f"{LABEL}={LABEL_VALUE}", optional=True),
 )
 
 

@@ -21,10 +21,8 @@ from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, NotFound, TooManyRequests, Unavailable
 from crier.kube.model.timestamps import format_time
 from crier.kube.resources import EVENTS
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
-from crier.ops.rate_limit import RateLimit
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import RateLimit, Wakeup, backoff
 
 log = logging.getLogger(__name__)
 

@@ -19,11 +19,10 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.http import server as http
 from crier.ops.http.server import Handler, Request, Response
 from crier.ops.http.tls import BadTls, Tls
-from crier.ops.rate_limit import RateLimit
+from crier.ops.pacing import RateLimit, backoff
 from crier.ops.settings.common import CommonSettings
 
 log = logs.get(__name__)

@@ -26,8 +26,8 @@ from crier.kube.pages import Pager
 from crier.kube.resources import Resource
 from crier.kube.transport import Stream
 from crier.kube.watch_events import Change, EventDecoder, version_number
-from crier.ops.backoff import backoff
 from crier.ops.clock import monotonic
+from crier.ops.pacing import backoff
 
 log = logging.getLogger(__name__)
 

@@ -167,3 +167,18 @@ def attach(sock: socket.socket, program: bytes) -> None:
         _SO_ATTACH_FILTER,
         struct.pack("@HP", len(program) // _INSTRUCTION.size, ctypes.addressof(buffer)),
     )
+
+
+def open_socket(interface: str, protocol: int, program: bytes) -> socket.socket:
+    """Open a socket for whole frames that `program` accepts.  Raises OSError."""
+    # With protocol 0 the socket receives nothing before `bind`, when the filter is in place.
+    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+    try:
+        attach(sock, program)
+        # Python binds by name, which can belong to another interface after a rename.  The filter checks the
+        # index, so no wrong frame is read until netlink reports the new name.
+        sock.bind((interface, protocol))
+    except OSError:
+        sock.close()
+        raise
+    return sock

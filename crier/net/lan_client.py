@@ -22,7 +22,6 @@ from bgp_lite.host.addresses import addresses
 from crier.net import arp, bpf, ndp
 from crier.net.ethernet import BROADCAST, ETH_P_ARP, ETH_P_IPV6, HEADER, MAX_FRAME, BadFrame
 from crier.net.packets import ACK, RST, SYN, Segment
-from speaker.dataplane.l2.sockets import open_packet_socket
 
 TIMEOUT: Final = 0.2
 """Seconds to wait for each answer."""
@@ -98,7 +97,7 @@ class SynSender:
         self._source, self._target = own_address(interface, address).packed, address.packed
         self._ethertype = ETH_P_IP if address.version == 4 else ETH_P_IPV6
         answers = bpf.tcp_from(socket.if_nametoindex(interface), address.packed)
-        self._socket = open_packet_socket(interface, self._ethertype, answers)
+        self._socket = bpf.open_socket(interface, self._ethertype, answers)
 
     async def send(
         self, targets: Iterable[tuple[str, int]], own_mac: bytes, timeout: float, ttl: int = USUAL_TTL
@@ -159,11 +158,11 @@ class AddressQuery:
         last = int.from_bytes(target[-4:], "big")
         if isinstance(address, IPv4Address):
             self._query = arp.unicast_request(self.mac, source.packed, target, BROADCAST)
-            self._socket = open_packet_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
+            self._socket = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, ((last, last),)))
         else:
             self._query = ndp.solicit(self.mac, source.packed, target)
             answers = bpf.neighbour_discovery(index, ((last, last),))
-            self._socket = open_packet_socket(interface, ETH_P_IPV6, answers)
+            self._socket = bpf.open_socket(interface, ETH_P_IPV6, answers)
 
     def send(self) -> None:
         self._socket.send(self._query)

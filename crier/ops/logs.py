@@ -119,7 +119,7 @@ def encode(record: logging.LogRecord) -> bytes:
     line: dict[str, object] = {
         "ts": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds")[:-6] + "Z",
         "level": _LEVEL_NAMES.get(record.levelno, "info"),
-        "caller": f"{record.filename}:{record.lineno}",
+        "caller": f"{'/'.join(record.pathname.split('/')[-2:])}:{record.lineno}",
     }
     fields = _fields(record)
     if fields is not None:

@@ -16,7 +16,7 @@ from typing import Final
 import h11
 import trio
 
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from lab.api import podproxy
 from lab.api.body import MAX_BODY, too_large
 from lab.api.calls import ApiRequest

@@ -6,9 +6,10 @@ import argparse
 from typing import Final
 
 from memberlist import keyfile
-from memberlist.config import DEFAULT_PORT, Address
+from memberlist.config import DEFAULT_PORT
 from memberlist.errors import ConfigError
 from memberlist.wire.keyring import Keyring
+from memberlist.wire.messages import Address
 
 HOW_READ: Final = """\
 The secret file contains a key of 16, 24 or 32 octets as hexadecimal or base64 text.  Text that is valid in

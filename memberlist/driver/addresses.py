@@ -15,8 +15,8 @@ from typing import Final
 
 import anyio
 
-from memberlist.config import Address
 from memberlist.errors import ConfigError, JoinError
+from memberlist.wire.messages import Address
 
 SIOCGIFCONF: Final = 0x8912
 SIOCGIFFLAGS: Final = 0x8913

@@ -12,7 +12,7 @@ from typing import TypeVar, TypeVarTuple, Unpack
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 from memberlist.arguments import Seed
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.delegate import Delegate
 from memberlist.driver.event_stream import Events
 from memberlist.driver.member import Member
@@ -20,6 +20,7 @@ from memberlist.driver.opening import open_member
 from memberlist.errors import MemberlistError, UsageError
 from memberlist.events import Event, Node
 from memberlist.statistics import Statistics
+from memberlist.wire.messages import Address
 
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")

@@ -12,9 +12,9 @@ from typing import Final
 import anyio
 from anyio.abc import TaskGroup
 
-from memberlist.config import Address
 from memberlist.driver import tcp
 from memberlist.errors import DecodeError
+from memberlist.wire.messages import Address
 from memberlist.wire.packet import Wire
 
 RETRY_INTERVAL: Final = 1.0

@@ -17,10 +17,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from memberlist.config import Address
 from memberlist.driver.clock import clock
 from memberlist.driver.sockets import prioritize, receive
 from memberlist.watchers.host_monitor import IDLE_INTERVAL, INTERVAL, RETRY_INTERVAL, HostMonitor, HostReport
+from memberlist.wire.messages import Address
 
 _SOL_RAW, _ICMP_FILTER = 255, 1  # raw(7)
 _ICMP6_FILTER: Final = 1

@@ -20,7 +20,7 @@ import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
 from memberlist.arguments import Seed, check_addresses, check_callback, check_octets, check_seconds
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.core import Core
 from memberlist.driver import tcp
 from memberlist.driver.addresses import parse_join, resolve
@@ -52,11 +52,11 @@ from memberlist.errors import (
 )
 from memberlist.events import Died, Event, Joined, Left, Node, Updated
 from memberlist.statistics import Statistics
-from memberlist.swim.entry import MemberRecord
+from memberlist.swim.entry import MemberEntry
 from memberlist.watchers.host_monitor import HostReport
 from memberlist.wire import codec
 from memberlist.wire.keyring import nonces
-from memberlist.wire.messages import Ack, Error, PushPull, State, StreamMessage, User
+from memberlist.wire.messages import Ack, Address, Error, PushPull, State, StreamMessage, User
 from memberlist.wire.packet import MAX_PACKET, MAX_PAYLOAD, Wire
 
 log = logging.getLogger(__name__)
@@ -535,7 +535,7 @@ class Member:
         if self.ended:
             raise MemberlistError(f"{self.name}: the block of this member has ended")
 
-    def _entry(self, name: str) -> MemberRecord:
+    def _entry(self, name: str) -> MemberEntry:
         self._check_open()
         if not isinstance(name, str):
             raise UsageError(f"name: {name!r} is not a text; `Node.name` has the name of a member")

@@ -14,7 +14,7 @@ from typing import Final
 
 import anyio
 
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.core import Core
 from memberlist.delegate import Delegate
 from memberlist.driver import tcp
@@ -24,6 +24,7 @@ from memberlist.driver.member import Member
 from memberlist.driver.poller import poller
 from memberlist.driver.sockets import prioritize
 from memberlist.errors import ConfigError, UsageError
+from memberlist.wire.messages import Address
 from memberlist.wire.packet import Wire
 
 RECEIVE_BUFFER: Final = 2 * 1024 * 1024

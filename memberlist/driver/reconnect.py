@@ -15,9 +15,9 @@ from typing import Final, TypeVar
 
 import anyio
 
-from memberlist.config import Address
 from memberlist.driver.addresses import parse_join, resolve
 from memberlist.errors import JoinError, MemberlistError, reason
+from memberlist.wire.messages import Address
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from typing import Final
 
 import anyio
 
-from memberlist.config import Address
+from memberlist.wire.messages import Address
 
 CLASS_SELECTOR_6: Final = 0xC0
 """DSCP value CS6 in the TOS field, which marks network control traffic (RFC 4594)."""

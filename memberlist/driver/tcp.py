@@ -18,13 +18,13 @@ from typing import Final
 import anyio
 import anyio.to_thread
 
-from memberlist.config import MAX_MEMBERS, Address
+from memberlist.config import MAX_MEMBERS
 from memberlist.driver.sockets import accept, connect, receive, send_all, tcp_socket
 from memberlist.errors import CannotSendError, DecodeError
 from memberlist.log_limit import LimitedLog
 from memberlist.wire import stream
 from memberlist.wire.keyring import NONCE_SIZE
-from memberlist.wire.messages import Error, Ping, PushPull, StreamMessage, User
+from memberlist.wire.messages import Address, Error, Ping, PushPull, StreamMessage, User
 from memberlist.wire.packet import Wire
 
 log = logging.getLogger(__name__)

@@ -6,9 +6,8 @@ import socket
 from dataclasses import dataclass, field
 from typing import Final
 
-from memberlist.config import Address
 from memberlist.events import Node
-from memberlist.wire.messages import Alive, IndirectPing, Ping, PushNodeState, State
+from memberlist.wire.messages import Address, Alive, IndirectPing, Ping, PushNodeState, State
 
 MAPPED: Final = bytes(10) + b"\xff\xff"
 """First octets of an IPv4-mapped IPv6 address (RFC 4291)."""
@@ -29,7 +28,7 @@ def address_text(addr: bytes) -> str:
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class MemberRecord:
+class MemberEntry:
     """The entry of one member in the member table."""
 
     name: str

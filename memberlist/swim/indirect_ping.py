@@ -5,8 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from memberlist.config import Address
-from memberlist.wire.messages import Ack, Nack
+from memberlist.wire.messages import Ack, Address, Nack
 
 MAX_PENDING: Final = 1024
 """Limit for the requests that wait for an answer."""

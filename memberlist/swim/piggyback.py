@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from memberlist.broadcasts import Broadcasts
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.delegate import SafeDelegate
 from memberlist.effects import SendPacket
 from memberlist.swim import timing
 from memberlist.swim.table import MemberTable
 from memberlist.wire import codec
 from memberlist.wire.keyring import OVERHEAD
-from memberlist.wire.messages import PacketMessage, State, User
+from memberlist.wire.messages import Address, PacketMessage, State, User
 from memberlist.wire.packet import MAX_PARTS, split
 
 PART_OVERHEAD: Final = 2

@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from memberlist.config import MAX_MEMBERS, MAX_META, Config
+from memberlist.config import MAX_MEMBERS, Config
 from memberlist.events import Conflict, Died, Joined, Left, MemberEvent, Node, Refuted, Suspected, Updated
 from memberlist.swim import timing
-from memberlist.swim.entry import MemberRecord, address_text
+from memberlist.swim.entry import MemberEntry, address_text
 from memberlist.swim.incarnation_reset import detour_port
 from memberlist.swim.suspicion import Suspicion
+from memberlist.wire.gomsgpack import MAX_META
 from memberlist.wire.messages import Alive, Dead, PushNodeState, State, Suspect
 
 MAX_INCARNATION: Final = 2**32 - 1
@@ -49,7 +50,7 @@ class Refutation:
 class NotifySuspect:
     """Send the suspicion to the suspect itself, so that it can refute it."""
 
-    member: MemberRecord
+    member: MemberEntry
     message: Suspect
 
 
@@ -80,7 +81,7 @@ class MemberTable:
         """`refuse_alive` returns None to accept an alive message, or the reason to ignore it."""
         self._config, self._port, self._rng = config, port, rng
         self._refuse_alive = refuse_alive
-        self.members: dict[str, MemberRecord] = {}
+        self.members: dict[str, MemberEntry] = {}
         self._probe_order: list[str] = []
         self._next_probe = 0
         self._suspicions: dict[str, Suspicion] = {}
@@ -93,10 +94,10 @@ class MemberTable:
         """Counts how often a member was added."""
 
     @property
-    def me(self) -> MemberRecord:
+    def me(self) -> MemberEntry:
         return self.members[self._config.name]
 
-    def others(self) -> Iterable[MemberRecord]:
+    def others(self) -> Iterable[MemberEntry]:
         """Yield all members except this one."""
         return (member for member in self.members.values() if member.name != self._config.name)
 
@@ -188,7 +189,7 @@ class MemberTable:
         self._insert(member)
         return [Broadcast(message.node, message), Joined(member.node())]
 
-    def _replace(self, member: MemberRecord, message: Alive, now: float) -> list[MembershipEffect]:
+    def _replace(self, member: MemberEntry, message: Alive, now: float) -> list[MembershipEffect]:
         state, meta, address = member.state, member.meta, member.to
         member.vsn = message.vsn or member.vsn
         member.incarnation, member.meta = message.incarnation, message.meta
@@ -208,7 +209,7 @@ class MemberTable:
             effects.append(Updated(member.node()))
         return effects
 
-    def may_move(self, member: MemberRecord, now: float) -> bool:
+    def may_move(self, member: MemberEntry, now: float) -> bool:
         """Return True if a new address may take over the member's name, because the old address is dead.
 
         With the fast failure detector this is known after 0.2 s.  Without it, the old address must have been
@@ -328,7 +329,7 @@ class MemberTable:
 
     # -------------------------------------------------------------------------------- choosing members
 
-    def next_to_probe(self, now: float) -> MemberRecord | None:
+    def next_to_probe(self, now: float) -> MemberEntry | None:
         """Return the next member to probe, or None if there is no other living member.
 
         Each member gets its turn before one is probed again (SWIM, section 4.3).  After each round the order
@@ -345,7 +346,7 @@ class MemberTable:
             self._next_probe = 0
         return None
 
-    def sample(self, count: int, eligible: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
+    def sample(self, count: int, eligible: Callable[[MemberEntry], bool]) -> list[MemberEntry]:
         """Return up to `count` different other members, chosen at random."""
         if len(self.members) > (tries := SAMPLE_TRIES * count):  # do not look at all of a large cluster
             drawn = (self.members[name] for name in self._rng.sample(self._probe_order, tries))
@@ -355,7 +356,7 @@ class MemberTable:
         members = [member for member in self.others() if eligible(member)]
         return members if len(members) <= count else self._rng.sample(members, count)
 
-    def _insert(self, member: MemberRecord) -> None:
+    def _insert(self, member: MemberEntry) -> None:
         self.members[member.name] = member
         self.population += 1
         self.generation += 1
@@ -378,12 +379,12 @@ class MemberTable:
         return any(address in network for network in networks)
 
 
-def _is_plausible(incarnation: int, member: MemberRecord) -> bool:
+def _is_plausible(incarnation: int, member: MemberEntry) -> bool:
     """Return whether an alive message may raise a member's incarnation to this one."""
     return incarnation <= max(member.incarnation, MAX_ACCUSED_INCARNATION) + MAX_STEP
 
 
-def is_current(message: Suspect | Dead, member: MemberRecord) -> bool:
+def is_current(message: Suspect | Dead, member: MemberEntry) -> bool:
     """Return True if a suspect or dead message has the member's newest incarnation, or a higher one.
 
     Return False if the incarnation is so high that the member could never refute the message.
@@ -401,8 +402,8 @@ def _is_valid(message: Alive) -> bool:
     return 0 < message.vsn[0] <= message.vsn[1]
 
 
-def _record(message: Alive, now: float) -> MemberRecord:
-    return MemberRecord(
+def _record(message: Alive, now: float) -> MemberEntry:
+    return MemberEntry(
         name=message.node,
         addr=message.addr,
         port=message.port,
@@ -414,7 +415,7 @@ def _record(message: Alive, now: float) -> MemberRecord:
     )
 
 
-def _conflict(member: MemberRecord, message: Alive, now: float) -> list[MembershipEffect]:
+def _conflict(member: MemberEntry, message: Alive, now: float) -> list[MembershipEffect]:
     is_detour = (message.addr, message.port) == (member.addr, detour_port(member.port))
     if is_detour and message.incarnation < member.incarnation:
         return []  # the member corrects others that have a forged incarnation of it

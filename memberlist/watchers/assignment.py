@@ -13,7 +13,7 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Final
 
-from memberlist.swim.entry import MemberRecord
+from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable
 
 MAX_RANKS: Final = 16384
@@ -70,7 +70,7 @@ class WatcherAssignment:
         reachable = (other for other in ranking if other in members and members[other].reachable)
         return list(islice(reachable, self._count))
 
-    def other_watchers(self, name: str, table: MemberTable) -> list[MemberRecord]:
+    def other_watchers(self, name: str, table: MemberTable) -> list[MemberEntry]:
         """Return the watchers of a member without this one."""
         return [table.members[watcher] for watcher in self.watchers(name, table) if watcher != self._name]
 

@@ -22,17 +22,17 @@ import random
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
-from memberlist.config import Address, Config
+from memberlist.config import Config
 from memberlist.effects import Effect, KeepConnections, MonitorHosts, Notify, SendPacket, StartStreamPing
 from memberlist.events import Reachable, Silent, Unreachable
-from memberlist.swim.entry import MemberRecord
+from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable
 from memberlist.watchers.assignment import WatcherAssignment, rank
 from memberlist.watchers.host_monitor import HostReport, HostState
 from memberlist.watchers.vote_sender import VoteSender
 from memberlist.watchers.votes import NEVER, WatcherVotes
 from memberlist.watchers.watched import MonitoredMember
-from memberlist.wire.messages import IndirectPing, Ping, State, Suspect
+from memberlist.wire.messages import Address, IndirectPing, Ping, State, Suspect
 
 # In units of the interval between two pings to one member.
 PING_SKIP_FACTOR: Final = 1.15
@@ -383,13 +383,13 @@ class FailureDetector:
         monitored.skipped = 0
         return self._send_ping(ping, member, suspected=monitored.suspected)
 
-    def _send_ping(self, ping: Ping, member: MemberRecord, *, suspected: bool = False) -> SendPacket:
+    def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
         if suspected or member.state is State.SUSPECT:
             # Send the suspicion too, so that the member can refute it at once.
             return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
         return SendPacket(member.to, (ping,))
 
-    def _new_ping(self, member: MemberRecord) -> Ping:
+    def _new_ping(self, member: MemberEntry) -> Ping:
         me = self._table.me
         return Ping(self._next_seq(), member.name, me.addr, me.port, me.name)
 
@@ -475,14 +475,14 @@ class FailureDetector:
             effects.append(self._ping_over_tcp(member, now))
         return effects
 
-    def _ping_over_tcp(self, member: MemberRecord, now: float) -> StartStreamPing:
+    def _ping_over_tcp(self, member: MemberEntry, now: float) -> StartStreamPing:
         ping = self._new_ping(member)
         self._stream_pings[ping.seq_no] = member.name
         if len(self._stream_pings) > MAX_UNANSWERED:
             del self._stream_pings[next(iter(self._stream_pings))]
         return StartStreamPing(member.to, ping, now + self._config.probe_timeout)
 
-    def _network_works(self, since: float, silent: MemberRecord) -> bool:
+    def _network_works(self, since: float, silent: MemberEntry) -> bool:
         """Return True if our own network works: another member has answered a ping sent after `since`.
 
         Also return True if no other member than the silent one is reachable, because none can answer then.
@@ -510,7 +510,7 @@ class FailureDetector:
         monitored = self._monitored.get(name)
         return monitored is not None and monitored.answered and monitored.indirect_since is None
 
-    def _mark_unreachable(self, member: MemberRecord) -> Effect:
+    def _mark_unreachable(self, member: MemberEntry) -> Effect:
         member.unreachable = True
         self._table.generation += 1
         return Notify(Unreachable(member.node()))
@@ -553,7 +553,7 @@ class FailureDetector:
         self._watch(members, now)
         return self._keep_connections(members) + self._monitor_hosts(members)
 
-    def _assigned_members(self) -> list[MemberRecord]:
+    def _assigned_members(self) -> list[MemberEntry]:
         """Return the members that this one must watch.
 
         It always watches at least one reachable member.  Otherwise it could not notice that it is isolated.
@@ -565,7 +565,7 @@ class FailureDetector:
             names = [max(reachable, key=lambda name: rank(self._config.name, name))]
         return [self._table.members[name] for name in names]
 
-    def _watch(self, members: list[MemberRecord], now: float) -> None:
+    def _watch(self, members: list[MemberEntry], now: float) -> None:
         """Watch these members from now on, and no others."""
         self._forget(name for name, monitored in self._monitored.items() if monitored.member not in members)
         # Ping all watched members at the same time, to wake up only once.  The random start avoids that all
@@ -587,7 +587,7 @@ class FailureDetector:
             self._forget_pings(self._monitored[name])
             del self._monitored[name]
 
-    def _keep_connections(self, members: list[MemberRecord]) -> list[Effect]:
+    def _keep_connections(self, members: list[MemberEntry]) -> list[Effect]:
         """Keep idle TCP connections to the reachable ones of these members.
 
         So a member that returns gets a new connection.  The old one may still seem to be open.
@@ -601,7 +601,7 @@ class FailureDetector:
             monitored.connected = monitored.member.to in self._open_connections
         return [KeepConnections(connections)]
 
-    def _monitor_hosts(self, members: list[MemberRecord]) -> list[Effect]:
+    def _monitor_hosts(self, members: list[MemberEntry]) -> list[Effect]:
         """Ping the hosts of these members, if the configuration allows it."""
         hosts = tuple(sorted({member.to[0] for member in members}))
         if hosts == self._hosts or not self._config.ping_hosts:

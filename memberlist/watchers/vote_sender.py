@@ -12,7 +12,7 @@ from typing import Final
 
 from memberlist.config import Config
 from memberlist.effects import Effect, SendPacket
-from memberlist.swim.entry import MemberRecord
+from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable
 from memberlist.watchers.assignment import WatcherAssignment
 from memberlist.watchers.votes import WatcherVotes
@@ -43,7 +43,7 @@ class VoteSender:
         self._config, self._table, self._assignment, self._votes = config, table, assignment, votes
         self._inform_first = inform_first
 
-    def vote(self, member: MemberRecord) -> Suspect:
+    def vote(self, member: MemberEntry) -> Suspect:
         """Return our vote against `member`."""
         return Suspect(member.incarnation, member.name, self._config.name)
 
@@ -74,11 +74,11 @@ class VoteSender:
         self._votes.add(self.vote(member), now)
         return self._send(member, self._find_receivers(member), now, alone=number > 0)
 
-    def _find_receivers(self, suspect: MemberRecord) -> list[MemberRecord]:
+    def _find_receivers(self, suspect: MemberEntry) -> list[MemberEntry]:
         return [other for other in self._table.others() if not other.gone and other is not suspect]
 
     def _send(
-        self, suspect: MemberRecord, receivers: Iterable[MemberRecord], now: float, *, alone: bool = False
+        self, suspect: MemberEntry, receivers: Iterable[MemberEntry], now: float, *, alone: bool = False
     ) -> list[Effect]:
         """Send our vote, and the new votes of other watchers unless `alone` is True."""
         votes = [self.vote(suspect)]

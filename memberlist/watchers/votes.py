@@ -9,7 +9,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
-from memberlist.swim.entry import MemberRecord
+from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable, is_current
 from memberlist.watchers.assignment import WatcherAssignment
 from memberlist.wire.messages import Suspect
@@ -75,7 +75,7 @@ class WatcherVotes:
         """Make `decide` check all members again."""
         self._changed = True
 
-    def decide(self, now: float, answers: Callable[[str], bool]) -> list[MemberRecord]:
+    def decide(self, now: float, answers: Callable[[str], bool]) -> list[MemberEntry]:
         """Return the members that have become unreachable.
 
         `answers` returns True for a member that answers our own pings.  Such a member is reachable.  One call

@@ -16,9 +16,10 @@ from typing import Annotated, Any, Final, Generic, TypeAlias, TypeVar, get_type_
 
 import msgpack
 
-from memberlist.config import MAX_META
 from memberlist.errors import DecodeError
 
+MAX_META: Final = 512
+"""Limit for the metadata that a member announces, in bytes."""
 MAX_BODY: Final = 1 << 16
 """Limit for the length of one MessagePack object, in octets.  A datagram cannot be longer."""
 

@@ -27,6 +27,10 @@ from memberlist.wire.gomsgpack import (
     signed,
 )
 
+Address: TypeAlias = tuple[str, int]
+"""An IP address as text, and a port."""
+MAX_LABEL: Final = 255
+
 
 class MessageType(IntEnum):
     """The type of a message.  It is the message's first octet."""

@@ -16,11 +16,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from memberlist.config import MAX_LABEL, Address
 from memberlist.errors import ConfigError, DecodeError
 from memberlist.wire import codec, lzw
 from memberlist.wire.keyring import OVERHEAD, Keyring, SuccessorKey
-from memberlist.wire.messages import MessageType, PacketMessage
+from memberlist.wire.messages import MAX_LABEL, Address, MessageType, PacketMessage
 from memberlist.wire.peer_forms import ALL, FIRST, PeerForms
 
 MAX_PACKET: Final = 65536

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from memberlist.config import Address
+from memberlist.wire.messages import Address
 
 DOUBT: Final = 60.0
 """Seconds for which a member gets both forms after its form has changed.  Any host can repeat a recorded

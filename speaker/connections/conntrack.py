@@ -10,7 +10,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from bgp_lite.host import netlink
+from crier.net import netlink
 from crier.net.nftables import NETLINK_NETFILTER, decode_attributes
 from speaker.connections.sets import IPV4, Family, port_key
 

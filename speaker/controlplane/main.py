@@ -27,8 +27,8 @@ from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
 from crier.ops.http.server import REQUEST_TIMEOUT, Handler, Queried, Response, serve_when_free
 from crier.ops.lifecycle import stop_on_signal
 from crier.ops.metrics import CONTENT_TYPE
+from crier.ops.pacing import Wakeup
 from crier.ops.settings.flags import USAGE_STATUS
-from crier.ops.wakeup import Wakeup
 from speaker import settings as speaker_settings
 from speaker.controlplane.active_config import ActiveConfig
 from speaker.controlplane.bgp import metrics
@@ -40,7 +40,7 @@ from speaker.controlplane.connections.report import Report
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2.announced_services import AnnouncedServices
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
-from speaker.controlplane.node_facts.collect import NodeFacts
+from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.node_facts.writer import NodeRecordWriter
 from speaker.controlplane.pages import health as probes
 from speaker.controlplane.pages.handlers import Documents, Planned
@@ -160,7 +160,7 @@ class ControlPlane:
         self._bgp_statuses = ServiceStatusWriter(
             api, settings, BGP_STATUS, self.watches.bgp_statuses, self.bgp.wanted_statuses, on_error
         )
-        self._facts = NodeFacts(
+        self._facts = FactCollector(
             self.dataplane, self.watches, lambda: self._config.in_use, lambda: self.bgp.sessions_to_renew
         )
         self._config_state = ConfigurationStateWriter(

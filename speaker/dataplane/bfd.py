@@ -18,7 +18,7 @@ from bgp_lite.bfd.driver import Driver, Peer, Running
 from bgp_lite.bfd.packet import Diagnostic, State
 from bgp_lite.bfd.session import Changed, Profile
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses, MessageError
 
 log = logs.get(__name__)

@@ -1,8 +1,8 @@
-"""Connects the announcer with gossip, layer 2 and the control plane.
+"""Connects `Ownership` with gossip, layer 2 and the control plane.
 
 When gossip reports the death of a member, `_on_gossip_event` wakes up `run_timers`.  That leads to the
-gratuitous ARP by `Dialogue.catch_up`, `Announcer.update_members`, `_perform` and `Layer2Driver.flush`.  One
-call of the announcer decides about a few VIPs, and `run_timers` continues with the others.
+gratuitous ARP by `Dialogue.catch_up`, `Ownership.update_members`, `_perform` and `Layer2Driver.flush`.  One
+call of `Ownership` decides about a few VIPs, and `run_timers` continues with the others.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import trio
 from crier.net.bpf import block
 from crier.net.ethernet import render_mac
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from memberlist import Config, Conflict, Event, Lagged, Node, UserMessage
 from speaker.dataplane import bfd
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
@@ -31,7 +31,7 @@ from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.own_metadata import describe_interfaces
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.dialogue import Dialogue
 from speaker.dataplane.ownership.effects import Effect
 from speaker.dataplane.ownership.messages import BadHandoverMessage
@@ -94,12 +94,12 @@ class DataPlane:
         self._own = OwnState()
         self._rules = ConnectionRules(ready=True, keeps=False, spreads=False)
         self._kube_proxy = Ability.LACKS_KUBE_PROXY
-        self.announcer = Announcer(node, membership=config is not None, policy=policy, probe_time=probe_time)
+        self.ownership = Ownership(node, membership=config is not None, policy=policy, probe_time=probe_time)
         self.gossip = self._make_gossip(config) if config is not None else None
         self._peers = Peers(node, self._look_up, stand_in_time, balances=balances)
         self._seen = self._peers.view
         """The view of the peers to which layer 2 and the reports have adapted."""
-        self._dialogue = Dialogue(self.announcer, self._peers, random.SystemRandom())
+        self._dialogue = Dialogue(self.ownership, self._peers, random.SystemRandom())
         self._monitor: VipMonitor | None = None
         if self_check_interval:
             self._monitor = VipMonitor(node, self_check_interval, random.Random())
@@ -114,8 +114,8 @@ class DataPlane:
         self.checks: VipChecks | None = None
         self._unheard: UnheardOwner | None = None
         if self._monitor is not None:
-            self._unheard = UnheardOwner(self.announcer, self._monitor)
-            self.checks = VipChecks(self._monitor, self.announcer, self.l2, self._on_finding)
+            self._unheard = UnheardOwner(self.ownership, self._monitor)
+            self.checks = VipChecks(self._monitor, self.ownership, self.l2, self._on_finding)
             self.checks.evaluated = self._on_queries_evaluated
             self.checks.answered = lambda: self.reports.outbox.mark("vip_changes")
         self._performer = Performer(
@@ -137,7 +137,7 @@ class DataPlane:
         self._queried: frozenset[bytes] = frozenset()
         """IP addresses of other nodes for which this one sends queries."""
         self.reports = StatusReports(
-            self._own, self.announcer, self.l2, self.gossip, self.bfd, monitor=self._monitor, macs=self._macs
+            self._own, self.ownership, self.l2, self.gossip, self.bfd, monitor=self._monitor, macs=self._macs
         )
         self._decoder = DesiredStateDecoder(node)
         self._decoded = DecodedState()
@@ -150,7 +150,7 @@ class DataPlane:
         self._wakeup = Wakeup()
         """Wakes up `run_timers`, because a deadline may have changed."""
         self._performed = Wakeup()
-        """Wakes up `leave` after each decision of the announcer."""
+        """Wakes up `leave` after each decision of `Ownership`."""
 
     def _make_gossip(self, config: Config) -> Gossip:
         return Gossip(
@@ -230,29 +230,29 @@ class DataPlane:
 
     async def _apply_vips(self, entries: Mapping[str, tuple[Vip, ...]], generation: int) -> int:
         """Apply the changed VIPs, a few at a time.  Return the number of changed VIPs."""
-        removed = [address for address in self.announcer.addresses() if address not in entries]
+        removed = [address for address in self.ownership.addresses() if address not in entries]
         changes: dict[str, tuple[Vip, ...]] = {}
         changed = 0
         for number, address in enumerate((*removed, *entries), 1):
             wanted = entries.get(address, ())
-            if self.announcer.entries(address) != wanted:
+            if self.ownership.entries(address) != wanted:
                 changes[address] = wanted
                 changed += 1
             if number % _CHUNK == 0:
-                self._perform(self.announcer.apply_changes(changes, trio.current_time(), more=True))
+                self._perform(self.ownership.apply_changes(changes, trio.current_time(), more=True))
                 changes = {}
                 await trio.lowlevel.checkpoint()
         self._next_generation = generation
-        self._perform(self.announcer.apply_changes(changes, trio.current_time()))
-        while self.announcer.changing:
+        self._perform(self.ownership.apply_changes(changes, trio.current_time()))
+        while self.ownership.changing:
             await trio.lowlevel.checkpoint()
-            self._perform(self.announcer.tick(trio.current_time()))
+            self._perform(self.ownership.tick(trio.current_time()))
         return changed
 
     # ----------------------------------------------------------------------------------- from gossip
 
     def _on_gossip_open(self) -> None:
-        self.announcer.open(trio.current_time())
+        self.ownership.open(trio.current_time())
         for name in (self._node, *self._peers.view.members):
             self._peers.notice(name)
         self._update_members()
@@ -261,9 +261,9 @@ class DataPlane:
         self._own.knows_members = True
         self._catch_up()
         if self._rules.ready:
-            self._perform(self.announcer.joined(trio.current_time()))
+            self._perform(self.ownership.joined(trio.current_time()))
         else:
-            self.announcer.wait(trio.current_time())
+            self.ownership.wait(trio.current_time())
         self.reports.outbox.mark("members")
 
     def _on_gossip_event(self, event: Event) -> None:
@@ -281,7 +281,7 @@ class DataPlane:
 
     def _answer_waiting(self) -> None:
         """Answer the queries that have come, before a message makes this node stop."""
-        if self.announcer.answering:
+        if self.ownership.answering:
             self.l2.answer_waiting()
 
     def _look_up(self, name: str) -> Node | None:
@@ -292,7 +292,7 @@ class DataPlane:
             self.gossip.send(names, payload)
 
     def _update_members(self) -> None:
-        """Let the announcer decide again, because something else than gossip has changed the peers."""
+        """Let `Ownership` decide again, because something else than gossip has changed the peers."""
         self._peers.is_outdated = True
         self._catch_up()
 
@@ -305,7 +305,7 @@ class DataPlane:
             self.l2.refresh_neighbour(pack(address), self._macs.macs(address))
 
     def inform_first(self, name: str) -> AbstractSet[str]:
-        return self.announcer.list_successors(name)
+        return self.ownership.list_successors(name)
 
     def get_state(self, *, join: bool) -> bytes:
         return self._dialogue.get_state(join=join)
@@ -344,7 +344,7 @@ class DataPlane:
         now = trio.current_time()
         if self.checks is None or self._unheard is None:
             return
-        if self.announcer.owns(address):
+        if self.ownership.owns(address):
             others = self._unheard.reported(address, speaker, self._peers.kernels.present, now)
             self._perform(self._dialogue.report_unheard(others, address))
         self.checks.ask([address], now)
@@ -360,7 +360,7 @@ class DataPlane:
         log.debug("vip_used", address=vip, mac=sender.mac, speaker=sender.speaker, use=use.name)
         if use is Use.ANSWERED and self._monitor is not None:
             self._monitor.answered(vip, sender)
-        self._perform(self.announcer.heard(vip, sender, now, probing=use is Use.PROBED))
+        self._perform(self.ownership.heard(vip, sender, now, probing=use is Use.PROBED))
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
         if self._on_answering is not None:
@@ -369,14 +369,14 @@ class DataPlane:
             self.gossip.set_node_addresses(addresses)
             self._peers.is_disabled, self._peers.is_outdated = bool(self.gossip.lost_address), True
         self._own.addresses = addresses
-        self._perform(self.announcer.node_addresses(addresses, trio.current_time()))
+        self._perform(self.ownership.node_addresses(addresses, trio.current_time()))
         self.reports.outbox.mark("addresses")
 
     def _on_links_changed(self) -> None:
         self._wakeup.set()  # an interface that has returned counts after a while
         self._update_metadata()
         self.reports.update_links()
-        self._perform(self.announcer.update_subnets(self.l2.subnets, trio.current_time()))
+        self._perform(self.ownership.update_subnets(self.l2.subnets, trio.current_time()))
 
     def _update_metadata(self) -> None:
         """Send this node's interfaces and abilities to the other members if they have changed."""
@@ -407,8 +407,8 @@ class DataPlane:
     # --------------------------------------------------------------------------------------- effects
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        """Perform the effects that the announcer requests, and send the first frames at once."""
-        self._wakeup.set()  # the announcer's next deadline may be earlier now
+        """Perform the effects that `Ownership` requests, and send the first frames at once."""
+        self._wakeup.set()  # `Ownership`'s next deadline may be earlier now
         self._performed.set()
         if self._peers.view is not self._seen:
             self.reports.outbox.mark("members")  # before the VIPs: the kernel's rules depend on it
@@ -435,25 +435,25 @@ class DataPlane:
 
     def _report_decisions(self) -> None:
         """Report new decisions to the control plane."""
-        generation = self._own.generation if self.announcer.changing else self._next_generation
-        if (generation, self.announcer.decided) != (self._own.generation, self._reported_decisions):
-            self._own.generation, self._reported_decisions = generation, self.announcer.decided
+        generation = self._own.generation if self.ownership.changing else self._next_generation
+        if (generation, self.ownership.decided) != (self._own.generation, self._reported_decisions):
+            self._own.generation, self._reported_decisions = generation, self.ownership.decided
             self.reports.outbox.mark("vips")
-        if self.announcer.may_answer and not self._reported_joined:  # also if it has reached no other member
+        if self.ownership.may_answer and not self._reported_joined:  # also if it has reached no other member
             self._reported_joined = True
             self.reports.outbox.mark("members")
 
     # ----------------------------------------------------------------------------------------- tasks
 
     async def run_timers(self) -> None:
-        """Call the announcer at each of its deadlines.  Never returns."""
+        """Call `Ownership` at each of its deadlines.  Never returns."""
         while True:
             links_at = self.l2.carrier.next_deadline(trio.current_time())
-            deadline = min(self.announcer.next_deadline(), self._peers.kernels.next_deadline(), links_at)
-            await self._wakeup.wait(min(deadline, self.announcer.count_at))
+            deadline = min(self.ownership.next_deadline(), self._peers.kernels.next_deadline(), links_at)
+            await self._wakeup.wait(min(deadline, self.ownership.count_at))
             now = trio.current_time()
-            if now >= self.announcer.count_at:
-                self.announcer.count_frames(self.l2.count_frames(), now)
+            if now >= self.ownership.count_at:
+                self.ownership.count_frames(self.l2.count_frames(), now)
             self._catch_up()
             if now >= self._peers.kernels.next_deadline():
                 for target in self._peers.tick(now):
@@ -461,15 +461,15 @@ class DataPlane:
                 self._catch_up()
             if now >= links_at:
                 self.l2.update_links()
-            if now >= self.announcer.next_deadline():
-                self._perform(self.announcer.tick(now))
+            if now >= self.ownership.next_deadline():
+                self._perform(self.ownership.tick(now))
 
     async def repeat_announcements(self, interval: float, rng: random.Random) -> None:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""
         while True:
             await trio.sleep(interval * rng.uniform(0.9, 1.1))
-            for number, address in enumerate(tuple(self.announcer.addresses()), 1):
-                if self.announcer.owns(address):
+            for number, address in enumerate(tuple(self.ownership.addresses()), 1):
+                if self.ownership.owns(address):
                     self.l2.announce(pack(address), 1)
                 if number % _CHUNK == 0:
                     await trio.lowlevel.checkpoint()
@@ -485,9 +485,9 @@ class DataPlane:
         if staying:
             self._stopping = True
             self._update_metadata()
-        self._perform(self.announcer.leave(trio.current_time(), staying=staying))
+        self._perform(self.ownership.leave(trio.current_time(), staying=staying))
         async with trio.open_nursery() as nursery:
             if self.gossip is not None and not staying:
                 nursery.start_soon(self.gossip.leave)
-            while self.announcer.answering:
+            while self.ownership.answering:
                 await self._performed.wait()

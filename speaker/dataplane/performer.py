@@ -1,4 +1,4 @@
-"""Performs the effects that the announcer returns."""
+"""Performs the effects that `Ownership` returns."""
 
 from __future__ import annotations
 

@@ -19,7 +19,8 @@ from typing import Final
 
 import trio
 
-from crier.ops import fairness, logs
+from crier.ops import logs
+from crier.ops.pacing import yield_after
 from crier.ops.system_calls import pidfd_open
 from speaker.dataplane import child_process
 from speaker.dataplane.child_process import ChildProcess
@@ -138,7 +139,7 @@ class Supervisor:
                 # a control plane that ends now must not leave half of its desired state applied
                 with trio.CancelScope(shield=True):
                     await self._handle(message)
-                await fairness.yield_after(began)
+                await yield_after(began)
         except MessageError as problem:
             return f"sent an invalid message: {problem}"
         return "closed its socket"
@@ -155,7 +156,7 @@ class Supervisor:
             except MessageError as problem:  # too many VIPs for one report
                 log.warning("report_too_large", error=problem)
             if self._outbox.has_messages:  # without this condition, an idle speaker would wake up more often
-                await fairness.yield_after(began)
+                await yield_after(began)
             await self._outbox.wait()
             began = trio.current_time()
             message = await self._outbox.next()

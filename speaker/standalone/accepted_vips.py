@@ -9,7 +9,7 @@ import trio
 
 from crier.net.nftables import Kernel
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.standalone import kernel, old_connections
 from speaker.standalone.kernel import Address
 

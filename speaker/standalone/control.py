@@ -16,7 +16,7 @@ from crier import __version__
 from crier.ops import logs, process_metrics
 from crier.ops.http.server import Handler, Response
 from crier.ops.metrics import CONTENT_TYPE
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from memberlist import Config, State
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
@@ -191,7 +191,7 @@ class Standalone:
 
     async def _decide(self) -> None:
         """Update ranks and desired state."""
-        if not self.dataplane.announcer.may_answer:
+        if not self.dataplane.ownership.may_answer:
             return  # other machines may be found soon
         election, others = self._election, tuple(self._machines())
         passing = {vip.address for vip in self._vips} - self._failures.keys()
@@ -259,7 +259,7 @@ class Standalone:
         return {
             "node": self._node,
             "version": __version__,
-            "joined": self.dataplane.announcer.may_answer,
+            "joined": self.dataplane.ownership.may_answer,
             "majority": {
                 "reachable": self._election.reachable,
                 "needed": self._election.minimum,

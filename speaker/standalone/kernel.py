@@ -20,8 +20,8 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from bgp_lite.host import netlink
-from bgp_lite.host.netlink import encode_attribute
+from crier.net import netlink
+from crier.net.netlink import encode_attribute
 
 Address: TypeAlias = IPv4Address | IPv6Address
 

@@ -19,7 +19,7 @@ from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.short_documents import WITNESSES
 from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
-from crier.kube.model.node_record import NodeRecord
+from crier.kube.model.node_facts import NodeFacts
 from crier.ops.clock import unix_time
 from speaker.connections.shares import weigh
 from speaker.controlplane.bgp.routes import Routes
@@ -41,7 +41,7 @@ class Speakers:
         self.state = replace(
             state,
             nodes={name: node(name) for name in self.names},
-            leases=tuple(NodeRecord(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
+            leases=tuple(NodeFacts(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
             slices=(slice_of("s0", *map(endpoint, self.names[-2:])), *state.slices[1:]),
         )
         self.plan, self.cut = elect(self.state).plan, cut

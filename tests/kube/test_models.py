@@ -20,7 +20,7 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import Lease
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import FORMER_ADDRESSES_ANNOTATION, NodeRecord
+from crier.kube.model.node_facts import FORMER_ADDRESSES_ANNOTATION, NodeFacts
 from crier.kube.model.node_report import ANNOTATION, MAX_NODES, NodeReport, report_document
 from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
@@ -348,6 +348,6 @@ def test_an_invalid_report_names_the_annotation(annotation: str, complaint: str)
 def test_a_time_that_cannot_be_written_again_is_invalid(time: str) -> None:
     annotations = {FORMER_ADDRESSES_ANNOTATION: f"192.0.2.1={time}", ANNOTATION: f"b={time}"}
     lease = encode({"metadata": {"name": "speaker-a", "namespace": "n", "annotations": annotations}})
-    assert NodeRecord.decode(lease).former == {}
+    assert NodeFacts.decode(lease).former == {}
     with pytest.raises(DecodeError, match="is not NODE=TIME"):
         NodeReport.decode(lease)

@@ -25,8 +25,8 @@ from crier.kube.resources import NAMESPACES, SERVICES
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import MAX_DELETED, Mirror, watch
 from crier.kube.watch_events import Change, EventDecoder, version_number
-from crier.ops.backoff import backoff
 from crier.ops.clock import monotonic
+from crier.ops.pacing import backoff
 from lab.api import FaultRule, Faults
 from tests.virtual import on_virtual_clock
 from tests.virtual.api import open_embedded

@@ -15,7 +15,7 @@ from crier.kube.client import Api, PatchType
 from crier.kube.errors import ApiError, Forbidden
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.model.names import speaker_name
-from crier.kube.model.node_record import record_document
+from crier.kube.model.node_facts import record_document
 from crier.kube.model.states import NODE_LABEL, SERVICE_NAME_LABEL, SERVICE_NAMESPACE_LABEL
 from crier.kube.resources import (
     CONFIGURATION_STATES,

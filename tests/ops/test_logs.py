@@ -51,7 +51,7 @@ def test_a_line_has_metallbs_fields() -> None:
     assert list(line) == ["ts", "level", "caller", "event", "vip", "count"]
     assert line["level"] == "info"
     assert line["event"] == "took_over"
-    assert line["caller"].startswith("test_logs.py:")
+    assert line["caller"].startswith("ops/test_logs.py:")
     assert line["ts"].endswith("Z")
     assert line["ts"][10] == "T"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import Effect, QueryVip, ReportEvent, TellRecord
 from speaker.dataplane.ownership.record import NOBODY, Record
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
@@ -30,7 +30,7 @@ def desired(
     return DesiredState(generation, (Vip(VIP, ("ns/svc",), candidates, interfaces, tiers=tiers),))
 
 
-def apply(announcer: Announcer, state: DesiredState, now: float) -> list[Effect]:
+def apply(announcer: Ownership, state: DesiredState, now: float) -> list[Effect]:
     """Apply a whole desired state."""
     entries: dict[str, list[Vip]] = {}
     for entry in state.vips:
@@ -42,7 +42,7 @@ def apply(announcer: Announcer, state: DesiredState, now: float) -> list[Effect]
 
 
 def sees(announcer, reachable, now, unable=None, away=None, speakers=None, unheard=frozenset()):
-    """Tell the announcer which speakers run.  `speakers`: their abilities; by default all of them."""
+    """Tell `Ownership` which speakers run.  `speakers`: their abilities; by default all of them."""
     speakers = dict.fromkeys(reachable, ABILITIES) if speakers is None else speakers
     running = frozenset({*reachable, announcer.me})
     able = {each: {name for name in running if each in speakers.get(name, Ability(0))} for each in Ability}
@@ -66,12 +66,12 @@ def member(
     policy: ConflictPolicy = ConflictPolicy.DEFEND,
     tiers: tuple[int, ...] = (),
     abilities: Ability = ABILITIES,
-) -> Announcer:
-    """Return the announcer of a speaker that has joined the others and has a desired state.
+) -> Ownership:
+    """Return `Ownership` of a speaker that has joined the others and has a desired state.
 
     `abilities`: those of the other speakers.
     """
-    announcer = Announcer(me, membership=True, policy=policy)
+    announcer = Ownership(me, membership=True, policy=policy)
     announcer.open(now - 1.0)
     sees(announcer, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
     announcer.joined(now - 1.0)
@@ -79,14 +79,14 @@ def member(
     return announcer
 
 
-def take(announcer: Announcer, speaker: str, now: float, address: str = VIP) -> list[Effect]:
-    """Let the announcer learn that another speaker answers for the VIP."""
+def take(announcer: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
+    """Let `Ownership` learn that another speaker answers for the VIP."""
     before = record(announcer, address) or NOBODY
     after = Record(before.version + 1, speaker, speaker)
     return announcer.learn([(address, after)], now, speaker)
 
 
-def record(announcer: Announcer, address: str = VIP) -> Record | None:
+def record(announcer: Ownership, address: str = VIP) -> Record | None:
     vip = announcer.vip(address)
     return vip.record if vip is not None else None
 
@@ -106,7 +106,7 @@ def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:
     return [(effect.what, effect.mac) for effect in effects if isinstance(effect, ReportEvent)]
 
 
-def phase(announcer: Announcer, address: str = VIP) -> type:
+def phase(announcer: Ownership, address: str = VIP) -> type:
     vip = announcer.vip(address)
     assert vip is not None
     return type(vip.phase)

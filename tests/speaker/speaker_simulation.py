@@ -14,15 +14,14 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from memberlist import Delegate
-from memberlist.config import Address
 from memberlist.driver import reconnect
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import Notify
 from memberlist.testing import Host, Simulation
-from memberlist.wire.messages import PushPull, StreamMessage
+from memberlist.wire.messages import Address, PushPull, StreamMessage
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.dialogue import Dialogue
 from speaker.dataplane.ownership.effects import (
     Announce,
@@ -70,7 +69,7 @@ class _Gossip(Delegate):
         return member_metadata.encode(self.metadata)
 
     def inform_first(self, name: str) -> Collection[str]:
-        return self.speaker.announcer.list_successors(name)
+        return self.speaker.ownership.list_successors(name)
 
     def local_state(self, join: bool) -> bytes:
         return self.speaker.dialogue.get_state(join=join)
@@ -84,7 +83,7 @@ class Speaker:
     """The simulated process of one speaker."""
 
     host: Host
-    announcer: Announcer
+    ownership: Ownership
     peers: Peers
     dialogue: Dialogue
     reached: bool = False
@@ -169,7 +168,7 @@ class SpeakerSimulation(Simulation):
     def start(self, name: str, address: str | None = None, **settings: Any) -> Host:
         host = super().start(name, address, **settings)
         self.dead_nodes.discard(name)
-        announcer, peers = Announcer(name, membership=True), Peers(name, host.core.node, self.stand_in_time)
+        announcer, peers = Ownership(name, membership=True), Peers(name, host.core.node, self.stand_in_time)
         dialogue = Dialogue(announcer, peers, random.Random(f"{name} {self.now}"))
         dialogue.texts, peers.leaving = self._texts, self.leaving
         speaker = self.speakers[name] = self._metadata[name].speaker = Speaker(
@@ -177,13 +176,13 @@ class SpeakerSimulation(Simulation):
         )
         peers.set_own(self._metadata[name].metadata)
         self._configure(speaker)
-        speaker.announcer.open(self.now)
+        speaker.ownership.open(self.now)
         self._view(speaker)
         self._keep_joined(speaker, reconnect.FIRST_DIALS if self.now else reconnect.DIALS)
         return host
 
     def _configure(self, speaker: Speaker) -> None:
-        self._act(speaker, apply(speaker.announcer, self.state, self.now))
+        self._act(speaker, apply(speaker.ownership, self.state, self.now))
 
     def crash(self, name: str) -> None:
         """Kill the speaker.  Its node lives."""
@@ -203,7 +202,7 @@ class SpeakerSimulation(Simulation):
         if staying:
             self._metadata[name].stopping = True
             self._send_metadata(speaker)
-        self._act(speaker, speaker.announcer.leave(self.now, staying=staying))
+        self._act(speaker, speaker.ownership.leave(self.now, staying=staying))
         if not staying:
             self.leave(name)
 
@@ -231,7 +230,7 @@ class SpeakerSimulation(Simulation):
         self.state = DesiredState(self.state.generation + 1, tuple(vips))
         for name in among:
             speaker = self.speakers[name]
-            self._act(speaker, apply(speaker.announcer, self.state, self.now))
+            self._act(speaker, apply(speaker.ownership, self.state, self.now))
 
     def partition(self, *sides: Collection[str]) -> None:
         """Separate these groups of nodes until `heal`.  Each node belongs to one of them."""
@@ -261,7 +260,7 @@ class SpeakerSimulation(Simulation):
 
     def believe(self, name: str, members: set[str]) -> None:
         """Let a speaker take these nodes for the living ones, until its gossip has news."""
-        self._act(self.speakers[name], sees(self.speakers[name].announcer, members, self.now))
+        self._act(self.speakers[name], sees(self.speakers[name].ownership, members, self.now))
 
     def load(self, name: str, pause: Callable[[], float], work: Callable[[], float]) -> None:
         """Freeze a speaker for `pause` seconds after each `work` seconds, until `relieve`."""
@@ -357,7 +356,7 @@ class SpeakerSimulation(Simulation):
     def _reach(self, speaker: Speaker) -> None:
         if not speaker.reached and speaker.host.running:
             speaker.reached = True
-            self._act(speaker, speaker.announcer.joined(self.now))
+            self._act(speaker, speaker.ownership.joined(self.now))
             self._look()
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
@@ -379,7 +378,7 @@ class SpeakerSimulation(Simulation):
         self._announce(speaker)
         if effects:
             self._look()
-        if speaker.stops and not speaker.announcer.answering and speaker.host.running:
+        if speaker.stops and not speaker.ownership.answering and speaker.host.running:
             self.crash(speaker.host.name)
         self._arm(speaker)
 
@@ -400,14 +399,14 @@ class SpeakerSimulation(Simulation):
             speaker.frames.append((vip, sender))
             self._arm(speaker)
             return
-        self._act(speaker, speaker.announcer.heard(vip, Sender(sender, sender), self.now))
+        self._act(speaker, speaker.ownership.heard(vip, Sender(sender, sender), self.now))
 
     def _arm(self, speaker: Speaker) -> None:
         due_at = min(
-            speaker.announcer.next_deadline(),
+            speaker.ownership.next_deadline(),
             speaker.announcements.next_deadline(),
             speaker.peers.kernels.next_deadline(),
-            speaker.announcer.count_at,
+            speaker.ownership.count_at,
         )
         if speaker.frames:
             due_at = self.now
@@ -423,14 +422,14 @@ class SpeakerSimulation(Simulation):
         if self.now >= speaker.host.frozen_until:
             frames, speaker.frames = speaker.frames, []
             for vip, sender in frames:
-                self._act(speaker, speaker.announcer.heard(vip, Sender(sender, sender), self.now))
-            if self.now >= speaker.announcer.count_at:
+                self._act(speaker, speaker.ownership.heard(vip, Sender(sender, sender), self.now))
+            if self.now >= speaker.ownership.count_at:
                 speaker.received += speaker.host.name not in self.unplugged
-                speaker.announcer.count_frames(speaker.received, self.now)
+                speaker.ownership.count_frames(speaker.received, self.now)
             if self.now >= speaker.peers.kernels.next_deadline():
                 self._query_nodes(speaker)
-            if self.now >= min(speaker.announcer.next_deadline(), speaker.announcements.next_deadline()):
-                self._act(speaker, speaker.announcer.tick(self.now))
+            if self.now >= min(speaker.ownership.next_deadline(), speaker.announcements.next_deadline()):
+                self._act(speaker, speaker.ownership.tick(self.now))
         self._arm(speaker)
 
     # ------------------------------------------------------- finding others, as memberlist.reconnect does

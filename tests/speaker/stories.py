@@ -314,7 +314,7 @@ class Story(SpeakerSimulation):
         off = {node for node in self.dead_nodes if node not in self.booting}
         self.leaving = frozenset(self.cordoned | off)
         speaker.peers.leaving = self.leaving
-        self._act(speaker, apply(speaker.announcer, self.state, self.now))
+        self._act(speaker, apply(speaker.ownership, self.state, self.now))
         self._view(speaker)
         self._look()
 
@@ -344,8 +344,8 @@ class Story(SpeakerSimulation):
         for node in after - before:
             self._came.setdefault((address, node), self.now)
         for name in side.intersection(self.answering(address)):
-            record = self.speakers[name].announcer.record(address)
-            first = self.speakers[name].announcer.entries(address)[:1]
+            record = self.speakers[name].ownership.record(address)
+            first = self.speakers[name].ownership.entries(address)[:1]
             if record.version == 1 and first and first[0].candidates[0] != record.node:
                 self._without_record.add((address, record.node))
 
@@ -389,11 +389,11 @@ class Story(SpeakerSimulation):
         candidates = next(set(vip.candidates) for vip in self.state.vips if vip.address == address)
         running = {name: one for name, one in self.speakers.items() if name in side and one.host.running}
         return any(
-            self.now >= speaker.host.frozen_until and speaker.announcer.may_answer and not speaker.stops
+            self.now >= speaker.host.frozen_until and speaker.ownership.may_answer and not speaker.stops
             for name, speaker in running.items()
             if name in candidates
         ) and all(
-            {name for entry in speaker.announcer.entries(address) for name in entry.candidates} == candidates
+            {name for entry in speaker.ownership.entries(address) for name in entry.candidates} == candidates
             for speaker in running.values()
         )
 

@@ -48,7 +48,7 @@ class Scenario(SpeakerSimulation):
         self.lines.clear()
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        vip = speaker.announcer.vip(self.state.vips[0].address)
+        vip = speaker.ownership.vip(self.state.vips[0].address)
         written = vip.record if vip is not None and vip.written_at == self.now else None
         lines = [f"{speaker.host.name} {line}" for line in self._describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
@@ -108,7 +108,7 @@ class Scenario(SpeakerSimulation):
         self.state = DesiredState(self.state.generation + 1, (new,))
         for speaker in self.speakers.values():
             if speaker.host.running and (not readers or speaker.host.name in readers):
-                self._act(speaker, apply(speaker.announcer, self.state, self.now))
+                self._act(speaker, apply(speaker.ownership, self.state, self.now))
 
     def _state(self, side: frozenset[str]) -> str:
         address = self.state.vips[0].address

@@ -19,7 +19,7 @@ from crier.kube.access import Access, AnonymousAccess
 from crier.kube.client import REQUEST_TIMEOUT, Api
 from crier.kube.transport import Transport
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from lab.api import Faults, open_api
 from lab.api.calls import ApiRequest
 from lab.api.cluster import EmbeddedCluster, new_cluster

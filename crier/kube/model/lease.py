@@ -11,7 +11,7 @@ from crier.kube.model.wire import MetaWire, Namespaced, ObjectDecoder, Skipped
 
 CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
-READS_RECORDS_ANNOTATION: Final = "crier.dev/reads-records"
+READS_NODE_FACTS_ANNOTATION: Final = "crier.dev/reads-records"
 """Annotation of the controller's Lease.  An older leader removes it.  It reads the facts about nodes from the
 annotations of ConfigurationStates (`node_record.py`)."""
 
@@ -46,7 +46,7 @@ class Lease(Namespaced):
     transitions: int = 0
     """How often the leader has changed."""
     reads_records: bool = False
-    """See `READS_RECORDS_ANNOTATION`."""
+    """See `READS_NODE_FACTS_ANNOTATION`."""
 
     @classmethod
     def decode(cls, data: bytes) -> Lease:
@@ -61,5 +61,5 @@ class Lease(Namespaced):
             acquired=spec.acquire_time or "",
             renewed=spec.renew_time or "",
             transitions=spec.lease_transitions or 0,
-            reads_records=READS_RECORDS_ANNOTATION in (meta.annotations or {}),
+            reads_records=READS_NODE_FACTS_ANNOTATION in (meta.annotations or {}),
         )

@@ -17,7 +17,7 @@ from typing import Final
 
 from crier.kube.model.addresses import Address, parse_address, valid_addresses
 from crier.kube.model.node import Node
-from crier.kube.model.node_record import NodeRecord
+from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.states import PublishedFacts
 
 MAX_ADDRESSES: Final = 100
@@ -78,7 +78,7 @@ def find_node_addresses(
 
 
 def find_confirmed_addresses(
-    nodes: Iterable[Node], claims: Iterable[NodeRecord]
+    nodes: Iterable[Node], claims: Iterable[NodeFacts]
 ) -> dict[Address, NodeAddress]:
     """Return the addresses for which no speaker may answer, because a node has them.
 

@@ -24,9 +24,8 @@ import msgspec
 import trio
 
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.http import early_port
-from crier.ops.rate_limit import RateLimit
+from crier.ops.pacing import RateLimit, backoff
 
 MAX_HEAD: Final = 16 * 1024
 """Limit for the size of a request line with its headers, in octets. A bearer token has up to 4 KiB."""

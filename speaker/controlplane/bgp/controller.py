@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from crier.election.candidates import ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration
-from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.events import Reference
 from crier.kube.model.bgppeer import BgpPeer
@@ -20,7 +19,7 @@ from crier.kube.model.node import Node
 from crier.kube.resources import Resource
 from crier.kube.watch import Mirror
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.controlplane.bgp import config
 from speaker.controlplane.bgp.announced_services import AnnouncedByBgp
 from speaker.controlplane.bgp.backend import BgpBackend, SessionView
@@ -61,7 +60,7 @@ class BgpController:
         """`turns_changed` is called when the result of `sessions_to_renew` has changed."""
         self._me = dataplane.hello.node
         self._dataplane = dataplane
-        self._watches = watches
+        self._watches, self._reads_passwords = watches, settings.reads_bgp_passwords
         self._sessions_changed, self._turns_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
         self._turns = Turns(
@@ -138,7 +137,7 @@ class BgpController:
             return
         pools = configuration.pools.pools.values()
         before = self._config.active
-        self._config.update(self._watches.bgp_objects(), pools, node, self._watches.bgp_errors())
+        self._config.update(self._read_objects(), pools, node, self._read_errors())
         self._report_faults()
         if self._config.active is not before:
             self._report_unsupported()
@@ -287,14 +286,26 @@ class BgpController:
         return None
 
     def _kinds(self) -> dict[str, tuple[Resource, Mirror[Any]]]:
+        return {kind.kind: (kind, mirror) for kind, mirror in self._watches.list_bgp_kinds()}
+
+    def _read_objects(self) -> config.BgpObjects:
+        """Return the present BGP objects, and the Secrets with the passwords of peers."""
         watches = self._watches
-        kinds: tuple[tuple[Resource, Mirror[Any]], ...] = (
-            (resources.BGP_PEERS, watches.bgp_peers),
-            (resources.BGP_ADVERTISEMENTS, watches.bgp_advertisements),
-            (resources.BFD_PROFILES, watches.bfd_profiles),
-            (resources.COMMUNITIES, watches.communities),
+        return config.BgpObjects(
+            tuple(watches.bgp_peers.objects.values()),
+            tuple(watches.bgp_advertisements.objects.values()),
+            tuple(watches.bfd_profiles.objects.values()),
+            tuple(watches.communities.objects.values()),
+            watches.passwords.secrets() if self._reads_passwords else None,
         )
-        return {kind.kind: (kind, mirror) for kind, mirror in kinds}
+
+    def _read_errors(self) -> tuple[Fault, ...]:
+        """Return an error for each BGP object that could not be decoded."""
+        return tuple(
+            Fault(kind.kind, key.rpartition("/")[2], f"{kind.kind} {key}: {text}")
+            for kind, mirror in self._watches.list_bgp_kinds()
+            for key, text in sorted(mirror.errors.items())
+        )
 
 
 def _find_overruled(routes: Routes) -> tuple[Fault, ...]:

@@ -20,8 +20,8 @@ from bgp_lite.wire.attributes import Path
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
+from crier.ops.pacing import backoff
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id

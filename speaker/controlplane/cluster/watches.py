@@ -25,7 +25,7 @@ from crier.kube.model.endpoints import EndpointNodes
 from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses, find_node_addresses
-from crier.kube.model.node_record import SELECTOR, NodeRecord, combine
+from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
 from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
 from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
@@ -35,7 +35,6 @@ from crier.kube.model.states import NODE_LABEL, ConfigurationState, ServiceBgpSt
 from crier.kube.resources import Resource
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import Mirror, watch
-from speaker.controlplane.bgp.config import BgpObjects, Fault
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
 from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses
@@ -77,7 +76,7 @@ class Watches:
         self.l2_statuses = Mirror(ServiceL2Status.decode, keep_changes=True)
         self.config_states = Mirror(ConfigurationState.decode, keep_changes=True)
         """The ConfigurationStates of all speakers.  Those of older speakers have facts about their nodes."""
-        self.node_records = Mirror(NodeRecord.decode, keep_changes=True)
+        self.node_records = Mirror(NodeFacts.decode, keep_changes=True)
         self.bgp_peers = Mirror(BgpPeerObject.decode)
         self.bgp_advertisements = Mirror(BgpAdvertisementObject.decode)
         self.bfd_profiles = Mirror(BfdProfileObject.decode)
@@ -96,7 +95,7 @@ class Watches:
         """The addresses that lie in a pool, and that a speaker claims for its node."""
         self._node_addresses: Mapping[Address, NodeAddress] = {}
         self._subnets: Mapping[str, tuple[NodeSubnet, ...]] = {}
-        self._records: frozenset[NodeRecord] = frozenset()
+        self._records: frozenset[NodeFacts] = frozenset()
 
     @property
     def synced(self) -> bool:
@@ -114,7 +113,7 @@ class Watches:
 
         Routes that are made from incomplete data would withdraw valid prefixes.
         """
-        return all(mirror.synced for _, mirror in self._bgp_kinds())
+        return all(mirror.synced for _, mirror in self.list_bgp_kinds())
 
     def _needed(self) -> tuple[tuple[Resource, Mirror[Any], str | None], ...]:
         """Return the kinds of objects that must be read before the first plan.
@@ -130,7 +129,7 @@ class Watches:
             (resources.L2_ADVERTISEMENTS, self.advertisements, space),
         )
 
-    def _bgp_kinds(self) -> tuple[tuple[Resource, Mirror[Any]], ...]:
+    def list_bgp_kinds(self) -> tuple[tuple[Resource, Mirror[Any]], ...]:
         return (
             (resources.BGP_PEERS, self.bgp_peers),
             (resources.BGP_ADVERTISEMENTS, self.bgp_advertisements),
@@ -150,7 +149,7 @@ class Watches:
         own_label = f"{NODE_LABEL}={fit_label(settings.node_name)}"
         async with trio.open_nursery() as nursery:
             start = nursery.start_soon
-            for kind, mirror in self._bgp_kinds():
+            for kind, mirror in self.list_bgp_kinds():
                 start(ours, kind, mirror, listeners.plan)
             start(self.passwords.run, api, listeners.plan)
             start(ours, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
@@ -179,7 +178,7 @@ class Watches:
         self._update_node_facts()
         self._listeners.node_records()
 
-    def find_records(self) -> tuple[NodeRecord, ...]:
+    def find_records(self) -> tuple[NodeFacts, ...]:
         """Return what the speakers have published about their nodes."""
         return combine(self.node_records.objects.values(), self.config_states.objects.values())
 
@@ -268,24 +267,6 @@ class Watches:
             **{f"IPAddressPool {key}": text for key, text in self.pools.errors.items()},
             **{f"L2Advertisement {key}": text for key, text in self.advertisements.errors.items()},
         }
-
-    def bgp_objects(self) -> BgpObjects:
-        """Return the present BGP objects, and the Secrets with the passwords of peers."""
-        return BgpObjects(
-            tuple(self.bgp_peers.objects.values()),
-            tuple(self.bgp_advertisements.objects.values()),
-            tuple(self.bfd_profiles.objects.values()),
-            tuple(self.communities.objects.values()),
-            self.passwords.secrets() if self._settings.reads_bgp_passwords else None,
-        )
-
-    def bgp_errors(self) -> tuple[Fault, ...]:
-        """Return an error for each BGP object that could not be decoded."""
-        return tuple(
-            Fault(kind.kind, key.rpartition("/")[2], f"{kind.kind} {key}: {text}")
-            for kind, mirror in self._bgp_kinds()
-            for key, text in sorted(mirror.errors.items())
-        )
 
     @property
     def extra_lines(self) -> str:

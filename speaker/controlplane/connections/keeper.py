@@ -15,7 +15,7 @@ import trio
 
 from crier.net.frame_counters import count_received
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.connections import conntrack
 from speaker.connections.ruleset import Rules
 from speaker.connections.sets import node_id

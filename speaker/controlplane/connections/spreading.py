@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.connections.shares import Shares, Weights
 from speaker.controlplane import kube_proxy
 from speaker.controlplane.connections.new_places import NewPlaces

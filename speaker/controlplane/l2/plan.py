@@ -39,7 +39,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.node_subnets import NodeSubnet
 from crier.kube.model.service import Service
-from speaker.controlplane.l2.vip_room import VipRoom
+from speaker.controlplane.l2.vip_room import MessageBudget
 from speaker.controlplane.l2.vip_table import VipTable
 from speaker.ipc.candidates import add_candidates, list_vips
 from speaker.ipc.messages import GroupedVip, GroupedVips, NodeGroup, Vip
@@ -141,7 +141,7 @@ class L2Planner:
         self._annotated_nodes = AnnotatedNodes()
         self._metallb_election = False
         self._vips = VipTable()
-        self._room = VipRoom()
+        self._room = MessageBudget()
         self._left_out: frozenset[str] = frozenset()
         """Services that the plan leaves out, because their VIPs do not fit into the message."""
         self._plan = L2Plan()
@@ -231,7 +231,7 @@ class L2Planner:
         self._ads.clear()
         self._selections.clear()
         self._groups.clear()
-        self._plan, self._vips, self._room = L2Plan(), VipTable(), VipRoom()
+        self._plan, self._vips, self._room = L2Plan(), VipTable(), MessageBudget()
         self._left_out = frozenset()
         return True
 

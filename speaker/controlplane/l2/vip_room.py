@@ -20,7 +20,7 @@ _HEAD: Final = 3
 """Octets in front of each text."""
 
 
-class VipRoom:
+class MessageBudget:
     def __init__(self) -> None:
         self._total = 0
         self._sizes: dict[str, tuple[int, str]] = {}

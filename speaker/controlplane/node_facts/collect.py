@@ -12,7 +12,7 @@ from speaker.controlplane.status.configuration_state import Annotations, make_an
 from speaker.ipc.dataplane_state import DataPlaneState
 
 
-class NodeFacts:
+class FactCollector:
     def __init__(
         self,
         dataplane: DataPlaneState,

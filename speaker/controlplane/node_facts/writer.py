@@ -1,6 +1,6 @@
 """Publishes the facts about this speaker's node: its addresses and subnets, and whether it reaches others.
 
-They are in a Lease (`crier/kube/model/node_record.py`).  While a program runs that does not read the Lease,
+They are in a Lease (`crier/kube/model/node_facts.py`).  While a program runs that does not read the Lease,
 the speaker also writes them to the annotations of its ConfigurationState.
 """
 
@@ -21,12 +21,12 @@ from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_addresses import find_node_addresses, parse_annotation
-from crier.kube.model.node_record import NodeRecord, record_document
+from crier.kube.model.node_facts import NodeFacts, record_document
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from speaker.controlplane.cluster.watches import Watches
-from speaker.controlplane.node_facts.collect import NodeFacts
+from speaker.controlplane.node_facts.collect import FactCollector
 from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
@@ -44,7 +44,7 @@ USED: Final = frozenset({"answered_twice", "answered_by_wrong_host"})
 """Values of `VipStatus.anomaly` that confirm that another host has the address."""
 
 
-def find_former(before: NodeRecord | None, present: Iterable[Address], now: float) -> dict[Address, float]:
+def find_former(before: NodeFacts | None, present: Iterable[Address], now: float) -> dict[Address, float]:
     """Return the addresses that the node has lost, and the Unix time of each loss.
 
     `before`: the record as it is in the API.  `present`: all addresses that the node has.
@@ -56,7 +56,7 @@ def find_former(before: NodeRecord | None, present: Iterable[Address], now: floa
     return {address: at for address, at in lost.items() if address not in has and abs(now - at) < FORMER_TIME}
 
 
-def find_confirmed(node: str, records: Iterable[NodeRecord], vips: Iterable[VipStatus]) -> frozenset[Address]:
+def find_confirmed(node: str, records: Iterable[NodeFacts], vips: Iterable[VipStatus]) -> frozenset[Address]:
     """Return the addresses of other nodes that this speaker has found in use.
 
     An address stays confirmed until the other node no longer claims it, because no speaker checks it then.
@@ -90,7 +90,7 @@ class NodeRecordWriter(Writer):
         settings: Settings,
         dataplane: DataPlaneState,
         watches: Watches,
-        facts: NodeFacts,
+        facts: FactCollector,
         *,
         on_change: Callable[[], None],
         on_error: Callable[[str], None],

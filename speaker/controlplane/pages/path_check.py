@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from bgp_lite.host.netlink import BadNetlink, attributes, dump
+from crier.net.netlink import BadNetlink, attributes, dump
 from crier.net.tcp_check import connect
 from speaker.controlplane.pages.kernel_routes import read_table
 

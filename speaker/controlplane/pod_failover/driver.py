@@ -18,15 +18,42 @@ from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.names import speaker_name
 from crier.kube.model.node_report import NodeReport, report_document
+from crier.net import tcp_check
 from crier.ops import logs
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.controlplane.cluster.watches import Watches
-from speaker.controlplane.pod_failover.kernel_check import connect
-from speaker.controlplane.pod_failover.lost_nodes import LostNodes, Question, choose_nodes
+from speaker.controlplane.pod_failover.lost_nodes import Answer, LostNodes, Question, choose_nodes
 from speaker.controlplane.status.writers import Writer
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
+
+ATTEMPTS: Final = 8
+"""Number of connections for one question.  If a fifth of all packets is lost, one attempt in three fails."""
+ATTEMPT_INTERVAL: Final = 0.025
+ANSWER_TIME: Final = 0.25
+"""Seconds from the first connection until a node counts as silent."""
+
+
+async def connect(address: str, port: int) -> Answer:
+    """Find out whether the kernel at an address answers.  Try several times, because packets may be lost."""
+    answer = Answer.NONE
+
+    async def attempt() -> None:
+        nonlocal answer
+        problem = await tcp_check.connect(address, port, ANSWER_TIME)
+        if problem is None or isinstance(problem, ConnectionRefusedError):
+            answer = Answer.REFUSED if problem else Answer.ACCEPTED
+            nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + ANSWER_TIME
+        for _ in range(ATTEMPTS):
+            nursery.start_soon(attempt)
+            await trio.sleep(ATTEMPT_INTERVAL)
+        await trio.sleep(ANSWER_TIME)
+    return answer
+
 
 log = logs.get(__name__)
 

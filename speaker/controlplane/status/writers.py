@@ -25,9 +25,8 @@ from crier.kube.model.states import Condition, ConfigurationState, condition_doc
 from crier.kube.watch import Mirror
 from crier.kube.watch_events import Change
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 from speaker.controlplane.status import configuration_state as configstate
 from speaker.controlplane.status.service_statuses import (
     Create,

@@ -17,8 +17,8 @@ import trio
 from bgp_lite.host.addresses import source_address
 from crier.net.ethernet import BROADCAST, MAX_FRAME
 from crier.net.frame_counters import count_received
-from crier.ops import fairness, logs
-from crier.ops.wakeup import Wakeup
+from crier.ops import logs
+from crier.ops.pacing import Wakeup, yield_after
 from speaker.dataplane.l2.answers import (
     CloseLink,
     JoinGroup,
@@ -334,7 +334,7 @@ class Layer2Driver:
             await self._wake_announcements.wait(deadline)
             began = trio.current_time()
             self.flush()
-            await fairness.yield_after(began)
+            await yield_after(began)
 
     async def _reopen_failed(self) -> None:
         """Try again to open the interfaces that could not be opened."""
@@ -363,7 +363,7 @@ class Layer2Driver:
                 await trio.sleep(_ERROR_PAUSE)
                 continue
             if more:
-                await fairness.yield_after(began)
+                await yield_after(began)
 
     def _answer_frames(
         self,

@@ -9,11 +9,12 @@ from typing import Final
 
 import trio
 
-from bgp_lite.host.netlink import MAX_DATAGRAM, BadNetlink
 from crier.net import bpf
 from crier.net import rtnetlink as netlink
+from crier.net.netlink import MAX_DATAGRAM, BadNetlink
 from crier.net.rtnetlink import DumpDone, DumpInterrupted
-from crier.ops import fairness, logs
+from crier.ops import logs
+from crier.ops.pacing import yield_after
 from speaker.dataplane.l2 import routes
 from speaker.dataplane.l2.links import Excluded, LinkTable
 
@@ -124,7 +125,7 @@ async def watch_links(
                 if not reported:
                     task_status.started()
                 reported = table.version
-            await fairness.yield_after(began)
+            await yield_after(began)
 
 
 def read_addresses() -> dict[str, str]:

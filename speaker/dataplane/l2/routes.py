@@ -13,8 +13,8 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from typing import Final
 
-from bgp_lite.host.netlink import BadNetlink, Message, attributes, dump
 from crier.net import bpf
+from crier.net.netlink import BadNetlink, Message, attributes, dump
 from crier.net.rtnetlink import DELROUTE, GETROUTE, NEWROUTE
 from speaker.dataplane.l2.links import Subnet
 

@@ -56,9 +56,9 @@ class PacketSockets:
         self._groups: MulticastGroups | None = None
         try:
             if link.arp:
-                self.arp = open_packet_socket(link.name, ETH_P_ARP, bpf.arp(link.index, addresses.ipv4))
+                self.arp = bpf.open_socket(link.name, ETH_P_ARP, bpf.arp(link.index, addresses.ipv4))
             if link.ndp:
-                self.ndp = open_packet_socket(
+                self.ndp = bpf.open_socket(
                     link.name, ETH_P_IPV6, bpf.neighbour_discovery(link.index, addresses.ipv6)
                 )
                 self._groups = MulticastGroups(link.index, self.ndp)
@@ -118,18 +118,3 @@ class PacketSockets:
                 sock.close()
         if self._groups is not None:
             self._groups.close()
-
-
-def open_packet_socket(interface: str, protocol: int, program: bytes) -> socket.socket:
-    """Open a socket for whole frames that `program` accepts (see `bpf`).  Raises OSError."""
-    # With protocol 0 the socket receives nothing before `bind`, when the filter is in place.
-    sock = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
-    try:
-        bpf.attach(sock, program)
-        # Python binds by name, which can belong to another interface after a rename.  The filter checks the
-        # index, so no wrong frame is read until netlink reports the new name.
-        sock.bind((interface, protocol))
-    except OSError:
-        sock.close()
-        raise
-    return sock

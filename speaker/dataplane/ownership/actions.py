@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import get_args
 
 from speaker.dataplane.l2.links import Interfaces, is_selected
+from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_delay
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskPredecessor,
@@ -20,7 +21,9 @@ from speaker.dataplane.ownership.effects import (
 )
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import Questions
-from speaker.dataplane.ownership.phases import (
+from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.record_repeats import RecordRepeats
+from speaker.dataplane.ownership.state import (
     IDLE,
     Answering,
     HandingOver,
@@ -33,12 +36,9 @@ from speaker.dataplane.ownership.phases import (
     Probing,
     StandingIn,
     Timer,
+    VipState,
     Waiting,
 )
-from speaker.dataplane.ownership.probing import PROBES, RETRY_INTERVAL, find_delay
-from speaker.dataplane.ownership.record import NOBODY, Record
-from speaker.dataplane.ownership.record_repeats import RecordRepeats
-from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.ownership.timers import Timers
 
 

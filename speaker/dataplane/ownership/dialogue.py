@@ -1,6 +1,6 @@
 """Exchanges records and questions with the other speakers.  Does no I/O.
 
-It passes their messages to the announcer, and turns the announcer's effects into messages.
+It passes their messages to `Ownership`, and turns `Ownership`'s effects into messages.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.ownership import messages as messages
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import (
     AskPredecessor,
     AskSuccessor,
@@ -40,8 +40,8 @@ SLICE: Final = 256
 class Dialogue:
     """The methods that return effects may return all kinds.  Pass these to `address`."""
 
-    def __init__(self, announcer: Announcer, peers: Peers, rng: random.Random) -> None:
-        self._me, self._announcer, self._peers, self._rng = announcer.me, announcer, peers, rng
+    def __init__(self, ownership: Ownership, peers: Peers, rng: random.Random) -> None:
+        self._me, self._ownership, self._peers, self._rng = ownership.me, ownership, peers, rng
         self.texts: Mapping[bytes, str] = {}
         """The VIPs of the desired state, by their bytes."""
         self._questions: dict[int, tuple[str, tuple[bytes, ...], float]] = {}
@@ -61,7 +61,7 @@ class Dialogue:
             case Silent(node):
                 effects = self.catch_up(now)
                 if self._query_silent(node.name, now):
-                    successors = self._announcer.list_successors(node.name) - {self._me}
+                    successors = self._ownership.list_successors(node.name) - {self._me}
                     effects.append(_send(sorted(successors), messages.SilentSpeaker(node.name)))
                 return effects
             case Conflict() | Lagged():
@@ -71,10 +71,10 @@ class Dialogue:
                 return []
 
     def catch_up(self, now: float) -> list[Effect]:
-        """Let the announcer decide again if members have changed.  It takes over the VIPs of dead ones."""
+        """Let `Ownership` decide again if members have changed.  It takes over the VIPs of dead ones."""
         if not self._peers.is_outdated:
             return []
-        return self._announcer.update_members(self._peers.refresh(now), now)
+        return self._ownership.update_members(self._peers.refresh(now), now)
 
     def _query_silent(self, name: str, now: float) -> bool:
         is_new = self._peers.kernels.speaker_silent(name, now)
@@ -89,7 +89,7 @@ class Dialogue:
                 return self._learn_away(message, now) + self._learn(ungroup(groups, unix_time), sender, now)
             case messages.Question(number, sender, addresses, takes_over):
                 vips = self._to_texts(addresses)
-                answered, effects = self._announcer.asked(vips, sender, now, takes_over=takes_over)
+                answered, effects = self._ownership.asked(vips, sender, now, takes_over=takes_over)
                 if answered is not None:
                     effects.append(_send([sender], messages.Confirmation(number, tuple(map(pack, answered)))))
                 return effects
@@ -109,8 +109,8 @@ class Dialogue:
             return []
         answered = self._to_texts(address for address in asked if address in reply.addresses)
         others = self._to_texts(address for address in asked if address not in reply.addresses)
-        effects = self._announcer.replied(answered, speaker, now, answers=True)
-        return effects + self._announcer.replied(others, speaker, now, answers=False)
+        effects = self._ownership.replied(answered, speaker, now, answers=True)
+        return effects + self._ownership.replied(others, speaker, now, answers=False)
 
     def _learn_away(self, message: messages.Records, now: float) -> list[Effect]:
         self._peers.claim(((node.name, Target(node.address, node.mac)) for node in message.away), now)
@@ -118,7 +118,7 @@ class Dialogue:
 
     def _learn(self, records: Iterable[tuple[bytes, Record]], sender: str, now: float) -> list[Effect]:
         named = ((self.texts.get(address) or str(ip_address(address)), each) for address, each in records)
-        return self._announcer.learn(named, now, sender)
+        return self._ownership.learn(named, now, sender)
 
     def _to_texts(self, addresses: Iterable[bytes]) -> list[str]:
         """Return the VIPs as texts, without those that are not in the desired state."""
@@ -130,7 +130,7 @@ class Dialogue:
         """Return the records and the away nodes.  `join`: True if one of both speakers has just started."""
         records: dict[bytes, Record] = {}
         if join or len(self.texts) <= MANY:
-            records = {pack(address): record for address, record in self._announcer.records()}
+            records = {pack(address): record for address, record in self._ownership.records()}
         return messages.encode(messages.Records("", group(records), self._list_away(self._peers.view.away)))
 
     def merge_state(
@@ -163,7 +163,7 @@ class Dialogue:
                 case AskPredecessor(address, speaker):
                     questions.setdefault((speaker, True), []).append(pack(address))
                 case TellRecord(address, speaker):
-                    told.setdefault(speaker, {})[pack(address)] = self._announcer.record(address)
+                    told.setdefault(speaker, {})[pack(address)] = self._ownership.record(address)
                 case Send():
                     others.append(effect)
                 case StartAnswering(_, _, away) if away:

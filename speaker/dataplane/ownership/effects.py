@@ -1,4 +1,4 @@
-"""The effects that the announcer returns for the data plane to perform.  Addresses are canonical texts."""
+"""The effects that `Ownership` returns for the data plane to perform.  Addresses are canonical texts."""
 
 from __future__ import annotations
 

@@ -18,11 +18,12 @@ from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.actions import Actions
-from speaker.dataplane.ownership.defence import DEFEND_DELAY, DEFEND_INTERVAL, defend
+from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL, defend
 from speaker.dataplane.ownership.effects import Announce, ReportEvent, StartAnswering
 from speaker.dataplane.ownership.election import SETTLED, WITNESSES
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, NO_TIMEOUT, Questions
-from speaker.dataplane.ownership.phases import (
+from speaker.dataplane.ownership.record import NOBODY
+from speaker.dataplane.ownership.state import (
     IDLE,
     Answering,
     Asked,
@@ -41,10 +42,9 @@ from speaker.dataplane.ownership.phases import (
     Probing,
     Replied,
     StandingIn,
+    VipState,
     Waiting,
 )
-from speaker.dataplane.ownership.record import NOBODY
-from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.ownership.timers import NEVER
 from speaker.dataplane.ownership.without_records import WithoutRecords
 from speaker.dataplane.peers.sender import Sender
@@ -67,7 +67,7 @@ class VipDecisions:
         self._do, self._election, self._policy = actions, actions.election, policy
         self._me, self._older = actions.election.me, WithoutRecords(actions)
         self.may_answer = not self._election.membership
-        """True if this node may answer for VIPs.  See `Announcer.may_answer`."""
+        """True if this node may answer for VIPs.  See `Ownership.may_answer`."""
         self.listens_until = float("inf") if self._election.membership else NEVER
         """The time until which the other speakers may still send records to this one, which has started."""
         self.subnets = Subnets()

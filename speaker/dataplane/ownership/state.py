@@ -1,13 +1,161 @@
-"""The state of one VIP on one node."""
+"""The state of a VIP on one node, its phases, and the inputs that they handle.
+
+Entering a phase makes a new object and stops all timers of the VIP.  So no phase finds values of another.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final, TypeAlias
 
-from speaker.dataplane.ownership.phases import IDLE, Answering, HandingOver, Phase, StandingIn
+from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership.handover import Questions
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.timers import NEVER
+from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
+
+
+@dataclass(frozen=True, slots=True)
+class Idle:
+    """This node does not answer."""
+
+
+IDLE: Final = Idle()
+
+
+@dataclass(slots=True)
+class Waiting:
+    """No record says who has the VIP.  This node waits for one, and asks the speakers that keep none."""
+
+    questions: Questions
+
+
+@dataclass(slots=True)
+class Probing:
+    """The VIP is new.  This node asks whether another host has the address."""
+
+    interfaces: Interfaces
+    left: int
+    """Number of probes that are still to be sent."""
+
+
+@dataclass(slots=True)
+class InUse:
+    """Another host has the address.  This node probes again later."""
+
+    interfaces: Interfaces
+
+
+@dataclass(slots=True, kw_only=True)
+class Answering:
+    """The common part of the three phases in which this node answers for the VIP."""
+
+    interfaces: Interfaces
+    why: str
+    """Why this node has begun to answer."""
+    questions: Questions | None = None
+    """The questions to another speaker whether it answers, too."""
+    replied_at: float = NEVER
+    """The time of the last message to another speaker because of its announcements."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Owned(Answering):
+    """This node has the VIP and answers."""
+
+    defended_at: float = NEVER
+    """The time at which this node last announced the VIP because of another sender."""
+
+
+@dataclass(slots=True, kw_only=True)
+class StandingIn(Answering):
+    """The speaker of the VIP's node is away.  This node answers with that node's MAC address."""
+
+    node: str
+
+
+@dataclass(slots=True, kw_only=True)
+class HandingOver(Answering):
+    """Another speaker must answer.  This one goes on until that one does."""
+
+    node: str
+    """The away node with whose MAC address this one answers; "" for its own."""
+    successor: str
+    """The speaker that must answer; "" if it needs no question, or if none runs yet."""
+
+
+Phase: TypeAlias = Idle | Waiting | Probing | InUse | Owned | StandingIn | HandingOver
+
+
+@dataclass(frozen=True, slots=True)
+class Decide:
+    """The members, the candidates or the record have changed."""
+
+    why: str
+    is_new: bool = False
+    """True if probably no speaker has announced the address yet.  Then this node probes it first."""
+
+
+@dataclass(frozen=True, slots=True)
+class Heard:
+    """Another sender has announced or used the VIP in an ARP or neighbour message."""
+
+    sender: Sender
+    probing: bool
+    """True if the sender only asks whether another host has the address (RFC 5227 section 2.1.1)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """Another speaker asks whether this one answers."""
+
+    speaker: str
+    takes_over: bool
+    """False if the other speaker wants to stop answering, True if it wants to begin."""
+
+
+@dataclass(frozen=True, slots=True)
+class Replied:
+    """Another speaker says whether it answers."""
+
+    speaker: str
+    answers: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Overdue:
+    """Timer: the speaker that should answer has had enough time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Offer:
+    """Timer: another speaker has asked this one to answer, and has had time to change its mind."""
+
+    speaker: str
+    record: Record | None
+    """The record at the time of the question."""
+
+
+@dataclass(frozen=True, slots=True)
+class NextQuestion:
+    """Timer: ask the other speakers again, or give up."""
+
+
+@dataclass(frozen=True, slots=True)
+class NextProbe:
+    """Timer: send the next probe, or begin to answer after the last one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Defence:
+    """Timer: react to the announcement of another sender."""
+
+    sender: Sender
+
+
+Timer: TypeAlias = Offer | Overdue | NextQuestion | NextProbe | Defence
+Input: TypeAlias = Decide | Heard | Asked | Replied | Timer
 
 
 @dataclass(slots=True)

@@ -16,9 +16,8 @@ from speaker.dataplane.ownership.handover import (
     RETURN_TIMEOUT,
     Questions,
 )
-from speaker.dataplane.ownership.phases import Answering, HandingOver, NextQuestion, Replied, Waiting
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.state import Answering, HandingOver, NextQuestion, Replied, VipState, Waiting
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.sender import Sender
 

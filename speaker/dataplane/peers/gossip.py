@@ -11,7 +11,7 @@ from typing import Final, Protocol
 import trio
 
 from crier.ops import logs
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from memberlist import (
     Config,
     ConfigError,

@@ -47,8 +47,8 @@ class Ability(enum.IntFlag):
     ALL_KEY_FORMS = 4
     """It can decrypt both forms of the gossip key (`memberlist.wire.keyring.MetallbKey`)."""
     # 8 and 32 belong to speakers that exchange lists of flows.  They must send this one none.
-    READS_RECORDS = 16
-    """It reads the facts about other nodes from Leases (`crier/kube/model/node_record.py`)."""
+    READS_NODE_FACTS = 16
+    """It reads the facts about other nodes from Leases (`crier/kube/model/node_facts.py`)."""
     KEEPS_RECORDS = 64
     """It knows which node has each VIP (`vip_record`)."""
     KEEPS_CONNECTIONS = 128
@@ -65,15 +65,12 @@ ABILITIES: Final = (
     Ability.HANDS_OVER
     | Ability.STANDS_IN
     | Ability.ALL_KEY_FORMS
-    | Ability.READS_RECORDS
+    | Ability.READS_NODE_FACTS
     | Ability.KEEPS_RECORDS
 )
 """The abilities of this version."""
 UNNAMED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
 """The abilities of speakers that are older than the field `MemberMetadata.abilities`."""
-_FIRST_FORMAT: Final = b"\x92"
-"""The first octet after `_MAGIC` in the metadata of the oldest speakers, which have no ability.  It begins an
-array of two fields."""
 
 
 class BadMetadata(Exception):
@@ -154,9 +151,7 @@ def is_crier(data: bytes | None) -> bool:
 
 def find_abilities(data: bytes | None) -> Ability:
     """Return the abilities of the speaker that sent this metadata.  Those of other programs have none."""
-    if not is_crier(data) or data is None or data.startswith(_FIRST_FORMAT, len(_MAGIC)):
-        return Ability(0)
-    return Ability(read(data).abilities)
+    return Ability(read(data).abilities if is_crier(data) else 0)
 
 
 def decode(data: bytes | None) -> MemberMetadata:

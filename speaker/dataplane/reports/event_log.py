@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from crier.ops import fairness, logs
-from crier.ops.wakeup import Wakeup
+from crier.ops import logs
+from crier.ops.pacing import Wakeup, yield_after
 from memberlist import Died, Joined, Left, Reachable, Unreachable
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.messages import DataPlaneEvent
@@ -63,4 +63,4 @@ class EventLog:
                 await self._wakeup.wait()
             began = trio.current_time()
             self.forward(_CHUNK)
-            await fairness.yield_after(began)
+            await yield_after(began)

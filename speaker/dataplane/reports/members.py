@@ -45,7 +45,7 @@ class MemberReport:
 
 def _describe(node: Node, metadata: MemberMetadata) -> MemberStatus:
     abilities, is_member = Ability(metadata.abilities), node.state not in (State.DEAD, State.LEFT)
-    is_older = member_metadata.is_crier(node.meta) and Ability.READS_RECORDS not in abilities
+    is_older = member_metadata.is_crier(node.meta) and Ability.READS_NODE_FACTS not in abilities
     return MemberStatus(
         name=to_text(node.name),
         address=node.address,

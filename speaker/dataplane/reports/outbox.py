@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, EncodedDataPlaneMessage
 
 Snapshot: TypeAlias = Callable[[], Awaitable[EncodedDataPlaneMessage]]

@@ -18,9 +18,8 @@ from speaker.dataplane.bfd import Sessions
 from speaker.dataplane.l2.answers import Layer2, pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.links import Subnet
-from speaker.dataplane.ownership.announcer import Announcer
-from speaker.dataplane.ownership.phases import Answering, Owned
-from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.state import Answering, Owned, VipState
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.peers.metadata import MemberMetadata
@@ -69,9 +68,9 @@ class VipReport:
     """Creates the snapshot of all VIPs, a few at a time.  It encodes only the VIPs that have changed."""
 
     def __init__(
-        self, announcer: Announcer, layer2: Layer2, monitor: VipMonitor | None, macs: MacTable
+        self, ownership: Ownership, layer2: Layer2, monitor: VipMonitor | None, macs: MacTable
     ) -> None:
-        self._announcer = announcer
+        self._ownership = ownership
         self._layer2 = layer2
         self._monitor = monitor
         self._macs = macs
@@ -84,10 +83,10 @@ class VipReport:
         if abs(epoch := time.time() - trio.current_time() - self._epoch) > 1:  # the machine's clock was set
             self._epoch += epoch
         encoded: dict[str, tuple[VipStatus, msgspec.Raw]] = {}
-        for number, address in enumerate(sorted(self._announcer.addresses())):
+        for number, address in enumerate(sorted(self._ownership.addresses())):
             if number % _CHUNK == 0:
                 await trio.lowlevel.checkpoint()
-            vip = self._announcer.vip(address)
+            vip = self._ownership.vip(address)
             if vip is None:
                 continue  # removed during the checkpoint, or not decided yet
             status = self._status(vip)
@@ -98,7 +97,7 @@ class VipReport:
 
     def make_changes(self, addresses: Iterable[str]) -> VipChanges:
         """Return the state of these VIPs."""
-        vips = map(self._announcer.vip, sorted(addresses))
+        vips = map(self._ownership.vip, sorted(addresses))
         return VipChanges(tuple(self._status(vip) for vip in vips if vip is not None))
 
     def _status(self, vip: VipState) -> VipStatus:
@@ -126,7 +125,7 @@ class VipReport:
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
-        me = self._announcer.me
+        me = self._ownership.me
         if not vip.answering or vip.owner != me:
             return ()
         return tuple(service for entry in vip.entries if me in entry.candidates for service in entry.services)
@@ -159,7 +158,7 @@ class StatusReports:
     def __init__(
         self,
         own: OwnState,
-        announcer: Announcer,
+        ownership: Ownership,
         l2: Layer2Driver,
         gossip: Gossip | None,
         bfd: Sessions,
@@ -167,13 +166,13 @@ class StatusReports:
         monitor: VipMonitor | None,
         macs: MacTable,
     ) -> None:
-        self._own, self._announcer, self._l2, self._gossip, self._bfd = own, announcer, l2, gossip, bfd
-        self._node = announcer.me
-        self._member_report = MemberReport(announcer.me)
+        self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
+        self._node = ownership.me
+        self._member_report = MemberReport(ownership.me)
         self._query_results: set[str] = monitor.changed if monitor is not None else set()
         """VIPs for which the result of the monitor's queries has changed."""
         self._started_at = trio.current_time()
-        self._vip_report = VipReport(announcer, l2.layer2, monitor, macs)
+        self._vip_report = VipReport(ownership, l2.layer2, monitor, macs)
         self.subnets: frozenset[tuple[Subnet, str]] = frozenset()
         """The subnets of this node's interfaces that can announce VIPs."""
         self.links: tuple[LanLink, ...] = ()
@@ -223,7 +222,7 @@ class StatusReports:
         )
 
     async def _members(self) -> Members:
-        peers, joined = self._announcer.peers, self._announcer.may_answer
+        peers, joined = self._ownership.peers, self._ownership.may_answer
         members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
         return Members(members, joined, joined or self._own.knows_members, macs, problem)

@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, Finding, Query, VipMonitor
 
 FEW_VIPS: Final = 1000
@@ -24,12 +24,12 @@ class VipChecks:
     def __init__(
         self,
         monitor: VipMonitor,
-        announcer: Announcer,
+        ownership: Ownership,
         l2: Layer2Driver,
         found: Callable[[Finding, str | None], None],
     ) -> None:
         """`found` is called with each finding and the node that should answer for the VIP."""
-        self._monitor, self._announcer, self._l2, self._found = monitor, announcer, l2, found
+        self._monitor, self._ownership, self._l2, self._found = monitor, ownership, l2, found
         self._asked: dict[str, float] = {}
         """The VIPs of `ask` without a result, and when they were asked for."""
         self.answered: Callable[[], None] = lambda: None
@@ -59,20 +59,20 @@ class VipChecks:
                     continue
                 del self._asked[address]
             self._check_moved(now)
-            if self._announcer.may_answer:
-                speakers = len(self._announcer.peers.reachable or ()) or 1
-                addresses, is_mine = self._announcer.addresses(), self._announcer.is_witness
+            if self._ownership.may_answer:
+                speakers = len(self._ownership.peers.reachable or ()) or 1
+                addresses, is_mine = self._ownership.addresses(), self._ownership.is_witness
                 for address in self._monitor.choose(addresses, now, speakers, is_mine):
                     self._query(address, now)
 
     def check_stand_in(self, owner: str, now: float) -> None:
         """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
-        vips = filter(None, map(self._announcer.vip, self._announcer.addresses()))
+        vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
             self._check_as_witness(vip.address, now)
 
     def _check_as_witness(self, address: str, at: float) -> None:
-        if self._announcer.is_witness(address):
+        if self._ownership.is_witness(address):
             self._monitor.check_soon(address, at)
             self._check_soon.set()
 
@@ -84,21 +84,21 @@ class VipChecks:
 
     def _check_moved(self, now: float) -> None:
         """Check soon who answers for VIPs that are new or have moved, unless these are many."""
-        addresses = self._announcer.addresses()
+        addresses = self._ownership.addresses()
         if len(addresses) > FEW_VIPS:
             return
-        vips = {address: self._announcer.vip(address) for address in addresses}
+        vips = {address: self._ownership.vip(address) for address in addresses}
         owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
         moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
         self._owners = owners
         for address in moved if len(moved) <= MAX_QUERIES else ():
-            if self._announcer.is_witness(address):
+            if self._ownership.is_witness(address):
                 self._monitor.check_soon(address, now + RECHECK_AFTER)
 
     def ask(self, addresses: Iterable[str], now: float) -> None:
         """Check soon which hosts answer for these VIPs, because a user wants to know."""
         for address in itertools.islice(addresses, MAX_QUERIES):
-            if self._announcer.vip(address) is not None:
+            if self._ownership.vip(address) is not None:
                 self._asked[address] = now
                 self._monitor.check_soon(address, now)
                 self._check_soon.set()
@@ -107,10 +107,10 @@ class VipChecks:
         owner = self._expected_owner(address)
         if owner is None:
             return
-        entries = self._announcer.entries(address)
+        entries = self._ownership.entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
-        here = [entry for entry in entries if self._announcer.me in entry.candidates]
-        if self._l2.query(pack(address), self._announcer.select_interfaces(here or entries)):
+        here = [entry for entry in entries if self._ownership.me in entry.candidates]
+        if self._l2.query(pack(address), self._ownership.select_interfaces(here or entries)):
             self._monitor.sent(Query(address, owner, candidates), now)
 
     def _expected_owner(self, address: str) -> str | None:
@@ -119,8 +119,8 @@ class VipChecks:
         Return None while this node takes the VIP over or hands it over, and while it answers in place of the
         owner's speaker.
         """
-        vip = self._announcer.vip(address)
+        vip = self._ownership.vip(address)
         if vip is None or vip.stand_in_for:
             return None
-        is_owner = vip.owner == self._announcer.me
-        return vip.owner if is_owner is self._announcer.owns(address) else None
+        is_owner = vip.owner == self._ownership.me
+        return vip.owner if is_owner is self._ownership.owns(address) else None

@@ -15,7 +15,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor
@@ -41,8 +41,8 @@ class _Doubt:
 
 
 class UnheardOwner:
-    def __init__(self, announcer: Announcer, monitor: VipMonitor) -> None:
-        self._announcer, self._monitor = announcer, monitor
+    def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
+        self._ownership, self._monitor = ownership, monitor
         self._doubts: dict[int, _Doubt] = {}
         self.restrictions: tuple[int, ...] = ()
         """See `MemberMetadata.unheard`."""
@@ -52,11 +52,11 @@ class UnheardOwner:
 
         `speakers`: those that run.
         """
-        vip = self._announcer.vip(address)
+        vip = self._ownership.vip(address)
         # Without a common subnet, the witnesses may be on another LAN than this node and its clients.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
-        others = [name for name in vip.entry.candidates if name in speakers and name != self._announcer.me]
+        others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
         restriction = vip.entry.restriction
         if witness not in others or restriction in self.restrictions:
             return []
@@ -73,8 +73,8 @@ class UnheardOwner:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""
         found = {
             other.owner: other.address
-            for other in filter(None, map(self._announcer.vip, self._announcer.addresses()))
-            if other.owner not in (None, self._announcer.me)
+            for other in filter(None, map(self._ownership.vip, self._ownership.addresses()))
+            if other.owner not in (None, self._ownership.me)
             and other.entry.restriction == vip.entry.restriction
             and (":" in other.address) == (":" in vip.address)
         }

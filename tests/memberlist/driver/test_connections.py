@@ -6,10 +6,9 @@ from pathlib import Path
 import trio
 
 from memberlist import open_member
-from memberlist.config import Address
 from memberlist.driver import tcp
 from memberlist.driver.connections import Connections
-from memberlist.wire.messages import Ack, Ping, StreamMessage
+from memberlist.wire.messages import Ack, Address, Ping, StreamMessage
 from memberlist.wire.packet import Wire
 from tests.memberlist.local_members import config
 from tests.waiting import PATIENCE

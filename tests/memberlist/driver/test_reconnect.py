@@ -8,8 +8,8 @@ import trio
 from trio.testing import MockClock
 
 from memberlist import JoinError, open_member
-from memberlist.config import Address
 from memberlist.driver.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_PAUSE, Reconnector, choose
+from memberlist.wire.messages import Address
 from tests.memberlist.local_members import at, config, names
 from tests.places import free_port
 from tests.waiting import PATIENCE, until

@@ -16,9 +16,8 @@ from memberlist.swim.awareness import MAX_EXTENSIONS
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import COALESCING, FailureDetector
 from memberlist.watchers.host_monitor import HostReport, HostState
-from memberlist.watchers.pauses import LIFETIME, MARGIN, Pauses
 from memberlist.watchers.votes import DECISIONS
-from memberlist.watchers.watched import MIN_MISSED_PINGS, MonitoredMember
+from memberlist.watchers.watched import LIFETIME, MARGIN, MIN_MISSED_PINGS, MonitoredMember, Pauses
 from memberlist.wire.messages import Ack, Alive, Dead, Ping, Suspect
 from tests.memberlist.one_core import SENDER, only, run
 

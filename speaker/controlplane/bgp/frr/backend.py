@@ -23,9 +23,8 @@ from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.changes import (

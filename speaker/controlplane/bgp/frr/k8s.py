@@ -21,9 +21,8 @@ from crier.kube.model.names import fit_label
 from crier.kube.model.node import Node
 from crier.kube.watch import Mirror, watch
 from crier.ops import logs
-from crier.ops.backoff import backoff
 from crier.ops.clock import unix_time
-from crier.ops.wakeup import Wakeup
+from crier.ops.pacing import Wakeup, backoff
 from speaker.controlplane.bgp.backend import SessionView
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables

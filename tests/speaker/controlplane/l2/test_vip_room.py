@@ -14,7 +14,7 @@ from crier.election.reasons import Limit
 from crier.kube.model.service import Service
 from speaker.controlplane.l2 import vip_room
 from speaker.controlplane.l2.plan import L2Planner
-from speaker.controlplane.l2.vip_room import VipRoom, size_of
+from speaker.controlplane.l2.vip_room import MessageBudget, size_of
 from speaker.ipc import messages
 from speaker.ipc.messages import DesiredState, GroupedVip
 from tests.speaker.controlplane.builders import (
@@ -77,7 +77,7 @@ SIZES = st.dictionaries(
 
 @given(SIZES, st.integers(0, 2000))
 def test_only_the_largest_namespaces_pay(sizes: dict[str, int], limit: int) -> None:
-    room, needed = VipRoom(), {}
+    room, needed = MessageBudget(), {}
     for key, length in sizes.items():
         vip = GroupedVip("1" * length, (), 0, "")
         room.put(key, (vip,))

@@ -9,14 +9,14 @@ import pytest
 
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses
-from crier.kube.model.node_record import NodeRecord, combine, record_document
+from crier.kube.model.node_facts import NodeFacts, combine, record_document
 from crier.kube.model.states import ConfigurationState
 from speaker.controlplane.node_facts.writer import FORMER_TIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
 
 VIP, OTHER = ip_address("192.0.2.200"), ip_address("192.0.2.201")
 NOW = 1_800_000_000.0
-CLAIM = NodeRecord(node="thief", node_addresses=f"{VIP}=eth0")
+CLAIM = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0")
 
 
 def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> VipStatus:
@@ -25,12 +25,12 @@ def status(owner: str, *answered_by: str, anomaly: str = "answered_twice") -> Vi
 
 
 def test_a_lost_address_stays_in_the_record_for_ten_minutes() -> None:
-    before = NodeRecord(node="a", node_addresses=f"{VIP}=eth0,{OTHER}=eth1")
+    before = NodeFacts(node="a", node_addresses=f"{VIP}=eth0,{OTHER}=eth1")
     assert find_former(None, (), NOW) == {}
     assert find_former(before, (VIP, OTHER), NOW) == {}
     lost = find_former(before, (OTHER,), NOW)
     assert lost == {VIP: NOW}
-    later = NodeRecord(node="a", node_addresses=f"{OTHER}=eth1", former=lost)
+    later = NodeFacts(node="a", node_addresses=f"{OTHER}=eth1", former=lost)
     assert find_former(later, (OTHER,), NOW + FORMER_TIME - 1) == lost
     assert find_former(later, (OTHER, VIP), NOW + 1) == {}, "keepalived has brought it back"
     assert find_former(later, (OTHER,), NOW + FORMER_TIME) == {}
@@ -44,7 +44,7 @@ def test_the_record_is_read_back_from_its_lease() -> None:
     }
     body = record_document("a", "uid", facts, {OTHER: NOW}, [VIP])
     body["metadata"]["namespace"] = "metallb-system"
-    record = NodeRecord.decode(msgspec.json.encode(body))
+    record = NodeFacts.decode(msgspec.json.encode(body))
     assert (record.node, record.former, record.confirmed) == ("a", {OTHER: NOW}, frozenset({VIP}))
     assert {name: record.facts[name] for name in facts} == facts
 
@@ -56,14 +56,14 @@ def test_the_record_is_read_back_from_its_lease() -> None:
 def test_invalid_entries_of_a_lease_are_ignored(text: str) -> None:
     notes = dict.fromkeys(("crier.dev/former-node-addresses", "crier.dev/node-addresses"), text)
     meta = {"name": "speaker-a", "namespace": "x", "annotations": notes}
-    assert NodeRecord.decode(msgspec.json.encode({"metadata": meta})).former == {}
+    assert NodeFacts.decode(msgspec.json.encode({"metadata": meta})).former == {}
 
 
 def test_one_speaker_alone_silences_no_vip() -> None:
     """A stolen token can claim any address, and confirm its own claim."""
-    selfish = NodeRecord(node="thief", node_addresses=f"{VIP}=eth0", confirmed=frozenset({VIP}))
-    assert find_confirmed_addresses([Node(name="thief")], [selfish, NodeRecord(node="b")]) == {}
-    witness = NodeRecord(node="b", confirmed=frozenset({VIP}))
+    selfish = NodeFacts(node="thief", node_addresses=f"{VIP}=eth0", confirmed=frozenset({VIP}))
+    assert find_confirmed_addresses([Node(name="thief")], [selfish, NodeFacts(node="b")]) == {}
+    witness = NodeFacts(node="b", confirmed=frozenset({VIP}))
     assert find_confirmed_addresses([], [CLAIM, witness]) == {VIP: NodeAddress("thief", "eth0")}
     assert find_confirmed_addresses([], [witness]) == {}, "nobody claims it any more"
     assert find_confirmed_addresses([Node(name="thief", internal_ips=(str(VIP),))], [CLAIM]) == {
@@ -85,15 +85,15 @@ def test_one_speaker_alone_silences_no_vip() -> None:
 def test_a_claim_is_confirmed_if_the_node_answers_on_the_lan(
     vips: list[VipStatus], is_confirmed: bool
 ) -> None:
-    found = find_confirmed("b", [CLAIM, NodeRecord(node="b")], vips)
+    found = find_confirmed("b", [CLAIM, NodeFacts(node="b")], vips)
     assert found == (frozenset({VIP}) if is_confirmed else frozenset())
     # then no speaker answers for it, and the queries end
-    assert find_confirmed("b", [CLAIM, NodeRecord(node="b", confirmed=found)], []) == found
-    assert find_confirmed("b", [NodeRecord(node="b", confirmed=found)], []) == frozenset()
+    assert find_confirmed("b", [CLAIM, NodeFacts(node="b", confirmed=found)], []) == found
+    assert find_confirmed("b", [NodeFacts(node="b", confirmed=found)], []) == frozenset()
 
 
 def test_the_annotations_of_an_older_speaker_count_while_it_runs() -> None:
-    new = NodeRecord(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
+    new = NodeFacts(node="a", node_addresses=f"{VIP}=eth0", node_subnets="", former={OTHER: NOW})
     meta = {"namespace": "metallb-system", "name": "speaker-a", "node": "a"}
     assert combine([new], [ConfigurationState(**meta)]) == (new,)
     (found,) = combine([new], [ConfigurationState(**meta, node_subnets="192.0.2.0/24=eth0")])

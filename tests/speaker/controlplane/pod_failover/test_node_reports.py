@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 
 from crier.kube import resources
 from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
-from speaker.controlplane.pod_failover.kernel_check import connect
+from speaker.controlplane.pod_failover.driver import connect
 from speaker.controlplane.pod_failover.lost_nodes import Answer, choose_nodes
 from speaker.ipc.messages import Members, MemberStatus
 from tests.places import free_port

@@ -109,10 +109,10 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([pack(VIP)])
-        apply(plane.announcer, desired("a", "b", tiers=(2,)), 0.0)
-        plane._perform(plane.announcer.joined(0.0))
-        sees(plane.announcer, {"b"}, 0.0)
-    assert plane.announcer.answering
+        apply(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
+        plane._perform(plane.ownership.joined(0.0))
+        sees(plane.ownership, {"b"}, 0.0)
+    assert plane.ownership.answering
     with ours, lans:
         plane.l2._sockets[ETH0.index].arp = ours
         client = "02:00:00:00:00:99"
@@ -120,7 +120,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
             bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
         )
         plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
-    assert not plane.announcer.answering
+    assert not plane.ownership.answering
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
 

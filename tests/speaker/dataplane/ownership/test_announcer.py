@@ -1,4 +1,4 @@
-"""Tests the announcer: which node answers for a VIP, and when it starts and stops."""
+"""Tests `Ownership`: which node answers for a VIP, and when it starts and stops."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.announcer import LEARN_TIME, LONGEST_WAIT, SAMPLE, Announcer
+from speaker.dataplane.ownership.core import LEARN_TIME, LONGEST_WAIT, SAMPLE, Ownership
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskSuccessor,
@@ -26,8 +26,8 @@ from speaker.dataplane.ownership.handover import (
     MIN_ASK_INTERVAL,
     RETURN_TIMEOUT,
 )
-from speaker.dataplane.ownership.phases import Owned
 from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.state import Owned
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
@@ -58,8 +58,8 @@ UNCONFIRMED: list[Effect] = [
 ]
 
 
-def until_idle(announcer: Announcer, now: float) -> list[Effect]:
-    """Run the announcer until nothing is due any more."""
+def until_idle(announcer: Ownership, now: float) -> list[Effect]:
+    """Run `Ownership` until nothing is due any more."""
     effects: list[Effect] = []
     while (at := announcer.next_deadline()) < float("inf"):
         effects += announcer.tick(max(now, at))
@@ -67,7 +67,7 @@ def until_idle(announcer: Announcer, now: float) -> list[Effect]:
 
 
 def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
-    announcer = Announcer("a", membership=False)
+    announcer = Ownership("a", membership=False)
     assert apply(announcer, desired("a", "b"), 0.0) == [
         StartAnswering(VIP, None),
         ReportEvent("took_over", VIP, "the API has other candidates"),
@@ -78,8 +78,8 @@ def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
 def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> None:
     """Its kernel would not know where to send the packets of open connections."""
 
-    def start() -> Announcer:
-        announcer = Announcer("a", membership=True)
+    def start() -> Ownership:
+        announcer = Ownership("a", membership=True)
         apply(announcer, desired("a"), 0.0)
         announcer.open(0.0)
         sees(announcer, {"b", "c"}, 0.1)
@@ -96,14 +96,14 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
 
 
 def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -> None:
-    announcer = Announcer("a", membership=True)
+    announcer = Ownership("a", membership=True)
     assert apply(announcer, desired("a"), 0.0) == []
     assert announcer.tick(100.0) == [], "gossip is not open yet"
     announcer.open(100.0)
     assert announcer.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
     assert announcer.next_deadline() == 100.0 + JOIN_TIMEOUT
     assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartAnswering(VIP, None)]
-    joined = Announcer("a", membership=True)
+    joined = Ownership("a", membership=True)
     apply(joined, desired("a"), 0.0)
     joined.open(0.0)
     assert acts(joined.joined(0.2)) == [StartAnswering(VIP, None)]
@@ -148,8 +148,8 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 # ------------------------------------------------------------------------------------------------ hand-over
 
 
-def handing_over(abilities: Ability = ABILITIES) -> Announcer:
-    """Return the announcer of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
+def handing_over(abilities: Ability = ABILITIES) -> Ownership:
+    """Return `Ownership` of `a`, which had the VIP until the better candidate `b` returned at time 1.0."""
     announcer = member("a", "b", "a")
     assert acts(sees(announcer, {"b"}, 1.0, speakers={"b": abilities})) == HANDS_OVER
     return announcer
@@ -228,7 +228,7 @@ def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() ->
     alone = member("a", "a", "b")
     assert acts(alone.leave(1.0)) == [StopAnswering(VIP)]
     assert acts(sees(alone, {"b"}, 1.1)) == []
-    without_gossip = Announcer("a", membership=False)
+    without_gossip = Ownership("a", membership=False)
     apply(without_gossip, desired("a", "b"), 0.0)
     assert acts(without_gossip.leave(1.0)) == [StopAnswering(VIP)]
 
@@ -337,7 +337,7 @@ def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) ->
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
-    announcer = Announcer("a", membership=False)
+    announcer = Ownership("a", membership=False)
     apply(announcer, desired("a", "b"), 0.0)
     assert sees(announcer, set(), 1.0, {"a": {0}}) == []
     assert phase(announcer) is Owned
@@ -355,7 +355,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
     )
     nodes = {}
     for name in "abcd":
-        announcer = nodes[name] = Announcer(name, membership=True)
+        announcer = nodes[name] = Ownership(name, membership=True)
         announcer.open(0.0)
         apply(announcer, DesiredState(1, vips), 0.0)
         sees(announcer, set("abcd"), 0.0, unable)

@@ -1,4 +1,4 @@
-"""Properties of the announcer after any history, and clusters of announcers on a simulated LAN."""
+"""Properties of `Ownership` after any history, and clusters of announcers on a simulated LAN."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import copy
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.ownership.core import LEARN_TIME, Ownership
 from speaker.dataplane.ownership.record import NOBODY, Record
 from speaker.ipc.availability import split
 from speaker.ipc.messages import DesiredState, Vip
@@ -46,10 +46,10 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
         for number, vip in enumerate(wanted.vips)
         if number in holders
     }
-    announcers: dict[str, Announcer] = {}
+    announcers: dict[str, Ownership] = {}
     now = 0.0
     for name in sorted(alive):
-        announcer = announcers[name] = Announcer(name, membership=True)
+        announcer = announcers[name] = Ownership(name, membership=True)
         announcer.open(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):

@@ -1,4 +1,4 @@
-"""Tests changes of 10,000 VIPs: each call of the announcer does a limited part of the work."""
+"""Tests changes of 10,000 VIPs: each call of `Ownership` does a limited part of the work."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.announcer import SLICE, Announcer
+from speaker.dataplane.ownership.core import SLICE, Ownership
 from speaker.dataplane.ownership.effects import (
     Announce,
     Effect,
@@ -16,9 +16,9 @@ from speaker.dataplane.ownership.effects import (
     StopAnswering,
 )
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
-from speaker.dataplane.ownership.phases import Idle, Owned
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.rules import OFFER_TIME
+from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply, member, sees, take
@@ -34,8 +34,8 @@ def plan(*candidates: str, generation: int = 1, count: int = MANY) -> DesiredSta
     return DesiredState(generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count)))
 
 
-def cluster_of_two(me: str, other: str, *candidates: str) -> Announcer:
-    announcer = Announcer(me, membership=True)
+def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
+    announcer = Ownership(me, membership=True)
     announcer.open(0.0)
     sees(announcer, {other}, 0.0, speakers={})
     announcer.joined(0.0)
@@ -44,7 +44,7 @@ def cluster_of_two(me: str, other: str, *candidates: str) -> Announcer:
     return announcer
 
 
-def drain(announcer: Announcer, now: float) -> list[Effect]:
+def drain(announcer: Ownership, now: float) -> list[Effect]:
     """Do everything that is due, and check that each call does only a limited part of it."""
     found: list[Effect] = []
     while announcer.next_deadline() <= now:
@@ -76,7 +76,7 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
 
 
 def test_ten_thousand_new_vips_are_applied_in_slices() -> None:
-    announcer = Announcer("a", membership=False)
+    announcer = Ownership("a", membership=False)
     assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartAnswering)]) == SLICE
     assert announcer.busy
     assert sum(isinstance(e, StartAnswering) for e in drain(announcer, 0.0)) == MANY - SLICE
@@ -133,7 +133,7 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
     """Compare an announcer that gets inputs between slices with one that finishes everything first."""
     rng = random.Random(seed)
     count = 5 * SLICE
-    hurried, patient = (Announcer("a", membership=True) for _ in range(2))
+    hurried, patient = (Ownership("a", membership=True) for _ in range(2))
     for announcer in (hurried, patient):
         announcer.open(0.0)
         announcer.joined(0.0)

@@ -13,7 +13,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from speaker.controlplane.l2.plan import L2Planner
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import Effect, StartAnswering
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip
@@ -49,7 +49,7 @@ def plans(names: list[str], count: int) -> dict[str, tuple[Vip, ...]]:
 class Cluster:
     def __init__(self, names: list[str], count: int) -> None:
         self.vips = plans(names, count)
-        self.announcers = {name: Announcer(name, membership=True) for name in names}
+        self.announcers = {name: Ownership(name, membership=True) for name in names}
         for name, announcer in self.announcers.items():
             announcer.open(0.0)
             announcer.joined(0.0)

@@ -8,7 +8,7 @@ import pytest
 
 from memberlist import UserMessage
 from speaker.dataplane.l2.answers import pack
-from speaker.dataplane.ownership.announcer import RETURN_DELAY
+from speaker.dataplane.ownership.core import RETURN_DELAY
 from speaker.dataplane.ownership.dialogue import ANSWER_TIMEOUT, Dialogue
 from speaker.dataplane.ownership.effects import Announce, CheckAnswers, Send
 from speaker.dataplane.ownership.messages import Confirmation, Question, Records, Unheard, decode, encode
@@ -21,7 +21,7 @@ PACKED = pack(VIP)
 
 class Speaker:
     def __init__(self, announcer):
-        self.announcer = announcer
+        self.ownership = announcer
         self.dialogue = Dialogue(announcer, Peers(announcer.me, lambda _: None, 0.0), random.Random(1))
         self.dialogue.texts = {PACKED: VIP}
 
@@ -59,7 +59,7 @@ def test_a_speaker_that_starts_gives_no_reply():
 def test_a_confirmation_ends_the_hand_over():
     a, question = handing_over()
     a.gets(Confirmation(question.number, (PACKED,)), 1.1)
-    assert not a.announcer.answering
+    assert not a.ownership.answering
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
@@ -69,7 +69,7 @@ def test_only_the_first_answer_to_a_recent_question_counts(fault):
         a.gets(Confirmation(question.number, ()), 1.1)
     number, address = question.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
     a.gets(Confirmation(number, (address,)), 1.0 + ANSWER_TIMEOUT if fault == "late" else 1.2)
-    assert a.announcer.answering
+    assert a.ownership.answering
 
 
 def test_a_report_of_missing_answers_causes_a_check():
@@ -83,7 +83,7 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 
     def tell(version, name, unix_time):
         a.gets(Records(name, group({PACKED: Record(version, name, name)})), unix_time=unix_time)
-        return a.announcer.record(VIP).node
+        return a.ownership.record(VIP).node
 
     assert tell(2**62 - 1, "c", 1.0) == ""
     assert tell(FIRST_LIMIT + 1000, "c", 1.0) == "c"
@@ -95,8 +95,8 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
 )
 def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_it(told, announces):
     a = Speaker(member("a", "a", "b"))
-    a.announcer.tick(1.0), a.announcer.tick(2.0)
-    sees(a.announcer, {"b"}, 5.0)
+    a.ownership.tick(1.0), a.ownership.tick(2.0)
+    sees(a.ownership, {"b"}, 5.0)
     if told is not None:
         a.gets(Records("b", group({PACKED: told})), 5.0)
-    assert (Announce(VIP, None) in a.announcer.tick(5.0 + RETURN_DELAY)) is announces
+    assert (Announce(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import pytest
 
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import Announce, Effect, SendProbe, StartAnswering, StopAnswering
-from speaker.dataplane.ownership.phases import Probing
-from speaker.dataplane.ownership.probing import RETRY_INTERVAL
+from speaker.dataplane.ownership.state import Probing
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
@@ -34,9 +34,9 @@ ANSWERS = [StartAnswering(VIP, None)]
 
 def member(
     me: str = "a", others: Iterable[str] = ("b",), policy: ConflictPolicy = ConflictPolicy.DEFEND
-) -> Announcer:
+) -> Ownership:
     """Return an announcer whose first desired state had no VIPs."""
-    announcer = Announcer(me, membership=True, policy=policy, probe_time=TIME)
+    announcer = Ownership(me, membership=True, policy=policy, probe_time=TIME)
     announcer.open(0.0)
     sees(announcer, set(others), 0.0)
     announcer.joined(0.0)
@@ -44,7 +44,7 @@ def member(
     return announcer
 
 
-def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str] = ("b",)) -> Announcer:
+def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str] = ("b",)) -> Ownership:
     """Return an announcer that has started to probe for a VIP at time 1.0."""
     announcer = member(others=others, policy=policy)
     assert apply(announcer, desired("a", "b", generation=2), 1.0) == [SendProbe(VIP, None)]
@@ -52,8 +52,8 @@ def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str
     return announcer
 
 
-def until_idle(announcer: Announcer, end: float = 10.0) -> list[tuple[float, Effect]]:
-    """Run the announcer until nothing is due before `end`.  Return its actions and their times."""
+def until_idle(announcer: Ownership, end: float = 10.0) -> list[tuple[float, Effect]]:
+    """Run `Ownership` until nothing is due before `end`.  Return its actions and their times."""
     actions: list[tuple[float, Effect]] = []
     while (at := announcer.next_deadline()) < end:
         actions += [(round(at, 6), effect) for effect in acts(announcer.tick(at))]
@@ -69,13 +69,13 @@ def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
 
 
 def test_a_probe_time_of_zero_disables_probes() -> None:
-    announcer = Announcer("a", membership=False)
+    announcer = Ownership("a", membership=False)
     apply(announcer, DesiredState(1, ()), 0.0)
     assert acts(apply(announcer, desired("a", generation=2), 1.0)) == ANSWERS
 
 
 def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_parts() -> None:
-    announcer = Announcer("a", membership=False, probe_time=TIME)
+    announcer = Ownership("a", membership=False, probe_time=TIME)
     first = {f"192.0.2.{n}": (Vip(f"192.0.2.{n}", ("n/s",), ("a",)),) for n in range(4)}
     effects = [
         *announcer.apply_changes({address: first[address] for address in list(first)[:2]}, 0.0, more=True),
@@ -99,7 +99,7 @@ def test_a_take_over_never_waits_for_probes() -> None:
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
-    announcer = Announcer("a", membership=True, probe_time=TIME)
+    announcer = Ownership("a", membership=True, probe_time=TIME)
     apply(announcer, DesiredState(1, ()), 0.0)
     announcer.open(0.0)
     apply(announcer, desired("a", generation=2), 0.5)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import AskSuccessor, Effect, TellRecord
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
@@ -24,14 +24,14 @@ class Cluster:
 
     def __init__(self, order: str, tiers: tuple[int, ...] = (3,), **running: Ability) -> None:
         self.now = 0.0
-        self.announcers: dict[str, Announcer] = {}
+        self.announcers: dict[str, Ownership] = {}
         self.state = desired(*order, tiers=tiers)
         self.update(**running)
 
     def update(self, unheard: str = "", **running: Ability) -> str:
         """Start and end speakers, and return the nodes that answer afterwards."""
         before = self.announcers
-        self.announcers = {name: before.get(name) or Announcer(name, membership=True) for name in running}
+        self.announcers = {name: before.get(name) or Ownership(name, membership=True) for name in running}
         records = [record for each in before.values() for record in each.records()]
         speakers = {name: ABILITIES | ability for name, ability in running.items()}
         pairs = {(name, 0) for name in unheard}

@@ -9,7 +9,7 @@ import pytest
 
 from bench.large.simulation import LargeCluster
 from memberlist import Node, State
-from speaker.dataplane.ownership.announcer import Announcer
+from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
@@ -65,7 +65,7 @@ def count_calls(work):
 def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
     def cost(size):
         names = [f"n{number}" for number in range(size)]
-        (members, peers), announcer = know(*names), Announcer("a", membership=True)
+        (members, peers), announcer = know(*names), Ownership("a", membership=True)
         announcer.update_members(peers.view, 0.0)
         announcer.joined(0.0)
         apply(announcer, desired(*names, "a", tiers=(size + 1,)), 1.0)

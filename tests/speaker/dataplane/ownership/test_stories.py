@@ -32,5 +32,5 @@ def test_one_living_node_has_each_vip_whatever_happens(seed: int) -> None:
     for vip in story.state.vips:
         assert story.owners(vip.address) == {vip.candidates[0]}, f"{vip.address} in the end\n{story.text}"
         assert story.answering(vip.address) == [vip.candidates[0]], story.text
-        states = [speaker.announcer.vip(vip.address) for speaker in story.speakers.values()]
+        states = [speaker.ownership.vip(vip.address) for speaker in story.speakers.values()]
         assert {state and state.owner for state in states} == {vip.candidates[0]}, story.text

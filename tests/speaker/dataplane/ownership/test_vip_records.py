@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.ownership.core import LEARN_TIME, Ownership
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskPredecessor,
@@ -19,11 +19,10 @@ from speaker.dataplane.ownership.effects import (
 from speaker.dataplane.ownership.election import SETTLED
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.dataplane.ownership.messages import Records, decode, encode
-from speaker.dataplane.ownership.phases import Idle, StandingIn, Waiting
-from speaker.dataplane.ownership.record import NOBODY, Record, group, ungroup
+from speaker.dataplane.ownership.record import KEPT, NOBODY, Record, SpareRecords, group, ungroup
 from speaker.dataplane.ownership.record_repeats import REMIND_INTERVAL, TELL_AGAIN
 from speaker.dataplane.ownership.rules import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME
-from speaker.dataplane.ownership.spare_records import KEPT, SpareRecords
+from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState
@@ -33,7 +32,7 @@ STARTS = [StartAnswering(VIP, None)]
 OTHERS = {"a", "b", "c"}
 
 
-def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Announcer:
+def idle(me: str, *candidates: str, owner: str = "a", tiers: tuple[int, ...] = (3,)) -> Ownership:
     """Return an announcer that knows from the record that another node has the VIP."""
     announcer = member(me, *candidates, others=OTHERS - {me}, tiers=tiers)
     announcer.learn([(VIP, Record(5, owner, owner))], 0.0)
@@ -81,7 +80,7 @@ def test_a_vip_stays_when_the_failed_node_returns() -> None:
 
 
 def test_a_node_that_returns_takes_nothing_and_waits_to_be_asked() -> None:
-    announcer = Announcer("a", membership=True)
+    announcer = Ownership("a", membership=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.open(0.0)
     sees(announcer, {"b", "c"}, 0.1)
@@ -145,7 +144,7 @@ def test_a_vip_moves_to_a_better_tier_and_without_tiers_to_the_first_candidate()
 
 
 def test_a_speaker_that_restarts_goes_on_where_it_was() -> None:
-    announcer = Announcer("b", membership=True)
+    announcer = Ownership("b", membership=True)
     apply(announcer, desired(*"abc", tiers=(3,)), 0.0)
     announcer.open(0.0)
     sees(announcer, {"a", "c"}, 0.1)
@@ -279,7 +278,7 @@ def test_announcements_of_another_speaker_cause_one_message_a_second() -> None:
 
 
 def test_a_speaker_that_starts_waits_for_records() -> None:
-    announcer = Announcer("a", membership=True)
+    announcer = Ownership("a", membership=True)
     apply(announcer, desired("a", "b"), 0.0)
     announcer.open(0.0)
     sees(announcer, {"b"}, 0.0)
@@ -297,7 +296,7 @@ def test_a_record_can_come_before_its_vip() -> None:
 
 
 def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatch) -> None:
-    monkeypatch.setattr("speaker.dataplane.ownership.spare_records.MAX_RECORDS", 2)
+    monkeypatch.setattr("speaker.dataplane.ownership.record.MAX_RECORDS", 2)
     early = SpareRecords()
     for second, (address, version) in enumerate([("1", 5), ("2", 1), ("1", 4), ("3", 1)]):
         early.put(address, Record(version, "b", "b"), float(second))
@@ -359,8 +358,8 @@ def test_an_owner_that_stops_without_a_hand_over_tells_why() -> None:
 # ------------------------------------------------------------------------------ speakers that keep no records
 
 
-def starting(**speakers: Ability) -> Announcer:
-    announcer = Announcer("b", membership=True)
+def starting(**speakers: Ability) -> Ownership:
+    announcer = Ownership("b", membership=True)
     apply(announcer, desired("b", "a", "c"), 0.0)
     announcer.open(0.0)
     sees(announcer, set(speakers), 0.0, speakers=speakers)

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
-from speaker.dataplane.ownership.announcer import LEARN_TIME, Announcer
+from speaker.dataplane.ownership.core import LEARN_TIME, Ownership
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskPredecessor,
@@ -29,10 +29,9 @@ from speaker.dataplane.ownership.handover import (
     MAX_ASK_INTERVAL,
     MIN_ASK_INTERVAL,
 )
-from speaker.dataplane.ownership.phases import IDLE
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.rules import NEXT_DELAY, OFFER_TIME
-from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.state import IDLE, VipState
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import Vip
@@ -53,52 +52,52 @@ class Node:
     """One of the speakers a to d, long after all have started.  `others`: the abilities of the other ones."""
 
     def __init__(self, me: str, others: Ability = ABILITIES, *, joined: bool = True, **options: Any) -> None:
-        self.announcer, self.now = Announcer(me, membership=True, **options), 0.0
+        self.ownership, self.now = Ownership(me, membership=True, **options), 0.0
         self.speakers = {name: ABILITIES if name == me else others for name in "abcd"}
         self.sees("abcd")
-        self.announcer.apply_changes({}, 0.0)
+        self.ownership.apply_changes({}, 0.0)
         if joined:
-            self.announcer.joined(0.0)
+            self.ownership.joined(0.0)
         self.now = 10.0
 
     def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
         kept = {name: {"eth0"} for name in away}
-        return sees(self.announcer, set(names), self.now, away=kept, speakers=self.speakers, **more)
+        return sees(self.ownership, set(names), self.now, away=kept, speakers=self.speakers, **more)
 
     def wants(self, order: str, **fields: Any) -> list[Effect]:
-        return self.announcer.apply_changes({VIP: (entry(order, **fields),)}, self.now)
+        return self.ownership.apply_changes({VIP: (entry(order, **fields),)}, self.now)
 
     def learns(self, node: str, speaker: str, sender: str = "") -> list[Effect]:
-        return self.announcer.learn([(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender)
+        return self.ownership.learn([(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender)
 
     def asked(self, speaker: str, *, takes_over: bool = False) -> tuple[bool, list[Effect]]:
-        answered, effects = self.announcer.asked([VIP], speaker, self.now, takes_over=takes_over)
+        answered, effects = self.ownership.asked([VIP], speaker, self.now, takes_over=takes_over)
         return bool(answered), effects
 
     def replied(self, speaker: str, *, answers: bool) -> list[Effect]:
-        return self.announcer.replied([VIP], speaker, self.now, answers=answers)
+        return self.ownership.replied([VIP], speaker, self.now, answers=answers)
 
     def heard(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
-        return self.announcer.heard(VIP, sender, self.now, probing=probing)
+        return self.ownership.heard(VIP, sender, self.now, probing=probing)
 
     def wait(self, seconds: float) -> list[Effect]:
         """Let time pass, and a microsecond more against rounding errors."""
         end, effects = self.now + seconds + 1e-6, []
-        while self.announcer.next_deadline() <= end:
-            self.now = max(self.now, self.announcer.next_deadline())
-            effects += self.announcer.tick(self.now)
+        while self.ownership.next_deadline() <= end:
+            self.now = max(self.now, self.ownership.next_deadline())
+            effects += self.ownership.tick(self.now)
         self.now = end
         return effects
 
     @property
     def vip(self) -> VipState:
-        vip = self.announcer.vip(VIP)
+        vip = self.ownership.vip(VIP)
         assert vip is not None
         return vip
 
     @property
     def record(self) -> Record:
-        return self.announcer.record(VIP)
+        return self.ownership.record(VIP)
 
     @property
     def holders(self) -> tuple[str, str]:
@@ -214,21 +213,21 @@ def test_only_a_take_over_from_a_failed_node_is_provisional() -> None:
     moved.wait(OFFER_TIME)
     failed.sees("bcd")
     nodes = (first, again, moved, failed)
-    assert all(node.announcer.owns(VIP) for node in nodes)
-    assert [node.announcer.count_at < inf for node in nodes] == [False, False, False, True]
+    assert all(node.ownership.owns(VIP) for node in nodes)
+    assert [node.ownership.count_at < inf for node in nodes] == [False, False, False, True]
 
 
 def test_the_status_follows_each_change_of_the_owner() -> None:
     node = settled("c")
-    first = node.announcer.decided
+    first = node.ownership.decided
     node.learns("b", "b")
-    second = node.announcer.decided
+    second = node.ownership.decided
     assert node.vip.owner == "b"
     node.sees("cd")
     assert (node.vip.owner, node.vip.phase.why) == ("c", "no answer from a, b")
-    third = node.announcer.decided
-    node.announcer.apply_changes({VIP: ()}, node.now)
-    assert first < second < third < node.announcer.decided
+    third = node.ownership.decided
+    node.ownership.apply_changes({VIP: ()}, node.now)
+    assert first < second < third < node.ownership.decided
 
 
 def test_the_event_names_the_change_that_caused_a_take_over() -> None:
@@ -245,7 +244,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
     node = settled("a")
     node.sees("abd")
     if leaves:
-        node.announcer.leave(node.now)
+        node.ownership.leave(node.now)
     node.sees("abcd")
     assert acts(node.learns("c", "c", sender="c")) == [STOPS if leaves else Announce(VIP, None)]
 
@@ -263,14 +262,14 @@ def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
 
 def test_a_stand_in_that_stops_asks_another_speaker() -> None:
     node = stand_in()
-    assert acts(node.announcer.leave(node.now)) == asks("d")
+    assert acts(node.ownership.leave(node.now)) == asks("d")
 
 
 def test_the_take_over_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
     node = stand_in()
-    assert node.announcer.count_at == inf
+    assert node.ownership.count_at == inf
     node.sees("bd")
-    assert node.announcer.count_at < inf
+    assert node.ownership.count_at < inf
 
 
 def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> None:
@@ -278,7 +277,7 @@ def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> No
     node.sees("acd")
     node.learns("a", "b")
     node.wants("abcd")
-    assert acts(node.announcer.joined(node.now)) == [STARTS]
+    assert acts(node.ownership.joined(node.now)) == [STARTS]
 
 
 def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> None:
@@ -364,7 +363,7 @@ def test_the_speaker_in_the_record_answers_after_its_start_until_the_right_one_d
 @pytest.mark.parametrize("staying", [False, True])
 def test_a_speaker_that_stops_does_not_release_the_vip_of_its_node(staying: bool) -> None:
     node = settled("b")
-    node.announcer.leave(node.now, staying=staying)
+    node.ownership.leave(node.now, staying=staying)
     assert node.learns("b", "b") == []
     assert node.holders == ("b", "b")
 
@@ -389,7 +388,7 @@ def test_an_offer_ends_when_the_node_gets_the_address_itself() -> None:
     node = settled("b")
     node.wants("bacd")
     node.asked("a")
-    node.announcer.node_addresses({VIP: "eth0"}, node.now)
+    node.ownership.node_addresses({VIP: "eth0"}, node.now)
     assert acts(node.wait(1)) == []
 
 
@@ -406,14 +405,14 @@ def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_rec
     others: Ability, effects: list[Effect]
 ) -> None:
     node = settled("a", others=others)
-    assert node.announcer.leave(node.now, staying=True) == effects
+    assert node.ownership.leave(node.now, staying=True) == effects
 
 
 def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_successor() -> None:
     node, times = handing_over(), []
     for _ in range(1100):
-        node.now = node.announcer.next_deadline()
-        assert node.announcer.tick(node.now) == [AskSuccessor(VIP, "b")]
+        node.now = node.ownership.next_deadline()
+        assert node.ownership.tick(node.now) == [AskSuccessor(VIP, "b")]
         times.append(node.now)
     assert max(after - before for before, after in pairwise(times)) == pytest.approx(MAX_ASK_INTERVAL)
     assert node.sees("abc") == [], "another change does not start the hand-over again"
@@ -423,7 +422,7 @@ def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_suc
 
 def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
     node = settled("a")
-    node.announcer.leave(node.now)
+    node.ownership.leave(node.now)
     node.wait(HANDOVER_TIMEOUT / 2)
     node.sees("abc")
     assert STOPS in node.wait(HANDOVER_TIMEOUT / 2)
@@ -485,7 +484,7 @@ def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterward
     node.asked("a")
     assert node.wait(OFFER_TIME / 2) == []
     assert acts(node.wait(2)) == [StartAnswering(VIP, frozenset({"eth1"}))]
-    assert node.announcer.next_deadline() == inf
+    assert node.ownership.next_deadline() == inf
 
 
 def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_candidate() -> None:
@@ -514,7 +513,7 @@ def test_a_speaker_accepts_no_offer_before_it_has_joined() -> None:
 
 def test_the_kernel_answers_for_an_address_of_the_node() -> None:
     node = settled("b")
-    node.announcer.node_addresses({VIP: "eth0"}, node.now)
+    node.ownership.node_addresses({VIP: "eth0"}, node.now)
     assert node.asked("a") == (True, [])
 
 
@@ -553,7 +552,7 @@ def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Abilit
     node = Node("a", others, joined=False)
     node.learns("", "")
     node.wants("abc")
-    effects = node.announcer.joined(node.now)
+    effects = node.ownership.joined(node.now)
     assert acts(effects) == ([] if seconds else [STARTS])
     assert acts(effects + node.wait(seconds)) == [STARTS]
 
@@ -593,9 +592,9 @@ def test_nothing_makes_a_speaker_answer_for_the_address_of_another_host(probing:
 def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     (lan,) = parse_subnets(("10.0.0.0/24",))
     node = Node("a")
-    node.announcer.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
+    node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
     entries = (entry("ab"), entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), restriction=7))
-    effects = node.announcer.apply_changes({VIP: entries}, node.now)
+    effects = node.ownership.apply_changes({VIP: entries}, node.now)
     assert acts(effects) == [StartAnswering(VIP, frozenset({"eth1"}))]
     assert node.sees("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"
 
@@ -642,7 +641,7 @@ def test_a_vip_moves_as_soon_as_the_wanted_node_is_fit(reason: str) -> None:
 def test_a_speaker_that_stops_prefers_a_successor_that_can_serve(unfit: str, successor: str) -> None:
     node = settled("a")
     node.sees("abcd", unheard={(name, 0) for name in unfit})
-    assert acts(node.announcer.leave(node.now)) == asks(successor)
+    assert acts(node.ownership.leave(node.now)) == asks(successor)
 
 
 def test_a_failed_node_loses_its_vip_even_if_no_other_one_is_fit() -> None:
@@ -665,7 +664,7 @@ def test_a_node_without_a_speaker_may_have_a_vip_but_gets_none_from_a_failed_nod
 
 def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> None:
     node = settled("d")
-    node.announcer.leave(node.now, staying=True)
+    node.ownership.leave(node.now, staying=True)
     node.sees("bcd")
     assert node.vip.owner == "b"
 
@@ -673,7 +672,7 @@ def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> Non
 def test_a_provisional_take_over_matters_only_while_this_node_has_the_vip() -> None:
     node = settled("b")
     node.sees("b")
-    node.announcer.count_frames(0, node.now)
+    node.ownership.count_frames(0, node.now)
     node.wait(0.5)
     node.sees("abcd")
     node.learns("c", "c", sender="c")

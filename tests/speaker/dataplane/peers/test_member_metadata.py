@@ -92,19 +92,16 @@ def test_unreadable_metadata_of_a_later_version_do_not_change_the_election() -> 
     assert not member_metadata.read(b"").follows_placement, "a speaker of MetalLB"
 
 
-FIRST = b"\xc1crier\x01\x92\x91\xc4\x06\x02\xc7\x1e\x07\x00\x0b\x90"
-"""Metadata with the two fields of the first speakers."""
 EIGHT_FIELDS = (
     b"\xc1crier\x01\x98\x91\xc4\x06\x02\xc7\x1e\x07\x00\x0b\x90\x91\xc4\x04\n\x00\x00\x01\xc2\x90\x90\xc3\x90"
 )
-"""Metadata of later speakers, which do not name their abilities."""
+"""Metadata of older speakers, which do not name their abilities."""
 
 
 def test_abilities_are_those_of_the_speaker_and_not_of_the_program() -> None:
     ours = MemberMetadata(abilities=int(ABILITIES | 1 << 20))  # a later version can do more
     assert find_abilities(member_metadata.encode(ours)) & ABILITIES == ABILITIES
     assert find_abilities(EIGHT_FIELDS) == Ability.HANDS_OVER | Ability.STANDS_IN
-    assert find_abilities(FIRST) == Ability(0)
     assert find_abilities(None) == find_abilities(b"\x92") == Ability(0)
 
 

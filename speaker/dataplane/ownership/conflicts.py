@@ -1,17 +1,26 @@
-"""Asks the LAN whether another host has a new VIP, before this node answers for it.
+"""Deals with other hosts that use a VIP: probes before this node answers, and defences afterwards.
 
-The rules are those of RFC 5227 section 2.1.1 and RFC 4862 section 5.4, but with less time.  RFC 5227 takes 4
+The probes are those of RFC 5227 section 2.1.1 and RFC 4862 section 5.4, but with less time.  RFC 5227 takes 4
 to 9 seconds, because a switch port may still be blocked by the spanning tree, and wireless hosts may sleep.
 Here the interfaces have been up for a long time, hosts on a LAN answer within milliseconds, and the user
 waits for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
 
 The node sends probes only for addresses that appear after the first desired state.  A take-over, a hand-over
 or a restart never waits for probes.
+
+Switches and hosts use the last announcement that they received.  So the owner announces the VIP
+again, at most once every `DEFEND_INTERVAL`.  It never stops answering, because any host can forge an
+announcement (RFC 5227 section 2.4, rule c).
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
+
+from speaker.dataplane.ownership.effects import Announce, Effect, ReportEvent
+from speaker.dataplane.peers.sender import Sender
+from speaker.settings import ConflictPolicy
 
 PROBES: Final = 3
 """Number of probes for an address (PROBE_NUM in RFC 5227)."""
@@ -44,3 +53,22 @@ class NewAddresses:
 def find_delay(probing: int) -> float:
     """Return the seconds until the first probe for an address, while so many others are being probed."""
     return probing // _GROUP * _GROUP_INTERVAL
+
+
+DEFEND_DELAY: Final = 0.2
+"""Seconds from a conflicting announcement to the defence.  The sender may be the new owner: a node that has
+just returned, which gossip has not reported yet.  An immediate defence would take the VIP back from it."""
+DEFEND_INTERVAL: Final = 10.0
+"""Shortest time in seconds between two defences of a VIP (RFC 5227 section 1.1)."""
+
+
+def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Effect]:
+    """Report a conflict, and announce the VIP again unless the policy is `REPORT`."""
+    if sender.speaker:
+        yield ReportEvent("contradicted", address, f"speaker {sender.speaker} also announced it", sender.mac)
+    else:
+        host = "a host that is not a speaker" if sender.is_other_host else "another host"
+        mac = f", hardware address {sender.mac}," if sender.mac else ""
+        yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
+    if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
+        yield Announce(address, 1)

@@ -1,4 +1,4 @@
-"""NodeRecord: what a speaker publishes about its node.  It is stored in a Lease that belongs to the Node.
+"""NodeFacts: what a speaker publishes about its node.  It is stored in a Lease that belongs to the Node.
 
 The Lease outlives the speaker's pod, so the facts are known while a speaker is updated.  It is the same Lease
 as in `node_report.py`, but other fields.
@@ -38,7 +38,7 @@ MAX_ADDRESSES: Final = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeRecord(PublishedFacts, Namespaced):
+class NodeFacts(PublishedFacts, Namespaced):
     """The facts about one node."""
 
     namespace: str = ""
@@ -51,7 +51,7 @@ class NodeRecord(PublishedFacts, Namespaced):
     """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
 
     @classmethod
-    def decode(cls, data: bytes) -> NodeRecord:
+    def decode(cls, data: bytes) -> NodeFacts:
         """Decode the JSON of a Lease.  Raises DecodeError if it is invalid."""
         meta = read_lease(data)
         annotations = meta.annotations or {}
@@ -65,7 +65,7 @@ class NodeRecord(PublishedFacts, Namespaced):
         )
 
 
-def combine(records: Iterable[NodeRecord], states: Iterable[ConfigurationState]) -> tuple[NodeRecord, ...]:
+def combine(records: Iterable[NodeFacts], states: Iterable[ConfigurationState]) -> tuple[NodeFacts, ...]:
     """Return the newest facts about each node.
 
     If a ConfigurationState has the annotations, they count: either its speaker is an old one and has not
@@ -75,7 +75,7 @@ def combine(records: Iterable[NodeRecord], states: Iterable[ConfigurationState])
     for state in states:
         if state.node and (state.node_subnets is not None or state.node_addresses or state.in_minority):
             facts = {field.name: getattr(state, field.name) for field in fields(PublishedFacts)}
-            found[state.node] = replace(found.get(state.node, NodeRecord()), **facts, from_annotations=True)
+            found[state.node] = replace(found.get(state.node, NodeFacts()), **facts, from_annotations=True)
     return tuple(found.values())
 
 
@@ -91,7 +91,7 @@ def record_document(
     Args:
         uid: see `lease_document`.
         facts: the values of the annotations that `configstate.make_annotations` returns.
-        former, confirmed: see `NodeRecord`.
+        former, confirmed: see `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {

@@ -17,15 +17,13 @@ from typing import Final
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.actions import Actions
+from speaker.dataplane.ownership.conflicts import NewAddresses
 from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
-from speaker.dataplane.ownership.phases import IDLE, Asked, Decide, Heard, Input, Owned, Replied
-from speaker.dataplane.ownership.probing import NewAddresses
-from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.record import NOBODY, Record, SpareRecords
 from speaker.dataplane.ownership.rules import VipDecisions
-from speaker.dataplane.ownership.spare_records import SpareRecords
-from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.ownership.state import IDLE, Asked, Decide, Heard, Input, Owned, Replied, VipState
 from speaker.dataplane.ownership.timers import NEVER, TimerQueue, WorkQueue
 from speaker.dataplane.ownership.without_records import is_older
 from speaker.dataplane.peers.sender import Sender
@@ -56,7 +54,7 @@ class Cause:
     """Names of the members that have become reachable."""
 
 
-class Announcer:
+class Ownership:
     """Decides for each VIP whether this node answers for it.
 
     `membership`: False if gossip is disabled.  Then every candidate counts as reachable.
@@ -174,7 +172,7 @@ class Announcer:
     def node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself.  `addresses`: the interface of each address.
 
-        The kernel answers for these addresses, so the announcer does not.
+        The kernel answers for these addresses, so `Ownership` does not.
         """
         before, self._actions.node_addresses = self._actions.node_addresses, addresses
         for address in before.keys() ^ addresses.keys():

@@ -1,0 +1,31 @@
+"""The frames of netlink(7).  The code is in `bgp_lite`, which needs it too and is a library of its own."""
+
+from bgp_lite.host.netlink import (
+    ACK,
+    DONE,
+    DUMP,
+    ERROR,
+    MAX_DATAGRAM,
+    BadNetlink,
+    Message,
+    attributes,
+    dump,
+    encode,
+    encode_attribute,
+    messages,
+)
+
+__all__ = [
+    "ACK",
+    "DONE",
+    "DUMP",
+    "ERROR",
+    "MAX_DATAGRAM",
+    "BadNetlink",
+    "Message",
+    "attributes",
+    "dump",
+    "encode",
+    "encode_attribute",
+    "messages",
+]

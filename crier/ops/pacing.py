@@ -1,0 +1,87 @@
+"""Paces work: pauses after failures and after long work, limits for rates, and wake-ups."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Hashable
+from typing import Final
+
+import trio
+
+FIRST: Final = 0.1
+"""Longest wait after the first failure, in seconds."""
+MAX: Final = 30.0
+"""Longest wait after many failures, in seconds."""
+
+
+def backoff(failures: int, rng: random.Random | None = None) -> float:
+    """Return the seconds to wait after so many failures in a row: none if there was no failure.
+
+    The longest wait doubles with each failure, from `FIRST` to `MAX`.  The result is a random value between
+    half of it and all of it.  So clients that have failed at the same time do not try again at the same time.
+    """
+    if not failures:
+        return 0.0
+    limit = min(MAX, FIRST * 2.0 ** min(failures - 1, 16))
+    return limit * (0.5 + (random.random() if rng is None else rng.random()) / 2)
+
+
+MAX_PAUSE: Final = 0.1
+"""Longest pause in seconds."""
+
+
+async def yield_after(started_at: float) -> None:
+    """Pause for as long as the work since `started_at` (trio time) has taken.
+
+    Other tasks run during the pause. So they get half of the time, even during a flood of packets.
+    """
+    await trio.sleep(min(trio.current_time() - started_at, MAX_PAUSE))
+
+
+class RateLimit:
+    """Allows `burst` events for each key in quick succession, and then one every `interval` seconds."""
+
+    def __init__(self, burst: int, interval: float, max_keys: int) -> None:
+        """`max_keys` limits the keys that are remembered. The one used longest ago is forgotten."""
+        self._burst = float(burst)
+        self._interval = interval
+        self._max_keys = max_keys
+        self._left: dict[Hashable, tuple[float, float]] = {}
+        """How many events each key has left, and the time for which this was computed. The key used last
+        comes last."""
+
+    def take(self, key: Hashable, now: float) -> bool:
+        """Count an event for the key. Return False if it is not allowed now."""
+        left, counted_at = self._left.pop(key, (self._burst, now))
+        left = min(self._burst, left + max(0.0, now - counted_at) / self._interval)
+        allowed = left >= 1.0
+        self._left[key] = (left - 1.0 if allowed else left, now)
+        if len(self._left) > self._max_keys:
+            del self._left[next(iter(self._left))]
+        return allowed
+
+    def give_back(self, key: Hashable) -> None:
+        """Allow the key one more event, to undo a call of `take`."""
+        if key in self._left:
+            left, counted_at = self._left[key]
+            self._left[key] = (left + 1.0, counted_at)
+
+
+class Wakeup:
+    """Wakes one task. Several calls of `set` while the task works wake it only once more."""
+
+    def __init__(self) -> None:
+        self._event = trio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    async def wait(self, until: float = math.inf) -> None:
+        """Wait for a call of `set`, at most until the trio time `until`.
+
+        If `set` was called since the last `wait`, return immediately.
+        """
+        with trio.move_on_at(until):
+            await self._event.wait()
+        self._event = trio.Event()
