@@ -30,12 +30,10 @@ pytestmark = pytest.mark.system
 OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
 """Matches the traceback of an exception in this version, not in an earlier one."""
 NODE = "crier.dev/node"
-OLDEST = releases.RELEASES[0]
-"""This version moves VIPs when a speaker ends or starts, and its controller writes no node into a Service."""
 SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
 
 
-async def settle(stage: Stage, controller_writes: bool) -> dict[str, str]:
+async def settle(stage: Stage) -> dict[str, str]:
     """Wait until each Service names the node that answers for it, and return these nodes by address.
 
     Then nothing moves any more.
@@ -44,7 +42,7 @@ async def settle(stage: Stage, controller_writes: bool) -> dict[str, str]:
     async for attempt in eventually():
         with attempt:
             owners = await stage.owners()
-            for vip in stage.vips if controller_writes else ():
+            for vip in stage.vips:
                 service = api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/services/{vip.service.name}")
                 assert service["metadata"].get("annotations", {}).get(NODE) == owners[vip.address]
     with trio.fail_after(PATIENCE):
@@ -82,18 +80,17 @@ async def test_there_and_back(version: str, tmp_path: Path) -> None:
     async with open_stage(ClusterSettings(3, SERVICES, programs=old)) as stage:
         cluster, nodes = stage.cluster, tuple(stage.cluster.lan.nodes)
         addresses = cluster.kubelet.addresses()
-        follows = version != OLDEST
 
         @asynccontextmanager
         async def step(what: str, stays: Callable[[str], bool]) -> AsyncIterator[None]:
             """Check that a change disturbs no VIP whose owner `stays` accepts."""
-            owners, since = await settle(stage, follows), time.monotonic()
+            owners, since = await settle(stage), time.monotonic()
             yield
-            await settle(stage, follows)
+            await settle(stage)
             for address, record in (await stage.records(since)).items():
                 where = f"{what}: {address} at {owners[address]}: {record}"
                 assert record.probes.recovered, where
-                if follows and stays(owners[address]):
+                if stays(owners[address]):
                     assert record.asks.answerers == (owners[address],), f"another node answered; {where}"
                     assert record.connections.reset == 0, where
             assert cluster.kubelet.addresses() == addresses
