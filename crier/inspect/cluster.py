@@ -395,6 +395,7 @@ class ClusterReader:
         async with trio.open_nursery() as nursery:
             for pod in others[: max(0, WITNESSES // 2 - len(answered) + len(others))]:
                 nursery.start_soon(self._read_speaker, pod, options, "all")
+        await self._mark_replaced()
         for name, speaker in self._speakers.items():
             if speaker.document is not None:
                 document = speaker.document
@@ -429,6 +430,17 @@ class ClusterReader:
                 newest = await self._read_again(pod)  # an update may just have ended it
                 host_error = str(problem) if newest and newest.ready and not newest.terminating else ""
         self._speakers[pod.name] = Speaker(pod, document, "", why, host, skew, host_error)
+
+    async def _mark_replaced(self) -> None:
+        """Find the speakers whose gossip port is closed because an update has just ended them."""
+        ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
+        closed = {port.name for port in ports if port.is_refused}
+        suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
+        for speaker in suspects[:WITNESSES]:
+            if await self._read_again(speaker.pod) != speaker.pod:
+                self._speakers[speaker.pod.name] = replace(
+                    speaker, pod=replace(speaker.pod, terminating=True)
+                )
 
     async def _confirm(self, pod: ProgramPod, host: HostDocument, away: set[str]) -> HostDocument:
         """Test the gossip ports again that did not answer, because a busy node answers late."""

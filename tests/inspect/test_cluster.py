@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import errno
+import os
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterReader, ReadOptions, clock_skew
 from crier.inspect.pod_client import Unreachable
 from crier.inspect.speaker_documents import SpeakerDocument
-from tests.cli.builders import host, pod
+from tests.cli.builders import cluster, host, pod
+from tests.diagnosis.test_checks import with_ports
 
 
 @pytest.mark.parametrize(
@@ -70,3 +75,17 @@ async def test_a_gossip_port_is_silent_only_after_two_tests() -> None:
     for second, silent in ((["iris2"], ["iris2"]), (["iris3"], [])):
         speaker = await read_host(host("iris1", ["iris2"]), host("iris1", second))
         assert [port.name for port in speaker.host.gossip if port.is_faulty] == silent
+
+
+async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewall() -> None:
+    async def list_pages(*_: Any, **__: Any) -> Any:
+        yield SimpleNamespace(items=())
+
+    refused = {("iris1", "iris2"): {"tcp": os.strerror(errno.ECONNREFUSED)}}
+    state = with_ports(cluster(), refused)
+    assert overview(state).problems
+    api: Any = SimpleNamespace(list_pages=list_pages)
+    reader = ClusterReader(api, "n", api)
+    reader._speakers = {each.pod.name: each for each in state.speakers}
+    await reader._mark_replaced()
+    assert overview(replace(state, speakers=tuple(reader._speakers.values()))).problems == ()

@@ -67,6 +67,7 @@ def members(survey: Survey) -> Iterator[Finding]:
 def ports(survey: Survey) -> Iterator[Finding]:
     """Judge the tests between speakers that say that their gossip runs.  Other checks explain the rest."""
     running = {node for node, each in survey.documents.items() if not each.dataplane.gossip_problem}
+    running -= {each.node for each in survey.cluster.speakers if each.pod.terminating}
     reports = {pair: port for pair, port in survey.ports.items() if {*pair} <= running}
     if not reports:
         yield from (step(f"gossip-{each}", "skipped", "there are no two live speakers") for each in PROTOCOLS)
