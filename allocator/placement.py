@@ -9,6 +9,16 @@ If this node can announce the Service's VIPs, the speakers let it do so.
 With externalTrafficPolicy Local, only nodes with an endpoint can announce a VIP, and the first endpoint
 usually appears after the address.  So the controller chooses among all nodes, and the annotation follows if
 the chosen node has no endpoint soon.
+
+- It follows later while a cluster boots, because the first speaker has all VIPs until the others run.  A
+  speaker that reaches only a minority of all speakers publishes that.  Then the controller waits for a
+  minute.
+- If a client removes the annotation, the VIP stays, because speakers remember it
+  (`crier/election/annotated_nodes.py`).  The controller writes it again.  Terraform and `kubectl replace`
+  remove all annotations that they do not know.
+- Why the controller, and not the speakers?  Two speakers that count VIPs at the same time can both choose the
+  same node, or each other's.  One writer cannot.  While the API server is away, speakers keep the last
+  annotations.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Clients still use such an address, and `kubectl replace --force` removes a pool only for a moment.  If the
 pool of an address is removed, the address stays in the Service's status for a short time.  Then it is
 reserved for the Service.  An annotation of the Service contains the reservation, so that it survives a
-restart of the controller.  A Lease contains those of deleted Services (`former_addresses_lease.py`).
+restart of the controller.  A Lease contains those of deleted Services (`former_lease.py`).
 """
 
 from __future__ import annotations

@@ -1,1 +1,13 @@
-"""Takes the pods of a dead node out of the Services."""
+"""Takes the pods of a dead node out of the Services.
+
+- A speaker that crashes, stops or is updated is never a reason, because its node's pods still work.
+- Every controller does this and not only the leader, because the leader may run on the dead node.  The others
+  wait 0.3 s, and find nothing left to do.  A JSON patch tests the old condition first, so the order does not
+  matter.
+- No state needs to survive.  The kubelet of a living node corrects a wrong condition by itself, and the pods
+  of a dead node are rightly unready.
+- After one action for a node, the next needs a new failure.  If a kubelet makes its pods ready again, it
+  knows better.  So a pod that became ready after the reports stays ready.
+- The dead node may have run one of several API servers.  So reports and changes use new connections, and the
+  kernel closes connections after 3 s without a packet.
+"""

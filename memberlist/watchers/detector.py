@@ -1,6 +1,6 @@
 """The fast failure detector: all members learn of a crash in 0.1 to 0.2 s, also in large clusters.
 
-A few members watch each member (`watcher_assignment`).  They are its watchers and ping it often:
+A few members watch each member (`assignment`).  They are its watchers and ping it often:
 
 1. If a ping is not answered, the watcher sends more pings quickly.
 2. If there is still no answer, it asks other members to ping too (SWIM's indirect pings), and pings over TCP.
@@ -10,7 +10,7 @@ With `Config.ping_hosts`, the watcher also pings the member's host (`host_monito
 answer either has probably failed, so the watcher waits for a shorter time.  It also keeps an idle TCP
 connection to the member (`connections`).  The kernel closes this connection when the member's process ends.
 
-A member is unreachable if at least half of its watchers suspect it (`watcher_votes`).  A watcher that gets no
+A member is unreachable if at least half of its watchers suspect it (`votes`).  A watcher that gets no
 answer from any member suspects none, because its own network may have failed.  If it receives no packets at
 all, it considers itself isolated.  An answer over TCP counts like one over UDP, so that a blocked UDP port
 does not look like a crash.  README.md, "Watchers", has times and probabilities.

@@ -340,7 +340,7 @@ class DataPlane:
             self._update_metadata()
 
     def _on_unheard(self, address: str, speaker: str) -> None:
-        """See `handover_messages.Unheard`."""
+        """See `ownership.messages.Unheard`."""
         now = trio.current_time()
         if self.checks is None or self._unheard is None:
             return

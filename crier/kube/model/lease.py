@@ -13,7 +13,7 @@ CONTROLLER_LEASE: Final = "crier-controller"
 """Name of the Lease that the leading controller holds."""
 READS_NODE_FACTS_ANNOTATION: Final = "crier.dev/reads-records"
 """Annotation of the controller's Lease.  An older leader removes it.  It reads the facts about nodes from the
-annotations of ConfigurationStates (`node_record.py`)."""
+annotations of ConfigurationStates (`node_facts.py`)."""
 
 
 class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):

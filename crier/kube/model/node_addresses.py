@@ -2,7 +2,7 @@
 
 The kubelet reports some of them in Node.status.addresses.  It does not report those of a second interface, or
 an address that kube-vip or keepalived manages.  So each speaker reads the addresses of its interfaces, too.
-It publishes those that lie in a pool (`node_record.py`).
+It publishes those that lie in a pool (`node_facts.py`).
 
 A Service may have such an address already.  A speaker's claim alone does not silence it, because a stolen
 token suffices to write the claim.  `find_confirmed_addresses` says when a claim counts.

@@ -90,7 +90,7 @@ def record_document(
 
     Args:
         uid: see `lease_document`.
-        facts: the values of the annotations that `configstate.make_annotations` returns.
+        facts: the values of the annotations that `configuration_state.make_annotations` returns.
         former, confirmed: see `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]

@@ -1,6 +1,6 @@
 """Finds the subnets that each node is connected to.  A VIP in one of them belongs to the nodes there.
 
-Each speaker publishes those that contain an address of a pool (`node_record.py`).  An empty text means that
+Each speaker publishes those that contain an address of a pool (`node_facts.py`).  An empty text means that
 there is none.  Other speakers, such as MetalLB's, publish nothing.
 """
 

@@ -18,7 +18,7 @@ COMPONENT_LABEL: Final = "metallb.io/component-type"
 """Label of a ConfigurationState. It shows the program that wrote it, `controller` or `speaker`."""
 NODE_NAME_LABEL: Final = "metallb.io/node-name"
 """Label of a speaker's ConfigurationState with the name of its node."""
-# Annotations of the Lease in `node_record.py`.  Older speakers write them to their ConfigurationState.
+# Annotations of the Lease in `node_facts.py`.  Older speakers write them to their ConfigurationState.
 NODE_ADDRESSES_ANNOTATION: Final = "crier.dev/node-addresses"
 """The addresses of the node's interfaces.  `node_addresses.py` describes the format."""
 NODE_SUBNETS_ANNOTATION: Final = "crier.dev/node-subnets"

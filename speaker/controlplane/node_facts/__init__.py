@@ -1,1 +1,11 @@
-"""Publishes the addresses and subnets of this node in its Lease."""
+"""Publishes the addresses and subnets of this node in its Lease.
+
+- The Node owns the Lease.  So the facts are known while the speaker is updated.
+- No Service gets an address that a node had in the last ten minutes. keepalived and kube-vip move addresses,
+  and for a moment no node has them.  To free such an address earlier, remove the annotation
+  `crier.dev/former-node-addresses` from the Lease.
+- An admission policy lets each speaker write only the objects of its own node.
+- Older speakers and controllers read and write these facts in annotations of the ConfigurationStates.  A
+  speaker writes them there, too, while such a program runs.  It knows that of speakers by their gossip
+  metadata, and of the leading controller by the controller's Lease.
+"""

@@ -1,7 +1,7 @@
 """Decides what to write to this speaker's ConfigurationState, `speaker-<node>`.
 
 Its status says whether the speaker can use the newest configuration.  It has annotations only while older
-programs need them (`node_record.py`).
+programs need them (`node_facts.py`).
 """
 
 from __future__ import annotations

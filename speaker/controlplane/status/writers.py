@@ -223,8 +223,8 @@ class ConfigurationStateWriter(Writer):
     ) -> None:
         """`condition` returns the condition to write, or None until a configuration was checked.
 
-        `summary` returns the result of `configstate.summarize`, and `annotations` the annotations, or None
-        while they are not known.
+        `summary` returns the result of `configuration_state.summarize`, and `annotations` the annotations, or
+        None while they are not known.
         """
         super().__init__(api, settings, on_error)
         self._states = states

@@ -5,7 +5,7 @@ once, and then less and less often.  The next one may not agree for long: if the
 change, only some speakers know the new order of the candidates.
 
 There is a timeout if the next speaker never confirms, or if the present one is about to stop.  MetalLB's
-speakers and the oldest ones of Crier never confirm (`member_metadata.Ability`).  If such a speaker announces
+speakers and the oldest ones of Crier never confirm (`Ability`).  If such a speaker announces
 the VIP, the hand-over ends before the timeout.  It may have done so before gossip knew it, so this node also
 asks the LAN once.  A forged frame has the same effect, but then the next speaker is only late, and this one
 would have stopped within `RETURN_TIMEOUT` anyway.

@@ -1,11 +1,11 @@
 """The rules for one VIP: whether this node answers for it.  Each phase has one function for its inputs.
 
-The record of a VIP says which node has it, and whose speaker answers (`vip_record`).  While both work, only
+The record of a VIP says which node has it, and whose speaker answers (`record`).  While both work, only
 this speaker decides: it goes on, or lets another one answer (`handover`).  If they fail, the first candidate
 that works takes the VIP over.  If it does not, the next one does.
 
 Any host on the LAN can forge ARP and neighbour messages.  So a frame never makes a node stop answering.  It
-only causes an announcement (`address_conflicts`) or a question to another speaker, and gossip decides.
+only causes an announcement (`conflicts`) or a question to another speaker, and gossip decides.
 """
 
 from __future__ import annotations

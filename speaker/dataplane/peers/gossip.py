@@ -73,7 +73,7 @@ class _GossipDelegate(Delegate):
         self._states: deque[bytes] = deque(maxlen=MAX_STATES)
         self._got_state = Wakeup()
 
-    def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `member_metadata` keeps the limit
+    def node_meta(self, limit: int) -> bytes | None:  # noqa: ARG002 - `metadata` keeps the limit
         return self.metadata
 
     def refuse_merge(self, nodes: tuple[Node, ...]) -> str | None:  # noqa: ARG002

@@ -41,7 +41,7 @@ class Ability(enum.IntFlag):
     """
 
     HANDS_OVER = 1
-    """It answers questions about VIPs (`handover_messages`)."""
+    """It answers questions about VIPs (`ownership.messages`)."""
     STANDS_IN = 2
     """It answers in place of another speaker whose node still works."""
     ALL_KEY_FORMS = 4
@@ -50,7 +50,7 @@ class Ability(enum.IntFlag):
     READS_NODE_FACTS = 16
     """It reads the facts about other nodes from Leases (`crier/kube/model/node_facts.py`)."""
     KEEPS_RECORDS = 64
-    """It knows which node has each VIP (`vip_record`)."""
+    """It knows which node has each VIP (`ownership.record`)."""
     KEEPS_CONNECTIONS = 128
     """Its kernel says whether it has a connection (`speaker/connections`)."""
     BALANCES = 256

@@ -1,4 +1,4 @@
-"""Sends the queries of `vip_monitor`, which check that the LAN gets the right answers for each VIP."""
+"""Sends the queries of `monitor`, which check that the LAN gets the right answers for each VIP."""
 
 from __future__ import annotations
 

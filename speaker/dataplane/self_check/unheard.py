@@ -1,7 +1,7 @@
 """Decides whether this node gives VIPs away because other speakers do not hear its answers.  Does no I/O.
 
 Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only other speakers can notice
-that (`vip_monitor`), and each may be the deaf one itself.  So the owner decides, and needs two witnesses.
+that (`monitor`), and each may be the deaf one itself.  So the owner decides, and needs two witnesses.
 If the fault is that of the whole LAN, no move helps.  So another node's VIP must get answers meanwhile, if
 there is one, and fewer than half of the speakers give up.
 
