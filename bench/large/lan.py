@@ -31,6 +31,7 @@ from lab.host.process import descendants
 from lab.host.realtime import Arrivals
 from lab.lan import Host
 from lab.rest import Object, Rest
+from speaker.dataplane.main import COLLECT_INTERVAL
 
 VICTIM: Final = crowd.REAL[-1]
 ASK_INTERVAL: Final = 0.002
@@ -162,7 +163,8 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
             pass
     if patience.cancelled_caught:
         raise LabError(f"the VIPs did not come to rest:\n{cluster.speaker(VICTIM).tail()}")
-    figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms")]
+    seen = await watch(partial(trio.sleep, COLLECT_INTERVAL))
+    figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms", 50)]
     for event, action in (("update", update), ("crash", crash), ("power-off", power_off)):
         seen = await watch(action)
         lost = own if action is power_off else set()
