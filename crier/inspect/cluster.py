@@ -418,6 +418,7 @@ class ClusterReader:
                 why = self._completer.complete_why(await self._pods.ask(pod, f"/why#{query}", WhyDocument))
         except Unreachable as problem:
             if (newest := await self._read_again(pod)) is not None:
+                newest = replace(newest, terminating=newest.terminating or newest != pod)  # it was replaced
                 self._speakers[pod.name] = Speaker(newest, error=str(problem))
             return
         if options.host:
@@ -434,7 +435,7 @@ class ClusterReader:
     async def _mark_replaced(self) -> None:
         """Find the speakers whose gossip port is closed because an update has just ended them."""
         ports = (port for each in self._speakers.values() if each.host for port in each.host.gossip)
-        closed = {port.name for port in ports if port.is_refused}
+        closed = {port.name for port in ports if port.is_faulty}
         suspects = [each for each in self._speakers.values() if each.document and each.node in closed]
         for speaker in suspects[:WITNESSES]:
             if await self._read_again(speaker.pod) != speaker.pod:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import errno
-import os
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -46,6 +44,7 @@ async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker()
         reader = ClusterReader(api, "n", pods)
         await reader._read_speaker(old, ReadOptions(), "all")
         assert [speaker.pod.ready for speaker in reader._speakers.values()] == expected
+        assert all(speaker.pod.terminating for speaker in reader._speakers.values())
 
 
 async def read_host(*answers: Any) -> Any:
@@ -81,8 +80,8 @@ async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewal
     async def list_pages(*_: Any, **__: Any) -> Any:
         yield SimpleNamespace(items=())
 
-    refused = {("iris1", "iris2"): {"tcp": os.strerror(errno.ECONNREFUSED)}}
-    state = with_ports(cluster(), refused)
+    silent = {("iris1", "iris2"): {"udp": "no answer"}}
+    state = with_ports(cluster(), silent)
     assert overview(state).problems
     api: Any = SimpleNamespace(list_pages=list_pages)
     reader = ClusterReader(api, "n", api)
