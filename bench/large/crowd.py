@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from bench.large.objects import address_vip
+from lab.host.realtime import use_realtime_priority
 from memberlist.driver import tcp
 from memberlist.watchers.assignment import rank
 from memberlist.wire import codec
@@ -117,4 +118,5 @@ def _describe(number: int) -> bytes:
 
 
 if __name__ == "__main__":
+    use_realtime_priority()  # if it stood still, all played members would
     trio.run(Crowd(sys.argv[1], Path(sys.argv[2]), int(sys.argv[3]), int(sys.argv[4])).run)

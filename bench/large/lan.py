@@ -22,6 +22,7 @@ import trio
 from bench.large import crowd, objects
 from bench.large.figure import Figure
 from crier.kube import resources
+from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.kube.resources import Resource
 from lab import frames
 from lab.cluster import Cluster, ClusterSettings
@@ -148,6 +149,22 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         await trio.sleep(1.0)
         await restart()
 
+    async def give_back() -> None:
+        """Bring the victim's VIPs back to it, as `crier rebalance` would."""
+        for node in (crowd.REAL[0], crowd.REAL[1], VICTIM):
+            for number in numbers:
+                if crowd.place(number, names) == VICTIM:
+                    path = resources.SERVICES.path("default", f"s{number}")
+                    patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
+                    await trio.to_thread.run_sync(cluster.kubelet.api.merge, path, patch)
+            await trio.sleep(3.0)
+
+    async def cut_off() -> None:
+        await trio.to_thread.run_sync(partial(cluster.lan.cut, VICTIM, silent=True))
+        await trio.sleep(1.0)
+        await trio.to_thread.run_sync(cluster.lan.heal, VICTIM)
+        await _wait_for_rest(cluster)
+
     async def power_off() -> None:
         nonlocal died_at
         died_at = time.monotonic()
@@ -165,12 +182,20 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         raise LabError(f"the VIPs did not come to rest:\n{cluster.speaker(VICTIM).tail()}")
     seen = await watch(partial(trio.sleep, COLLECT_INTERVAL))
     figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms", 50)]
-    for event, action in (("update", update), ("crash", crash), ("power-off", power_off)):
+    for event, action in (
+        ("update", update),
+        ("crash", crash),
+        ("cut off", cut_off),
+        ("power-off", power_off),
+    ):
         seen = await watch(action)
-        lost = own if action is power_off else set()
+        figures.append(Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", 50))
+        if action is cut_off:  # both sides have owners for a moment
+            await give_back()
+            continue
+        moved = seen.moved.keys() - (own if action is power_off else ())
         figures += [
-            Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", 50),
-            Figure(f"{event}: VIPs that move for no reason", len(seen.moved.keys() - lost), "", 0),
+            Figure(f"{event}: VIPs that move for no reason", len(moved), "", 0),
             Figure(f"{event}: VIPs of other nodes that are announced", len(seen.announced - own), "", 0),
         ]
     last = max(seen.moved.get(vip, float("inf")) for vip in own)

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import gc
 import socket
+import statistics
 import time
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import IPv4Address
@@ -28,10 +29,11 @@ from speaker.dataplane.ownership.record import Record
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
-EVENTS: Final = ("update", "crash", "power-off")
+EVENTS: Final = ("update", "crash", "cut off", "power-off")
 WINDOW: Final = 16.0
 """Seconds for which the packets of an event are counted.  SWIM needs 12 s to declare one of 1,000 dead."""
 RESTART_AFTER: Final = 3.0
+CUT_OFF_FOR: Final = 1.0
 
 
 def measure_packet() -> float:
@@ -189,9 +191,14 @@ class LargeCluster(SpeakerSimulation):
         if event in ("update", "crash"):
             (self.stop if event == "update" else self.crash)(victim)
             self.at(RESTART_AFTER, partial(self._restart, victim))
+        elif event == "cut off":
+            self.unplug(victim)
+            self.at(CUT_OFF_FOR, self.heal)
         elif event == "power-off":
             self.power_off(victim)
         self.run(seconds)
+        for speaker in self.speakers.values():
+            self.places |= speaker.answering if speaker.host.running else {}
         return self.packets + self.frames - before
 
     def _restart(self, name: str) -> None:
@@ -218,40 +225,29 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
     figures, used = [], set[str]()
     cluster.run(2.0)
     idle = cluster.happen("nothing", "", WINDOW / 4) * 4
-    resting = 4 * sum(cluster.busy.values()) / len(cluster.busy)
+    resting = 4 * statistics.mean(cluster.busy.values())
     for event in EVENTS:
-        victim, began = cluster.find_victim(used), cluster.now
+        victim, began, before = cluster.find_victim(used), cluster.now, dict(cluster.places)
         used.add(victim)
-        own = {address for address, node in cluster.places.items() if node == victim}
+        own = {address for address, node in before.items() if node == victim}
         packets = cluster.happen(event, victim) - idle
-        others = [name for name in cluster.busy if name != victim]
-        lost = own if event == "power-off" else set()
-        answers = [
-            address for each in cluster.speakers.values() if each.host.running for address in each.answering
-        ]
-        figures += [
-            Figure(f"{event}: packets", packets, ""),
-            Figure(
-                f"{event}: CPU of another speaker",
-                1e3 * (sum(map(cluster.busy.__getitem__, others)) / len(others) - resting),
-                "ms",
-            ),
-            Figure(
-                f"{event}: longest stop of another speaker",
-                1e3 * max(map(cluster.longest.__getitem__, others)),
-                "ms",
-                50,
-            ),
-            Figure(f"{event}: VIPs that move for no reason", len(cluster.taken.keys() - lost), "", 0),
-            Figure(f"{event}: VIPs of other nodes that are announced", len(cluster.announced - own), "", 0),
-            Figure(
-                f"{event}: VIPs without one owner",
-                len(answers) + len(cluster.places) - 2 * len(set(answers)),
-                "",
-                0,
-            ),
-        ]
-        if lost:
-            last = max(cluster.taken.get(address, float("inf")) for address in lost)
-            figures.append(Figure(f"{event}: its VIPs answer after", 1e3 * (last - began), "ms", 300))
-    return figures
+        del cluster.busy[victim], cluster.longest[victim]
+        running = (each for each in cluster.speakers.values() if each.host.running)
+        answers = Counter(address for each in running for address in each.answering)
+        moved, announced = (
+            cluster.taken.keys() - (own if event == "power-off" else ()),
+            cluster.announced - own,
+        )
+        if is_split := event == "cut off":  # it takes a few VIPs meanwhile, and their owners defend them
+            moved = {address for address in before.keys() - own if cluster.places[address] != before[address]}
+        values = (
+            ("packets", packets, "", None),
+            ("CPU of another speaker", 1e3 * (statistics.mean(cluster.busy.values()) - resting), "ms", None),
+            ("longest stop of another speaker", 1e3 * max(cluster.longest.values()), "ms", 50),
+            ("VIPs that move for no reason", len(moved), "", 0),
+            ("VIPs of other nodes that are announced", len(announced), "", None if is_split else 0),
+            ("VIPs without one owner", sum(answers[address] != 1 for address in before), "", 0),
+        )
+        figures += [Figure(f"{event}: {name}", value, unit, limit) for name, value, unit, limit in values]
+    last = max(cluster.taken.get(address, float("inf")) for address in own)
+    return [*figures, Figure("power-off: its VIPs answer after", 1e3 * (last - began), "ms", 300)]

@@ -59,6 +59,8 @@ be lost by chance."""
 SAME_MOMENT: Final = 1.0
 """Watch intervals in which only the network ends the connections to several members.  Processes usually end
 one after the other."""
+MAX_WATCHED: Final = 32
+"""Limit for the members that this one watches.  If it reaches few others, it is a watcher of nearly all."""
 MAX_UNANSWERED: Final = 64
 """Limit for the unanswered pings that are remembered for one member."""
 
@@ -563,7 +565,10 @@ class FailureDetector:
         names = self._assignment.monitored(present, reachable)
         if not names and reachable:
             names = [max(reachable, key=lambda name: rank(self._config.name, name))]
-        return [self._table.members[name] for name in names]
+        members = [self._table.members[name] for name in names]
+        if len(members) > MAX_WATCHED:  # SWIM finds those that return
+            members.sort(key=lambda member: (member.unreachable, member.name not in self._monitored))
+        return members[:MAX_WATCHED]
 
     def _watch(self, members: list[MemberEntry], now: float) -> None:
         """Watch these members from now on, and no others."""

@@ -133,7 +133,10 @@ def _decode_grouped(
         order = rank(vip.hashed, nodes)
     else:
         order = add_nodes(known.order, vip.hashed, new_nodes) if new_nodes else known.order
-    return _Entry(add_candidates(vip, cluster, order), _pack(vip.address), order)
+    found = add_candidates(vip, cluster, order)
+    if known is not None and found == known.vip:
+        found = known.vip  # `Ownership` keeps the old one, and both would take twice the memory
+    return _Entry(found, _pack(vip.address), order)
 
 
 def _check_cluster(cluster: LazyGroupedVips) -> None:

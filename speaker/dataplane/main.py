@@ -68,6 +68,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())
         gc_tuning.disable_collector()
+        gc_tuning.freeze_after_slow_collections()
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)
         log.info("started", node=settings.node_name, pid=os.getpid())
         await asked_to_stop.wait()

@@ -17,6 +17,8 @@ from speaker.ipc.messages import Vip
 
 WITNESSES: Final = 10
 """Number of speakers that look after a VIP: they check it after a move, and remind the one that must act."""
+LARGE: Final = 50
+"""Number of speakers above which one that is cut off takes only a few VIPs.  See `stays_out`."""
 SETTLED: Final = 1.0
 """Seconds after which a speaker that has returned counts in `OwnerElection.had_majority`."""
 
@@ -136,10 +138,20 @@ class OwnerElection:
         """Yield the candidates whose speaker can answer for the VIP."""
         return (name for name in vip.candidates if name != without and self.can_answer(name, vip))
 
+    def stays_out(self, vip: Vip) -> bool:
+        """Return whether this speaker must leave a VIP alone, because it is cut off from a large cluster.
+
+        If it reaches less than a tenth, it takes only the VIPs whose first candidates it belongs to.  At its
+        return, every owner would otherwise defend all its VIPs, and tell all speakers.
+        """
+        speakers = len(self.peers.abilities)
+        is_cut_off = speakers > max(LARGE, 10 * len(self.peers.reachable or ()))
+        return is_cut_off and self.me not in vip.candidates[:WITNESSES]
+
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
         is_small = len(self.peers.reachable or ()) <= WITNESSES
-        return is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
+        return not self.stays_out(vip) and (is_small or self.me in islice(self.list_speakers(vip), WITNESSES))
 
     def find_speaker(self, vip: Vip, without: str = "") -> str:
         """Return the first candidate whose speaker can answer for the VIP, if possible a fit one; or ""."""

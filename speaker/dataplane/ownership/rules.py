@@ -295,9 +295,13 @@ class VipDecisions:
             return
         if vip.record is None and not self.may_answer:
             return  # the other speakers are not known yet, so the search would pass nearly all candidates
+        is_named = record.speaker == self._me  # before this speaker started again, or the VIP vanished
+        if election.stays_out(vip.entry) and not is_named:
+            vip.owner = None
+            do.idle(vip)
+            return
         place = election.find_place(vip)
         vip.owner = place or None
-        is_named = record.speaker == self._me  # before this speaker started again, or the VIP vanished
         speaker = place if election.can_answer(place, vip.entry) else election.find_speaker(vip.entry)
         if not self._may_begin(vip):
             do.idle(vip)

@@ -9,6 +9,7 @@ import pytest
 
 from bench.large.simulation import LargeCluster
 from memberlist import Node, State
+from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.peers import metadata as member_metadata
@@ -119,3 +120,15 @@ def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
     take(announcer, "a", 0.0)
     sees(announcer, {"c"}, 1.0, away={"b": {"eth0"}})
     assert announcer.vip(VIP).owner == announcer.peers.find_owner("abcd", 0, (4,), "a") == "c"
+
+
+def test_a_node_that_is_cut_off_from_a_large_cluster_takes_few_vips_and_watches_few_members():
+    cluster = LargeCluster(60, 60)
+    victim, before = cluster.find_victim(set()), dict(cluster.places)
+    first = {vip.address for vip in cluster.state.vips if victim in vip.candidates[:WITNESSES]}
+    cluster.happen("cut off", victim, 0.9)
+    assert cluster.speakers[victim].answering.keys() == first
+    assert len(cluster.hosts[victim].core.detector.monitored) <= MAX_WATCHED
+    cluster.happen("nothing", "", 3.0)
+    assert all(len(cluster.answering(vip)) == 1 for vip in before)
+    assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
