@@ -5,7 +5,7 @@ BENCH := failover returning_node connection_events connection_cost balance route
 	migration controller speaker_cost scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
-.PHONY: help setup demo test quick test-system test-all test-long test-cluster lint bench release generate hashes clean
+.PHONY: help setup demo demo-svg test quick test-system test-all test-long test-cluster lint bench release generate hashes clean
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -16,6 +16,9 @@ setup:  ## install everything the other targets need (Debian packages, .venv)
 demo:  ## the failover demo on a LAN of network namespaces; ARGS="--nodes 5" passes options
 	@hack/setup.sh demo
 	@$(PY) -m crier.cli.main demo $(ARGS)
+
+demo-svg:  ## record the README's animation, docs/demo.svg, from a real run on an idle machine
+	@$(MAKE) --no-print-directory demo ARGS="--record docs/demo.svg $(ARGS)"
 
 test:  ## the tests that need no Go program and no luck, and a short demo; ARGS="-k name" passes options to pytest
 	@hack/setup.sh test

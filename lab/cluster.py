@@ -38,8 +38,8 @@ from lab.rest import Object, Rest
 from lab.router import Neighbour, Router
 from lab.services import ROUTED_NETWORKS, LabService, routed_manifests
 
-PACKAGES: Final = ("pyroute2",)
-"""The packages of the extra `lab` that a cluster needs.  scapy is for the tests."""
+PACKAGES: Final = ("blessed", "pyroute2", "scapy")
+"""The packages of the extra `lab`."""
 API_PORT: Final = 6443
 STATUS_PORT: Final = 17472
 HOST_SETTINGS: Final = Path("/etc/metallb")
@@ -102,6 +102,7 @@ class Cluster:
         self.run = run
         self.settings = settings
         self.programs = settings.programs or our_programs()
+        self.runs_crier = settings.programs is None
         self.lan = Lan(run, settings.nodes, fabric=settings.fabric)
         self.processes = Processes(run, outlive_us=settings.keep)
         self.server = f"http://{self.lan.control_plane.internal4}:{API_PORT}"

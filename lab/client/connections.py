@@ -18,7 +18,7 @@ import socket
 import sys
 import termios
 import time
-from collections import deque
+from collections import Counter, deque
 from itertools import cycle
 from typing import Final, NamedTuple
 
@@ -38,7 +38,7 @@ PORTS: Final = cycle(range(10_000, 32_768))
 If a port was used again soon, a backend could still know it from a lost connection.  Then it would not reset
 the new connection when the VIP moves there.
 """
-REQUEST: Final = b"POST / HTTP/1.1\r\nHost: vip\r\nTransfer-Encoding: chunked\r\n\r\n"
+REQUEST: Final = b"POST / HTTP/1.1\r\nHost: vip\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n"
 CHUNK: Final = b"1\r\n.\r\n"
 MAX_UNACKNOWLEDGED: Final = 8 * len(CHUNK)
 """A connection counts as unanswered if more than this many octets are not acknowledged."""
@@ -57,6 +57,8 @@ class Connection:
         self.address = address
         self._port = port
         self._sock: socket.socket | None = None
+        self.node = ""
+        """The node whose pod serves the connection; empty until it has answered."""
         self._tried_at = 0.0
         self._opened_at: float | None = None
         self._ended: deque[Lifetime] = deque(maxlen=MAX_LIFETIMES)
@@ -72,6 +74,7 @@ class Connection:
                 self._connect(now)
             elif self._opened_at is not None:
                 self._sock.send(CHUNK)
+                self.node = self.node or self._sock.recv(256).decode(errors="replace").strip().split(" ")[-1]
             else:
                 self._sock.send(REQUEST)  # raises BlockingIOError until the VIP has accepted the connection
                 self._opened_at = now
@@ -95,6 +98,7 @@ class Connection:
         if self._opened_at is not None:
             self._ended.append(Lifetime(self._opened_at, now))
         self._sock = self._opened_at = None
+        self.node = ""
 
     def unanswered(self) -> bool:
         """Return True if the connection is open but the VIP no longer acknowledges its segments."""
@@ -139,6 +143,15 @@ class Connections:
     def do_missing(self, _: float) -> int:
         """Return the number of connections that are not open."""
         return sum(not connection.open for connection in self._all)
+
+    def do_renew(self, now: float) -> None:
+        """Close all connections, so that they are opened again."""
+        for connection in self._all:
+            connection.end(now)
+
+    def do_nodes(self, _: float) -> dict[str, int]:
+        """Return the number of open connections that the pods of each node have accepted."""
+        return Counter(connection.node for connection in self._all if connection.node)
 
     def do_result(self, _: float, since: float, until: float) -> dict[str, list[int]]:
         """Return for each VIP the connections open at `since`, and how many of them had ended at `until`.

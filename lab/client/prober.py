@@ -75,6 +75,8 @@ class VipRecord:
 class VipSegments:
     served: tuple[Segment, ...]
     owners: tuple[Segment, ...]
+    pods: tuple[Segment, ...] = ()
+    """When the pods of each node answered new TCP connections."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,9 +161,20 @@ class Prober:
 
     async def segments(self, since: float) -> dict[str, VipSegments]:
         return {
-            entry["address"]: VipSegments(_segments(entry["served"]), _segments(entry["owners"]))
+            entry["address"]: VipSegments(*(_segments(entry[kind]) for kind in ("served", "owners", "pods")))
             for entry in await self._ask("segments", since=since)
         }
+
+    async def open_connections(self) -> dict[str, int]:
+        """Return the number of long-lived connections to the pods of each node."""
+        return {} if self.connections is None else dict(await self._ask("nodes", self.connections))
+
+    async def renew_connections(self) -> None:
+        """Open all long-lived connections again, so that a node that has just started gets its share."""
+        if self.connections is not None:
+            await self._ask("renew", self.connections)
+            with trio.move_on_after(RECONNECT_PATIENCE):
+                await self.connected()
 
     async def _connection_counts(self, since: float, until: float) -> dict[str, ConnectionCounts]:
         if self.connections is None:

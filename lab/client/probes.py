@@ -46,6 +46,17 @@ def count_moves(segments: Iterable[Segment], home: str) -> int:
     return moves
 
 
+def join_by_node(segments: Iterable[Segment], gap: float) -> list[Segment]:
+    """Return the periods in which each node answered at least every `gap` seconds.  They can overlap."""
+    periods: dict[str, list[Segment]] = {}
+    for segment in segments:
+        for node in segment.answerers:
+            own = periods.setdefault(node, [])
+            start = own.pop().start if own and segment.start - own[-1].end <= gap else segment.start
+            own.append(Segment(start, segment.end, (node,)))
+    return [period for own in periods.values() for period in own]
+
+
 @dataclass(frozen=True, slots=True)
 class Summary:
     """The results of all attempts in a period."""

@@ -31,7 +31,7 @@ import h11
 
 from lab import frames
 from lab.client.commands import Commands
-from lab.client.probes import AttemptLog, Segment
+from lab.client.probes import AttemptLog, Segment, join_by_node
 from lab.frames import IPAddress
 from lab.host.realtime import Arrivals, use_realtime_priority
 
@@ -54,6 +54,8 @@ LATE: Final = 0.02
 While the client is delayed, it sends no probes, so it cannot see an outage.
 """
 MAX_ANNOUNCEMENTS: Final = 2000
+POD_GAP: Final = 0.8
+"""A pod that gets no request for this many seconds no longer counts as serving."""
 
 Handler: TypeAlias = Callable[[float], None]
 
@@ -352,13 +354,18 @@ class Client:
     def do_segments(self, _: float, since: float) -> list[dict[str, Any]]:
         """Return for each VIP when each node served it, and when it answered ARP or NDP.
 
-        With several flows, the node that forwards the probes counts as the one that serves.
+        With several flows, the node that forwards the probes counts as the one that serves.  `pods` says
+        whose pods answered the HTTP requests.
         """
         return [
             {
                 "address": str(target.address),
                 "served": [_plain(s) for s in target.probes.segments if s.end >= since],
                 "owners": [_plain(s) for s in target.asks.segments if s.end >= since],
+                "pods": [
+                    _plain(s)
+                    for s in join_by_node((s for s in target.requests.segments if s.end >= since), POD_GAP)
+                ],
             }
             for target in self.targets
         ]

@@ -5,12 +5,14 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
 from lab import router
 from lab.cluster import ClusterSettings, check_machine
-from lab.demo.report import SCENARIOS
+from lab.comparison import metallb
+from lab.demo.report import SCENARIOS, STORY
 from lab.demo.run import USAGE_ERROR, Demo, Options, remove
 from lab.demo.scenarios import parse_scenarios
 from lab.errors import LabError, NotPossible
@@ -21,6 +23,10 @@ from lab.services import CATALOGUE, DEFAULT, parse_services
 SUMMARY = "the failover demo, on a LAN of network namespaces on this machine (root)"
 
 MAX_RUNS = 100
+CONFLICTS = (
+    ("compare", "bgp"), ("compare", "keep"), ("compare", "json"), ("compare", "interactive"),
+    ("interactive", "json"), ("interactive", "scenario"),
+)  # fmt: skip
 T = TypeVar("T")
 
 
@@ -62,9 +68,8 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--scenario",
         type=_checked(parse_scenarios),
-        default=SCENARIOS,
         metavar="NAMES",
-        help=f"all, or some of {', '.join(SCENARIOS)}, separated by commas",
+        help=f"all, or some of {', '.join(SCENARIOS)}, separated by commas (a story of half a minute)",
     )
     flags.add_argument(
         "--runs",
@@ -76,9 +81,13 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--services",
         type=_checked(parse_services),
-        default=parse_services(",".join(DEFAULT)),
         metavar="NAMES",
-        help=f"some of {', '.join(CATALOGUE)}, separated by commas ({','.join(DEFAULT)})",
+        help=f"some of {', '.join(CATALOGUE)}, separated by commas "
+        f"(web; with --scenario {','.join(DEFAULT)})",
+    )
+    flags.add_argument("--interactive", action="store_true", help="you cause the faults, with keys")
+    flags.add_argument(
+        "--compare", choices=("metallb",), help="the same faults on a second LAN, with MetalLB's programs"
     )
     _add_lab_flags(flags)
     _add_balance_flag(flags)
@@ -129,6 +138,7 @@ def _add_report_flags(flags: argparse.ArgumentParser) -> None:
         "--report-dir", type=Path, default=Path("demo-report"), metavar="DIR", help="where the report goes"
     )
     flags.add_argument("--json", action="store_true", help="print the report as JSON on standard output")
+    flags.add_argument("--record", type=Path, metavar="FILE", help="save the picture as an animated SVG")
     flags.add_argument("--no-color", action="store_true", help="plain lines instead of the live view")
     flags.add_argument(
         "--keep", action="store_true", help="leave the LAN up at the end and say how to enter it"
@@ -141,28 +151,26 @@ def main(argv: list[str]) -> int:
     options = flags.parse_args(argv)
     if options.data_path == "kube-proxy" and options.api != "kube":
         flags.error("--data-path: kube-proxy needs --api kube")
+    for first, second in CONFLICTS:
+        if getattr(options, first) and getattr(options, second):
+            flags.error(f"--{first} does not work with --{second}")
+    if options.interactive and not (sys.stdin.isatty() and sys.stdout.isatty()):
+        flags.error("--interactive needs a terminal")
     try:
         check_machine()
         if options.remove is not None:
             return remove(options.remove, _complain)
         if options.bgp:
             router.check(*router.KINDS[options.bgp].programs)
-        _check_report_directory(options.report_dir)
+        _make_directory("--report-dir", options.report_dir)
+        if options.record is not None:
+            _make_directory("--record", options.record.parent)
         return Demo(
             Options(
-                settings=ClusterSettings(
-                    options.nodes,
-                    options.services,
-                    options.gossip_port,
-                    options.keep,
-                    kube=_kube(options.data_path) if options.api == "kube" else None,
-                    kube_proxy=options.data_path == "kube-proxy",
-                    router=options.bgp,
-                    balance=options.balance,
-                    # Behind a router, the client finds out by the pod that answers which node has its flow.
-                    pod_failover=not options.bgp,
-                ),
-                scenarios=options.scenario,
+                clusters=_plan_clusters(options),
+                scenarios=options.scenario or STORY,
+                interactive=options.interactive,
+                record=options.record,
                 runs=options.runs,
                 seed=options.seed,
                 report_directory=options.report_dir,
@@ -180,6 +188,28 @@ def main(argv: list[str]) -> int:
         return 130
 
 
+def _plan_clusters(options: argparse.Namespace) -> dict[str, ClusterSettings]:
+    """Return the settings of each LAN, by the name of its load balancer.  Build missing programs."""
+    story = options.scenario is None
+    ours = ClusterSettings(
+        options.nodes,
+        options.services or parse_services("web" if story else ",".join(DEFAULT)),
+        options.gossip_port,
+        options.keep,
+        kube=_kube(options.data_path) if options.api == "kube" else None,
+        kube_proxy=options.data_path == "kube-proxy",
+        router=options.bgp,
+        balance=options.balance or (story and not options.bgp),
+        # Behind a router, the client finds out by the pod that answers which node has its flow.  In a
+        # comparison, the pods of a dead node would hide MetalLB's failover for 45 s.
+        pod_failover=not (story or options.bgp or options.compare),
+    )
+    if not options.compare:
+        return {"Crier": ours}
+    theirs = replace(ours, programs=metallb.programs(_complain), kube=_kube(options.data_path), balance=False)
+    return {"Crier": ours, f"MetalLB {metallb.VERSION}": theirs}
+
+
 def _kube(data_path: str) -> KubePrograms:
     """Find or build the programs of a real API server.  Raises LabError if that fails."""
     kube = programs(_complain)
@@ -188,12 +218,12 @@ def _kube(data_path: str) -> KubePrograms:
     return kube
 
 
-def _check_report_directory(directory: Path) -> None:
+def _make_directory(flag: str, directory: Path) -> None:
     """Create the directory before the demo starts.  Raises NotPossible if that fails."""
     try:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as problem:
-        raise NotPossible(f"--report-dir: {directory}: {problem.strerror}") from None
+        raise NotPossible(f"{flag}: {directory}: {problem.strerror}") from None
 
 
 def _complain(text: str) -> None:

@@ -14,6 +14,8 @@ from lab.cluster import Cluster
 from lab.errors import LabError
 
 INTERVAL: Final = 0.25
+HISTORY: Final = 60.0
+"""Seconds for which a snapshot says who answered."""
 GREEN: Final = 1.0
 """Seconds without a lost probe that a VIP needs before the lab counts as steady."""
 
@@ -89,6 +91,8 @@ class Snapshot:
 
     Then `VipView.owners` are the nodes to which it sends packets, usually all.
     """
+    connections: Mapping[str, int] = field(default_factory=dict)
+    """The number of open connections to the pods of each node."""
 
 
 def find_client_problem(
@@ -163,6 +167,17 @@ def find_problem(
     return None
 
 
+def find_homeless(snapshot: Snapshot, homes: Mapping[str, str], fit: frozenset[str]) -> str | None:
+    """Return which VIP of MetalLB has yet to move, as a sentence, or None.
+
+    MetalLB's speakers have no status.  But each VIP is on its first node (`homes`) whenever that is `fit`.
+    """
+    for address, home in homes.items():
+        if (home in snapshot.vips[address].owners) != (home in fit):
+            return f"{address} has not moved {'to' if home in fit else 'from'} {home} yet"
+    return None
+
+
 class Observer:
     """Takes a snapshot of the lab every `INTERVAL` seconds."""
 
@@ -190,12 +205,13 @@ class Observer:
             speakers[node] = None if document is None else decode_status(document)
 
         async with trio.open_nursery() as nursery:
-            for node in self._cluster.lan.nodes:
+            for node in self._cluster.lan.nodes if self._cluster.runs_crier else ():
                 nursery.start_soon(ask, node)
         states = await self._prober.state()
-        segments = await self._prober.segments(max(self._started_at, begun_at - 60))
+        segments = await self._prober.segments(max(self._started_at, begun_at - HISTORY))
         routed = self._cluster.router is not None
-        self.latest = Snapshot(begun_at, speakers, states, segments, routed)
+        connections = await self._prober.open_connections()
+        self.latest = Snapshot(begun_at, speakers, states, segments, routed, connections)
         self._fresh.set()
         self._fresh = trio.Event()
 

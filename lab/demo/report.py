@@ -9,10 +9,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from crier import __version__
-from lab.client.prober import ProbedVip, VipRecord
+from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord
 
 SCHEMA: Final = 1
-SCENARIOS: Final = ("stop", "kill", "drain", "partition", "power-off", "return")
+SCENARIOS: Final = ("stop", "kill", "drain", "partition", "power-off", "return", "hiccup", "update")
+STORY: Final = ("power-off", "return", "hiccup", "drain", "update")
+"""The scenarios of a demo without `--scenario`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,6 +133,17 @@ class EventResult:
     value."""
     backend_late_ms: float
     """The longest time for which a probe waited in a backend's socket before the backend read it."""
+
+    @property
+    def outage_ms(self) -> float:
+        return max(vip.outage_ms for vip in self.vips)
+
+    @property
+    def connections(self) -> ConnectionCounts:
+        """Return the sums for all VIPs."""
+        return ConnectionCounts(
+            sum(vip.connections_open for vip in self.vips), sum(vip.connections_reset for vip in self.vips)
+        )
 
     def document(self) -> dict[str, Any]:
         return {

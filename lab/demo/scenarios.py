@@ -10,14 +10,18 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
 from typing import Final
 
 import trio
 
 from lab.client.prober import Prober, VipView
 from lab.cluster import Cluster
-from lab.demo.observe import Observer, Snapshot, find_problem
+from lab.demo.observe import Observer, Snapshot, find_client_problem, find_homeless, find_problem
 from lab.demo.report import SCENARIOS, EventResult, ScenarioResult, VipResult, vip_result
+from lab.demo.wire import Tap
 from lab.errors import LabError
 from lab.node.kubelet import GRACE
 
@@ -28,6 +32,34 @@ HOLD: Final = 0.7
 is not steady."""
 SETTLE: Final = 0.2
 """Seconds to wait before the results are read, so that the last answers arrive."""
+HICCUP: Final = 1.0
+"""Seconds for which a cable is cut."""
+RETRANSMISSION: Final = 1.0
+"""Seconds to wait after a hiccup, so that TCP has sent its lost segments again."""
+
+
+class Fault(StrEnum):
+    OFF = "no power"
+    CUT = "cut off"
+    NO_SPEAKER = "no speaker"
+    DRAINED = "drained"
+
+
+ACCIDENTS: Final = {
+    "stop": ("SIGTERM to the speaker on {}", Fault.NO_SPEAKER),
+    "kill": ("kill -9 of the speaker on {}", Fault.NO_SPEAKER),
+    "drain": ("{} is drained", Fault.DRAINED),
+    "partition": ("{} is cut off, its link stays up", Fault.CUT),
+    "power-off": ("{} loses power", Fault.OFF),
+    "hiccup": (f"the cable of {{}} is cut for {HICCUP:g} s", Fault.CUT),
+    "update": ("rolling upgrade of all speakers", None),
+}
+ENDS: Final = {
+    Fault.OFF: "{} boots",
+    Fault.CUT: "{} is back on the LAN",
+    Fault.NO_SPEAKER: "the speaker on {} starts again",
+    Fault.DRAINED: "{} is no longer drained",
+}
 
 
 class NotSteady(LabError):
@@ -52,8 +84,16 @@ def choose_victim(owners: Iterable[str], rng: random.Random) -> str:
     return rng.choice(sorted(node for node, count in counted.items() if count == most))
 
 
+@dataclass(slots=True)
+class Event:
+    at: float
+    text: str
+    result: EventResult | None = None
+    """None while the client measures."""
+
+
 class Director:
-    """Runs scenarios, one after another."""
+    """Causes faults, one after another."""
 
     def __init__(
         self,
@@ -65,7 +105,10 @@ class Director:
         started_at: float,
         say: Callable[[str], None],
         nursery: trio.Nursery,
+        cue: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
+        tap: Tap | None = None,
     ) -> None:
+        """`cue`: waits for the moment of the next event.  `tap`: captures the frames of failovers."""
         self._cluster = cluster
         self._prober = prober
         self._observer = observer
@@ -73,128 +116,110 @@ class Director:
         self._started_at = started_at
         self._say = say
         self._nursery = nursery
+        self._cue = cue
+        self._tap = tap
         self._absences: dict[str, trio.CancelScope] = {}
         self._kubelet_busy = trio.Lock()
-        self._live = set(cluster.lan.nodes)
-        self._without_speaker: frozenset[str] = frozenset()
-        """Nodes that run although their speaker has ended."""
-        self._off: str | None = None
+        self._homes: dict[str, str] = {}
+        self.faults: dict[str, Fault] = {}
+        """The fault of each node that has one."""
+        self.events: list[Event] = []
 
     async def play(self, name: str, number: int) -> ScenarioResult:
         """Run one scenario.  Raises NotSteady if the lab does not become steady before it."""
-        if name != "return":
-            await self._bring_back()
-        elif self._off is None:
+        off = next(iter(self.faults), None)  # the only fault that outlasts its scenario
+        if off is not None and name != "return":
+            self._say(f"first {off} boots again")
+            await self._cue()
+            await self._end_fault(off)
+        snapshot = await self.steady()
+        if name == "return" and off is not None:
+            return ScenarioResult(name, number, off, await self.mend(off), None)
+        node = choose_victim((self._holders(vip)[0] for vip in snapshot.vips.values()), self._rng)
+        if name == "return":
             self._say("first a node is powered off, so that it can return")
-            await self._power_off(await self._victim())
-        else:
-            await self.steady()
-        play = {
-            "stop": self._stop,
-            "kill": self._kill,
-            "drain": self._drain,
-            "partition": self._partition,
-            "power-off": self._power_off_scenario,
-            "return": self._return,
-        }[name]
-        return await play(number)
+            await self.strike("power-off", node)
+            return ScenarioResult(name, number, node, await self.mend(node), None)
+        phase = await self.strike(name, node)
+        lasts = node in self.faults and name != "power-off"
+        return ScenarioResult(name, number, node, phase, await self.mend(node) if lasts else None)
 
-    # -- the scenarios
+    async def strike(self, name: str, node: str) -> EventResult:
+        """Cause the fault of a scenario on a node that has none, and measure its effect."""
+        tap = self._tap if name in ("power-off", "partition") else None
+        if tap is not None:
+            await tap.start(node)
+        result = await self._measure(ACCIDENTS[name][0].format(node), partial(self._cause, name, node))
+        if tap is not None:
+            await tap.stop(node)
+        return result
 
-    async def _stop(self, number: int) -> ScenarioResult:
-        node = await self._victim()
-        self._live.discard(node)
-        self._without_speaker = frozenset({node})
-        phase = await self._phase(
-            f"SIGTERM to the speaker on {node}", lambda: self._cluster.stop_speaker(node)
+    async def mend(self, node: str) -> EventResult:
+        """End the fault of a node, and measure the effect."""
+        fault = self.faults[node]
+        result = await self._measure(ENDS[fault].format(node), partial(self._end_fault, node))
+        if fault in (Fault.OFF, Fault.CUT):
+            await self._prober.renew_connections()
+        return result
+
+    # -- the faults
+
+    async def _cause(self, name: str, node: str) -> None:
+        cluster = self._cluster
+        if (fault := ACCIDENTS[name][1]) is not None:
+            self.faults[node] = fault
+        if fault in (Fault.OFF, Fault.CUT):
+            self._absences[node] = trio.CancelScope()
+            self._nursery.start_soon(self._mark_unready_later, node, self._absences[node])
+        match name:
+            case "stop":
+                await cluster.stop_speaker(node)
+            case "kill":
+                cluster.kill_speaker(node)
+            case "drain":
+                await self._drain(node, True)
+            case "power-off":
+                cluster.power_off(node)
+            case "partition":
+                cluster.lan.cut(node, silent=True)
+            case "hiccup":
+                cluster.lan.cut(node, silent=True)
+                await trio.sleep(HICCUP)
+                await self._end_fault(node)
+                await trio.sleep(RETRANSMISSION)
+            case "update":
+                for each in cluster.lan.nodes:
+                    await self._cue()
+                    await self._cause("stop", each)
+                    await self._end_fault(each)
+                    await self.steady(hold=0)
+
+    async def _end_fault(self, node: str) -> None:
+        fault = self.faults.pop(node)
+        match fault:
+            case Fault.NO_SPEAKER:
+                await self._cluster.speaker(node).wait(PATIENCE)
+                self._cluster.start_speaker(node)
+            case Fault.DRAINED:
+                await self._drain(node, False)
+            case Fault.OFF:
+                await self._cluster.power_on(node)
+            case Fault.CUT:
+                self._cluster.lan.heal(node)
+        if (absence := self._absences.pop(node, None)) is not None:
+            absence.cancel()
+            await self._set_ready(node, True)
+
+    async def _drain(self, node: str, drained: bool) -> None:
+        kubelet = self._cluster.kubelet
+        await trio.to_thread.run_sync(
+            kubelet.drain if self._cluster.runs_crier else kubelet.exclude, node, drained
         )
-        return ScenarioResult("stop", number, node, phase, await self._restart(node))
-
-    async def _kill(self, number: int) -> ScenarioResult:
-        node = await self._victim()
-
-        async def kill() -> None:
-            self._cluster.kill_speaker(node)
-
-        self._live.discard(node)
-        self._without_speaker = frozenset({node})
-        phase = await self._phase(f"kill -9 of the speaker on {node}", kill)
-        return ScenarioResult("kill", number, node, phase, await self._restart(node))
-
-    async def _drain(self, number: int) -> ScenarioResult:
-        node = await self._victim()
-
-        async def set_drained(drained: bool) -> None:
-            await trio.to_thread.run_sync(self._cluster.kubelet.drain, node, drained)
-
-        phase = await self._phase(f"{node} is drained", lambda: set_drained(True))
-        after = await self._phase(f"{node} is no longer drained", lambda: set_drained(False))
-        return ScenarioResult("drain", number, node, phase, after)
-
-    async def _restart(self, node: str) -> EventResult:
-        await self._cluster.speaker(node).wait(PATIENCE)
-
-        async def start() -> None:
-            self._cluster.start_speaker(node)
-
-        self._live.add(node)
-        self._without_speaker = frozenset()
-        return await self._phase(f"the speaker on {node} starts again", start)
-
-    async def _partition(self, number: int) -> ScenarioResult:
-        node = await self._victim()
-
-        async def cut() -> None:
-            self._cluster.lan.cut(node, silent=True)
-
-        async def heal() -> None:
-            self._cluster.lan.heal(node)
-
-        self._live.discard(node)
-        self._nursery.start_soon(self._mark_unready_later, node)
-        phase = await self._phase(f"{node} is cut off, its link stays up", cut)
-        self._live.add(node)
-        after = await self._phase(f"{node} is back on the LAN", heal, back=node)
-        return ScenarioResult("partition", number, node, phase, after)
-
-    async def _power_off_scenario(self, number: int) -> ScenarioResult:
-        node = await self._victim()
-        return ScenarioResult("power-off", number, node, await self._power_off(node), None)
-
-    async def _power_off(self, node: str) -> EventResult:
-        async def off() -> None:
-            self._cluster.power_off(node)
-
-        self._live.discard(node)
-        self._off = node
-        self._nursery.start_soon(self._mark_unready_later, node)
-        return await self._phase(f"{node} loses power", off)
-
-    async def _return(self, number: int) -> ScenarioResult:
-        node = self._off
-        assert node is not None
-        self._off = None
-        self._live.add(node)
-        phase = await self._phase(f"{node} boots", lambda: self._cluster.power_on(node), back=node)
-        return ScenarioResult("return", number, node, phase, None)
-
-    async def _bring_back(self) -> None:
-        """Start a node that has no power, if there is one.
-
-        Wait until the lab is steady, without measuring.
-        """
-        if (node := self._off) is not None:
-            self._say(f"first {node} boots again")
-            self._off = None
-            self._live.add(node)
-            await self._cluster.power_on(node)
-            await self._mark_ready(node)
-        await self.steady()
 
     # -- the parts
 
-    async def steady(self) -> Snapshot:
-        """Wait until the lab has been steady for `HOLD` seconds.  Raises NotSteady after `PATIENCE`."""
+    async def steady(self, hold: float = HOLD) -> Snapshot:
+        """Wait until the lab has been steady for `hold` seconds.  Raises NotSteady after `PATIENCE`."""
         seen_at = time.monotonic()
         good_since: float | None = None
         why = "nothing was seen yet"
@@ -202,18 +227,22 @@ class Director:
             while True:
                 snapshot = await self._observer.after(seen_at)
                 seen_at = snapshot.begun_at
-                wrong = find_problem(snapshot, frozenset(self._live), self._without_speaker)
-                if wrong is not None:
+                if (wrong := self._find_problem(snapshot)) is not None:
                     good_since, why = None, wrong
-                elif good_since is None:
-                    good_since = seen_at
-                elif seen_at - good_since >= HOLD:
+                    continue
+                good_since = good_since or seen_at
+                if seen_at - good_since >= hold:
+                    self._homes = self._homes or {a: vip.owners[0] for a, vip in snapshot.vips.items()}
                     return snapshot
         raise NotSteady(why)
 
-    async def _victim(self) -> str:
-        snapshot = await self.steady()
-        return choose_victim((self._holders(vip)[0] for vip in snapshot.vips.values()), self._rng)
+    def _find_problem(self, snapshot: Snapshot) -> str | None:
+        fit = frozenset(self._cluster.lan.nodes.keys() - self.faults.keys())
+        live = fit | {node for node, fault in self.faults.items() if fault is Fault.DRAINED}
+        if not self._cluster.runs_crier:
+            return find_client_problem(snapshot, live) or find_homeless(snapshot, self._homes, fit)
+        without_speaker = frozenset(node for node, fault in self.faults.items() if fault is Fault.NO_SPEAKER)
+        return find_problem(snapshot, live, without_speaker)
 
     def _holders(self, vip: VipView) -> tuple[str, ...]:
         """Return the nodes that answer for a VIP.  With a router: the node that served the last probe."""
@@ -221,19 +250,14 @@ class Director:
             return vip.owners
         return () if vip.served_by is None else (vip.served_by,)
 
-    async def _phase(
-        self, event: str, act: Callable[[], Awaitable[None]], *, back: str | None = None
-    ) -> EventResult:
-        """Cause an event with `act`, and measure until the lab is steady again, at most `PATIENCE` seconds.
-
-        `back`: a node that returns with this event.
-        """
+    async def _measure(self, text: str, act: Callable[[], Awaitable[None]]) -> EventResult:
+        """Cause an event with `act`, and measure until the lab is steady, at most `PATIENCE` seconds."""
         before = {address: self._holders(vip) for address, vip in (await self._look()).vips.items()}
+        await self._cue()
+        self._say(text)
         at = time.monotonic()
-        self._say(event)
+        self.events.append(event := Event(at, text))
         await act()
-        if back is not None:
-            await self._mark_ready(back)
         try:
             end = await self.steady()
         except NotSteady as problem:
@@ -257,24 +281,18 @@ class Director:
         for result in results:
             self._say(describe(result))
         client, backend = round(late.client * 1000, 1), round(late.backend * 1000, 1)
-        return EventResult(event, at - self._started_at, took, results, client, backend)
+        event.result = EventResult(text, at - self._started_at, took, results, client, backend)
+        return event.result
 
     async def _look(self) -> Snapshot:
         """Wait for a snapshot of the lab that begins after this call, and return it."""
         return await self._observer.after(time.monotonic())
 
-    async def _mark_unready_later(self, node: str) -> None:
+    async def _mark_unready_later(self, node: str, absence: trio.CancelScope) -> None:
         """Mark a failed node and its pods as not ready after `GRACE` seconds, as Kubernetes does."""
-        with trio.CancelScope() as absence:
-            self._absences[node] = absence
+        with absence:
             await trio.sleep(GRACE)
             await self._set_ready(node, False)
-
-    async def _mark_ready(self, node: str) -> None:
-        """Mark a returned node and its pods as ready."""
-        if (absence := self._absences.pop(node, None)) is not None:
-            absence.cancel()
-        await self._set_ready(node, True)
 
     async def _set_ready(self, node: str, ready: bool) -> None:
         async with self._kubelet_busy:
@@ -292,7 +310,7 @@ def describe(result: VipResult) -> str:
     )
     lost = f"{result.probes_lost} of {result.probes_sent} probes lost"
     if result.requests_failed_ms:
-        lost += f", new connections failed for {result.requests_failed_ms:.0f} ms"
+        lost += f", the last new connection failed after {result.requests_failed_ms:.0f} ms"
     if result.connections_open:
         lost += f", {result.connections_reset} of {result.connections_open} connections reset"
     return f"{subject}{moved}, outage {result.outage_ms:.0f} ms, {lost}"

@@ -2,7 +2,8 @@
 
     python -m lab.node.backend --node node-1 --address 172.30.0.11 --tcp 8080=default/web
 
-The answer to a GET is `{"node": ..., "service": ...}`.  The body of a POST is read until the connection ends.
+The answer to a GET is `{"node": ..., "service": ...}`.  The body of a POST is read until the connection ends;
+`Expect: 100-continue` gets the node's name as the reason phrase.
 The answer to a datagram has two more fields: `echo`, the text of the datagram, and `waited`, the seconds that
 it waited in the socket.  A long wait shows that this process is slow, not that the VIP had an outage.
 """
@@ -46,6 +47,10 @@ def http_server(node: str, service: str, address: str, port: int) -> ThreadingHT
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body)
+
+        def handle_expect_100(self) -> bool:
+            self.wfile.write(f"HTTP/1.1 100 {node}\r\n\r\n".encode())
+            return True
 
         def do_POST(self) -> None:
             self.close_connection = True

@@ -262,6 +262,11 @@ class Kubelet:
         annotations = {"crier.dev/drain": "*" if drained else None}
         self.api.merge(f"/api/v1/nodes/{node}", {"metadata": {"annotations": annotations}})
 
+    def exclude(self, node: str, excluded: bool) -> None:
+        """Take a node out of all load balancers, which is the way to drain it with MetalLB, or end that."""
+        labels = {"node.kubernetes.io/exclude-from-external-load-balancers": "" if excluded else None}
+        self.api.merge(f"/api/v1/nodes/{node}", {"metadata": {"labels": labels}})
+
     def set_pods_ready(self, node: str, ready: bool) -> None:
         status = {"conditions": [{"type": "Ready", "status": str(ready)}]}
         for namespace, pod in ((NAMESPACE, backend_pod(node)), (SYSTEM, speaker_pod(node))):

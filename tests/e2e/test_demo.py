@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import json
+import os
+import pty
 import re
 import signal
 import subprocess
+import termios
+from contextlib import closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
 import pytest
 
-from lab.demo.report import SCENARIOS
+from lab.demo.report import SCENARIOS, STORY
 from lab.host import run_directory
 from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
+from tests.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 
@@ -34,11 +41,13 @@ def _check(report: dict[str, Any], *, services: int) -> None:
         failed = [vip for vip in scenario["vips"] if vip["requests_failed_ms"] > 0]
         assert failed == [vip for vip in scenario["vips"] if vip["requests_lost"]]
         assert struck, "the node that was struck owned something"
-        if scenario["name"] in ("stop", "kill"):
+        if scenario["name"] in ("stop", "kill", "update"):
             for vip in scenario["vips"]:
                 assert vip["to"] == vip["from"], "a node that lives keeps its VIPs without its speaker"
                 assert vip["connections_reset"] == 0, vip
             continue
+        if scenario["name"] == "hiccup":
+            continue  # on a busy machine, the node is back before the others miss it
         for vip in scenario["vips"]:
             assert vip["to"] != scenario["node"]
             assert vip in struck or vip["to"] == vip["from"], "who was not struck keeps what it has"
@@ -47,7 +56,7 @@ def _check(report: dict[str, Any], *, services: int) -> None:
 
 
 def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
-    report = run_demo(tmp_path)
+    report = run_demo(tmp_path, "--scenario", "all")
     assert report["nodes"] == 3
     assert [scenario["name"] for scenario in report["scenarios"]] == list(SCENARIOS)
     _check(report, services=3)
@@ -55,6 +64,76 @@ def test_all_scenarios_on_three_nodes(tmp_path: Path) -> None:
     assert undone == {"stop", "kill", "drain", "partition"}
     picture = ElementTree.parse(tmp_path / "timeline.svg")
     assert len(list(picture.iter("{http://www.w3.org/2000/svg}rect"))) > 20
+
+
+def test_the_story_loses_connections_only_with_the_power(tmp_path: Path) -> None:
+    report = run_demo(tmp_path, "--record", str(tmp_path / "demo.svg"))
+    assert [scenario["name"] for scenario in report["scenarios"]] == list(STORY)
+    _check(report, services=1)
+    first, *others = (vip["connections_reset"] for each in report["scenarios"] for vip in vips(each))
+    assert 0 < first < 100
+    assert set(others) == {0}
+    assert "A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
+
+
+def test_metallb_has_the_same_accidents(tmp_path: Path) -> None:
+    report = run_demo(tmp_path, "--compare", "metallb", "--scenario", "power-off,return,drain")
+    theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))
+    assert theirs["problems"] == []
+    assert [each["name"] for each in theirs["scenarios"]] == [each["name"] for each in report["scenarios"]]
+    off, back, drain = theirs["scenarios"]
+    assert off["node"] not in {vip["to"] for vip in off["vips"]}
+    assert off["node"] in {vip["to"] for vip in back["vips"]}, "MetalLB moves a VIP back"
+    assert drain["node"] not in {vip["to"] for vip in drain["vips"]}
+
+
+def test_keys_cause_faults_in_a_terminal(tmp_path: Path) -> None:
+    ours, theirs = pty.openpty()
+    termios.tcsetwinsize(theirs, (24, 80))
+    modes = termios.tcgetattr(theirs)
+    os.set_blocking(ours, False)
+    output = bytearray()
+
+    def press(keys: bytes, expected: str) -> re.Match[str]:
+        output.clear()
+        os.write(ours, keys)
+        for attempt in eventually(patience=DEMO_SECONDS):
+            with attempt:
+                with suppress(BlockingIOError):
+                    while True:
+                        output.extend(os.read(ours, 65536))
+                found = re.search(
+                    expected, re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", output.decode(errors="replace"))
+                )
+                assert found, output[-2000:].decode(errors="replace")
+        assert found
+        return found
+
+    command = [str(CRIER), "demo", "--interactive", "--report-dir", str(tmp_path)]
+    environment = {**os.environ, "TERM": "xterm-256color", "COLUMNS": "80", "LINES": "24"}
+    process = subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, env=environment)
+    try:
+        run = run_of(process)
+        node, port = press(b"", r"> (node-\d)[^>]*Status page: http://127.0.0.1:(\d+)/").groups()
+        with closing(HTTPConnection("127.0.0.1", int(port), timeout=PATIENCE)) as browser:
+            browser.request("GET", "/")
+            assert b"172.30.0.200" in browser.getresponse().read()
+        press(b"b", f"{node} has no fault")
+        press(b"p", f"{node}  no power.*(?s:.*)gratuitous ARP: 172.30.0.200")
+        press(b"b", rf"{node} boots +\d")
+        press(b"1d", r"node-1 is drained +\d")
+        press(b"\x1b[Bk", r"speaker on node-2 +\d")
+        press(b"3c", "node-3 is the last healthy node")
+        press(b"q", "failover.pcap")
+        assert process.wait(PATIENCE) == 0
+        assert termios.tcgetattr(theirs) == modes
+        assert left_of(run) == []
+    finally:
+        process.kill()
+        process.wait(PATIENCE)
+        os.close(ours)
+        os.close(theirs)
+        sweep()
 
 
 @pytest.mark.long

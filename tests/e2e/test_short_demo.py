@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from scapy.layers.l2 import ARP
+from scapy.utils import rdpcap
 
 from tests.e2e.lab import run_demo
 
@@ -17,3 +19,5 @@ def test_another_node_serves_the_vip_after_a_power_loss(tmp_path: Path) -> None:
     assert vip["recovered"], vip
     assert vip["owners_after"] == [vip["to"]], vip
     assert vip["to"] != scenario["node"]
+    frames = rdpcap(str(tmp_path / "failover.pcap"))
+    assert any(frame[ARP].psrc == frame[ARP].pdst == vip["address"] for frame in frames if ARP in frame)

@@ -1,31 +1,21 @@
-"""Tests helpers of `lab.cluster` that need no LAN, and the demo's terminal output."""
+"""Tests helpers of `lab.cluster` that need no LAN."""
 
 from __future__ import annotations
 
-import io
 import stat
 import subprocess
-import time
 from pathlib import Path
-from typing import Any
 
 import pytest
-import trio
-from rich.console import Console
 
 from lab import lan
-from lab.client.prober import ProbedVip, VipSegments, VipView
-from lab.client.probes import Segment
 from lab.cluster import check_machine, hiding
-from lab.demo.observe import Member, Snapshot, SpeakerStatus, SpeakerVip
-from lab.demo.view import open_view
 from lab.errors import LabError, NotPossible
 from lab.host import netns
 from lab.host.process import Processes, entry_point
 from lab.host.run_directory import Run
 from lab.node.kubelet import Kubelet
 from lab.rest import Rest, RestError
-from lab.services import CATALOGUE
 from tests.lab.lans import open_lan
 from tests.waiting import PATIENCE, wait_until
 
@@ -112,48 +102,3 @@ def test_the_secret_is_mounted_for_its_owner_only(tmp_path: Path, monkeypatch: p
     assert file.read_bytes() == b"secret"
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert stat.S_IMODE(file.parent.stat().st_mode) == 0o700
-
-
-# ---------------------------------------------------------------------------------------- the view
-
-
-class _Observer:
-    """The part of an `Observer` that a view uses."""
-
-    def __init__(self) -> None:
-        vip = ProbedVip(CATALOGUE["web"], "172.30.0.200")
-        self.vips = (vip,)
-        good = SpeakerStatus(
-            "node-1", True, True, (Member("node-1", "alive", True), Member("node-2", "suspect", False)),
-            {vip.address: SpeakerVip(vip.address, "node-1", True)},
-        )  # fmt: skip
-        self.latest = Snapshot(
-            100.0,
-            {"node-1": good, "node-2": None},
-            {vip.address: VipView(vip.address, 1.0, ("node-1",), "node-1")},
-            {vip.address: VipSegments((Segment(90.0, 100.0, ("node-1",)),), ())},
-        )
-
-
-async def test_the_live_view_shows_nodes_vips_and_events(autojump_clock: trio.testing.MockClock) -> None:
-    out = io.StringIO()
-    console = Console(file=out, width=120, force_terminal=True, no_color=True)
-    observer: Any = _Observer()
-    with open_view(console, time.monotonic(), live=True) as view:
-        view.say("[node-1] loses power")
-        with trio.move_on_after(1):
-            await view.watch(observer)
-    shown = out.getvalue()
-    for text in ("node-1", "silent", "node-2 (suspect)", "172.30.0.200", "[node-1] loses power", "█"):
-        assert text in shown
-
-
-async def test_the_plain_view_prints_one_line(autojump_clock: trio.testing.MockClock) -> None:
-    out = io.StringIO()
-    observer: Any = _Observer()
-    with open_view(Console(file=out, width=20), time.monotonic(), live=False) as view:
-        view.say("[node-1] loses power, and this is a long line")
-        with trio.move_on_after(1):
-            await view.watch(observer)
-    assert out.getvalue().endswith("[node-1] loses power, and this is a long line\n")
-    assert out.getvalue().count("\n") == 1

@@ -29,6 +29,9 @@ from lab.errors import NotPossible
         (["--data-path", "kube-proxy"], "--data-path: kube-proxy needs --api kube"),
         (["--bgp", "quagga"], "argument --bgp: invalid choice: 'quagga'"),
         (["--node", "3"], "unrecognized arguments: --node 3"),
+        (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
+        (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
+        (["--interactive"], "--interactive needs a terminal"),
         (["please"], "unrecognized arguments: please"),
     ],
 )

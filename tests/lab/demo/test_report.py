@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import json
 import random
 from collections.abc import Mapping
@@ -14,7 +13,6 @@ from xml.etree import ElementTree
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from rich.console import Console
 
 from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord, VipView
 from lab.client.probes import Segment, Summary
@@ -23,7 +21,6 @@ from lab.demo.observe import GREEN, Member, Snapshot, SpeakerStatus, SpeakerVip,
 from lab.demo.report import SCENARIOS, DemoReport, EventResult, ScenarioResult, VipResult, vip_result
 from lab.demo.scenarios import choose_victim, describe, parse_scenarios
 from lab.demo.timeline import Mark, Row
-from lab.demo.view import CELLS, node_styles, strip, summary_table
 from lab.errors import LabError
 from lab.services import CATALOGUE, parse_services
 
@@ -169,23 +166,6 @@ def test_the_magnified_part_shows_the_change(change_at: float | None, span: floa
 
 
 # --------------------------------------------------------------------------------------- the views
-
-
-def test_the_little_time_line_shows_losses() -> None:
-    styles = node_styles(["node-1", "node-2"])
-    served = [Segment(70, 95, ("node-1",)), Segment(95, 95.2, ()), Segment(95.2, 101, ("node-2",))]
-    text = strip(served, 100.0, styles)
-    assert len(text.plain) == CELLS
-    assert text.plain.count("▒") == 1
-    assert text.plain.endswith("█" * 9)
-
-
-def test_the_summary_names_every_vip_and_event() -> None:
-    out = io.StringIO()
-    Console(file=out, width=130, no_color=True).print(summary_table(_report(_result())))
-    shown = out.getvalue()
-    for text in ("172.30.0.200", "node-1", "node-2", "205", "450", "99/100", "kill"):
-        assert text in shown
 
 
 # ------------------------------------------------------------------------------------- what is steady

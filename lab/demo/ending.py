@@ -1,0 +1,101 @@
+"""Words the results of a demo: a few sentences after the story, or a table."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from rich.text import Text
+
+from lab.demo.picture import BAD, duration
+from lab.demo.report import DemoReport, EventResult
+
+HEADLINES: Final = {
+    "power-off": "A node lost power",
+    "return": "It booted again",
+    "hiccup": "A cable hiccuped",
+    "drain": "A node was drained",
+    "update": "Speakers upgraded",
+}
+MIN_IDLE: Final = 0.1
+"""With a smaller share of idle CPU time, programs wait for each other."""
+DEAD_PODS: Final = (
+    "The outage ends when another node has the address.  Some new connections fail",
+    "for longer: they go to the lost node's pods until these leave the Service.",
+)
+
+
+class CpuTime(NamedTuple):
+    idle: int
+    total: int
+
+
+def read_cpu() -> CpuTime:
+    """Return the ticks of all CPUs since the boot (proc_stat(5))."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text(encoding="ascii").split()[1:9]]
+    return CpuTime(ticks[3] + ticks[4], sum(ticks))
+
+
+def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime) -> list[Text]:
+    """Return a warning if the figures cannot be trusted."""
+    phases = [phase for report in reports for scenario in report.scenarios for phase in scenario.phases()]
+    late = max((max(phase.client_late_ms, phase.backend_late_ms) for phase in phases), default=0)
+    idle = (after.idle - before.idle) / max(1, after.total - before.total)
+    if not phases or (not late and idle >= MIN_IDLE):
+        return []
+    why = f"probes were up to {duration(late)} late" if late else f"its CPUs were {1 - idle:.0%} busy"
+    return [Text(f"This machine was too busy to measure: {why}.", "bold yellow")]
+
+
+def tell(reports: Mapping[str, DemoReport]) -> list[Text]:
+    """Return one line for each accident of the story, with the worst figures of each load balancer."""
+    lines = []
+    for name, headline in HEADLINES.items():
+        results = [
+            [phase for scenario in report.scenarios if scenario.name == name for phase in scenario.phases()]
+            for report in reports.values()
+        ]
+        if all(results):
+            cells = [_tell(phases, brief=len(reports) > 1) for phases in results]
+            lines.append(Text.assemble((f"{headline + ':':20}", "bold"), *(f"{cell:29} " for cell in cells)))
+    if lines and len(reports) > 1:
+        lines.insert(0, Text(" " * 20 + "".join(f"{name:30}" for name in reports), "bold"))
+    return lines
+
+
+def _tell(phases: Sequence[EventResult], *, brief: bool) -> str:
+    outage = max(phase.outage_ms for phase in phases)
+    counts = max((phase.connections for phase in phases), key=lambda counts: counts.reset)
+    kept = (
+        f"{counts.open - counts.reset}{'/' if brief else ' of '}{counts.open}"
+        if counts.reset
+        else f"all {counts.open}"
+    )
+    gap = f"{duration(outage)} outage" if outage else "no outage"
+    return f"{gap}, {kept}{'' if brief else ' connections'} kept" if counts.open else gap
+
+
+def tabulate(reports: Mapping[str, DemoReport]) -> Iterator[Text]:
+    """Yield the lines of a table with the results of all events for all VIPs."""
+    for system, report in reports.items():
+        if not report.scenarios:
+            continue
+        yield Text()
+        yield Text(f"{system:41}outage  last failed  connections    ARP", "dim")
+        yield Text(f"{'':23}{'from':8}{'to':14}ms  request, ms        reset gap,ms", "dim")
+        for phase in (phase for scenario in report.scenarios for phase in scenario.phases()):
+            yield Text(phase.event, "bold")
+            for vip in phase.vips:
+                failed = f"{vip.requests_failed_ms:.0f}" if vip.requests_lost else "-"
+                reset = f"{vip.connections_reset}/{vip.connections_open}" if vip.connections_open else "-"
+                gap = "-" if vip.arp_gap_ms is None else f"{vip.arp_gap_ms:.0f}"
+                before, after = (
+                    nodes[0] if len(nodes) == 1 else f"{len(nodes)} nodes"
+                    for nodes in (vip.before, vip.after)
+                )
+                figures = f"{vip.outage_ms:8.0f}{failed:>13}{reset:>13}{gap:>7}"
+                yield Text(f"  {vip.address:21}{before:8}{after:8}{figures}", "" if vip.healthy else BAD)
+        vips = [vip for scenario in report.scenarios for vip in scenario.phase.vips]
+        if report.settings.get("pod_failover") and any(v.requests_failed_ms > v.outage_ms for v in vips):
+            yield from map(Text, DEAD_PODS)

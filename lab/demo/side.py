@@ -1,0 +1,167 @@
+"""Runs one LAN of the demo: its cluster, its client and its report.  A comparison has two."""
+
+from __future__ import annotations
+
+import random
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from lab.api.listen import listen
+from lab.client.connections import COUNT, SEND_INTERVAL
+from lab.client.prober import ProbedVip, Prober, RoutedProber
+from lab.client.queries import (
+    ASK_INTERVAL,
+    PROBE_DEADLINE,
+    PROBE_INTERVAL,
+    REQUEST_DEADLINE,
+    REQUEST_INTERVAL,
+)
+from lab.cluster import STATUS_PORT, Cluster, machine
+from lab.demo import timeline
+from lab.demo.observe import Observer
+from lab.demo.picture import Scene
+from lab.demo.report import DemoReport
+from lab.demo.scenarios import Director
+from lab.demo.timeline import Mark, Row
+from lab.demo.wire import Tap
+from lab.errors import LabError
+from lab.node.kubelet import GRACE
+
+WATCH_INTERVAL: Final = 0.2
+FLOWS: Final = 8
+"""Number of UDP flows to each VIP.  Each uses one pod, and hardly ever are all of them on the same node."""
+
+
+class Side:
+    def __init__(
+        self, name: str, cluster: Cluster, directory: Path, *, scenarios: Sequence[str], runs: int, seed: int
+    ) -> None:
+        """`name`: that of the load balancer.  `directory`: where the report goes."""
+        self.name = name
+        self.cluster = cluster
+        self.directory = directory
+        settings = cluster.settings
+        self.report = DemoReport(
+            nodes=settings.nodes,
+            settings={
+                "services": [service.name for service in settings.services],
+                "system": name,
+                "balance": settings.balance,
+                "pod_failover": settings.pod_failover,
+                "router": settings.router or None,
+                "gossip_port": settings.gossip_port,
+                "scenarios": list(scenarios),
+                "runs": runs,
+                "seed": seed,
+                "probe_interval_ms": PROBE_INTERVAL * 1000,
+                "probe_deadline_ms": PROBE_DEADLINE * 1000,
+                "request_interval_ms": REQUEST_INTERVAL * 1000,
+                "request_deadline_ms": REQUEST_DEADLINE * 1000,
+                "ask_interval_ms": ASK_INTERVAL * 1000,
+                "connections": COUNT,
+                "send_interval_ms": SEND_INTERVAL * 1000,
+                "node_grace_s": GRACE,
+            },
+            machine=machine(),
+        )
+        self.since: float | None = None
+        """Time at which the picture begins; None while the cluster starts."""
+        self.tap = Tap(cluster, directory / "failover.pcap")
+        self._rng = random.Random(seed)
+        self.director: Director
+        self._prober: Prober
+        self._observer: Observer
+
+    async def start(
+        self,
+        nursery: trio.Nursery,
+        started_at: float,
+        say: Callable[[str], None],
+        cue: Callable[[], Awaitable[None]],
+    ) -> None:
+        """Start cluster and client, and wait until they are steady.  They go on in `nursery`."""
+        cluster = self.cluster
+        nursery.start_soon(self._watch_processes)
+        await cluster.start(say)
+        addresses = await cluster.addresses()
+        vips = tuple(
+            ProbedVip(service, address)
+            for service in cluster.settings.services
+            for address in addresses[service.name]
+        )
+        for vip in vips:
+            say(f"{vip.service.key} is {vip.address} ({vip.service.summary})")
+        if cluster.router is None:
+            self._prober = Prober(cluster.processes, cluster.lan, vips, flows=FLOWS)
+        else:
+            self._prober = RoutedProber(cluster.processes, cluster.lan, vips, cluster.router)
+        self._observer = Observer(cluster, self._prober, vips, time.monotonic())
+        nursery.start_soon(self._observer.run)
+        tapped = cluster.router is None and cluster.runs_crier and await self.tap.prepare(say)
+        self.director = Director(
+            cluster, self._prober, self._observer, rng=self._rng, started_at=started_at, say=say,
+            nursery=nursery, cue=cue, tap=self.tap if tapped else None,
+        )  # fmt: skip
+        await self.director.steady()
+        await self._prober.renew_connections()
+        say("steady: one node answers for each address, and the client loses nothing")
+
+    async def _watch_processes(self) -> None:
+        """Raise LabError if a program ends unexpectedly.  Otherwise run until cancelled."""
+        while True:
+            for process in self.cluster.processes.unexpected_deaths():
+                raise LabError(f"{process.name} ended by itself, status {process.popen.returncode}")
+            await trio.sleep(WATCH_INTERVAL)
+
+    def scene(self) -> Scene | None:
+        """Return what the picture shows now; None while the cluster starts."""
+        if self.since is None or (snapshot := self._observer.latest) is None:
+            return None
+        settings = self.cluster.settings
+        flags = " --balance" * settings.balance + " --pod-failover" * settings.pod_failover
+        return Scene(
+            self.name + flags,
+            self.since,
+            snapshot,
+            self.director.faults,
+            self.director.events,
+            self.tap.shown,
+        )
+
+    def forward_status_page(self) -> str:
+        """Make the controller's status page reachable on this machine's loopback, and return its URL."""
+        host = self.cluster.lan.control_plane
+        with listen("127.0.0.1", 0) as outside:
+            command = [sys.executable, "-m", "lab.kube.forward", "--fd", str(outside.fileno())]
+            command += ["--to", f"127.0.0.1:{STATUS_PORT}"]
+            self.cluster.processes.start("page", command, namespace=host.netns, pass_fds=(outside.fileno(),))
+            return f"http://127.0.0.1:{outside.getsockname()[1]}/"
+
+    async def draw_timeline(self) -> None:
+        """Write `timeline.svg`, if the cluster has started."""
+        if self.since is None:
+            return
+        segments = await self._prober.segments(self.since)
+        rows = [
+            Row(vip.service.name, vip.address, segments[vip.address].served, segments[vip.address].owners)
+            for vip in self._prober.vips
+        ]
+        marks = [
+            Mark(
+                event.at,
+                event.text,
+                {result.address: result.outage_ms for result in event.result.vips},
+                {result.address: result.connections_reset for result in event.result.vips},
+            )
+            for event in self.director.events
+            if event.result is not None
+        ]
+        nodes, thin = list(self.cluster.lan.nodes), self.cluster.router is None
+        picture = timeline.render(nodes, rows, marks, self.since, time.monotonic(), thin=thin)
+        self.directory.mkdir(exist_ok=True)
+        (self.directory / "timeline.svg").write_text(picture, encoding="utf-8")

@@ -1,0 +1,193 @@
+"""Captures the frames of a failover with scapy, and picks the few that explain it.
+
+The kernel keeps the frames until the lab is steady again, so the capture takes no CPU from the failover.
+scapy is imported late, because that takes a second.
+"""
+
+from __future__ import annotations
+
+import math
+import socket
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, Literal, TypeAlias
+
+import trio
+
+from lab.cluster import Cluster
+from lab.frames import ASKER_MAC
+from lab.host import netns
+from lab.node.kubelet import SECRET_FILE
+from memberlist.cli.decode import decode_packet
+from memberlist.wire.keyring import Keyring
+from memberlist.wire.packet import Wire
+from speaker.dataplane.ownership import messages
+
+PROTOCOLS: Final = "arp or icmp or icmp6 or udp"
+GOSSIP_PORT: Final = 7946
+BUFFER: Final = 1 << 20
+"""Bytes that the kernel keeps for each port.  That is enough for the first seconds."""
+_SO_RCVBUFFORCE: Final = 33  # socket(7)
+LEAD: Final = 0.1
+"""Seconds that are captured before a fault, and saved after the failover."""
+MAX_SHOWN: Final = 6
+GOSSIP: Final = {
+    "indirectPing": "ping it for me",
+    "SilentSpeaker": "its speaker is silent; check its node",
+    "Unanswered": "its addresses get no answer",
+    "Question": "do you answer for the address?",
+    "Confirmation": "these are my addresses",
+    "Records": "who owns which address",
+}
+"""Words for the messages of memberlist and of the speakers."""
+Kind: TypeAlias = Literal["answer", "check", "gossip", "gratuitous"]
+
+
+@dataclass(frozen=True, slots=True)
+class Frame:
+    at: float
+    """Seconds since the epoch."""
+    source: str
+    target: str
+    kind: Kind
+    text: str
+
+
+def pick(frames: Sequence[Frame], lost: str) -> list[Frame]:
+    """Return the frames from the last answer of the node `lost` to the first answer of its successor.
+
+    In between, only the first frame of each sort counts.  The list is empty if no address has moved.
+    """
+    claim = next((f for f in frames if f.kind == "gratuitous" and f.source != lost), None)
+    if claim is None:
+        return []
+    answers = [f for f in frames if f.kind == "answer"]
+    last = [f for f in answers if f.source == lost and f.at < claim.at][-1:]
+    if not last:
+        return []
+    between: dict[str, Frame] = {}
+    for frame in frames:
+        matters = frame.kind == "gossip" or (frame.kind == "check" and frame.target == lost)
+        if matters and last[0].at < frame.at < claim.at:
+            between.setdefault(frame.text, frame)
+    first = [f for f in answers if (f.source, f.target) == (claim.source, "client") and f.at > claim.at][:1]
+    steps = sorted(between.values(), key=lambda frame: frame.kind != "gossip")[: MAX_SHOWN - 3]
+    return [*last, *sorted(steps, key=lambda frame: frame.at), claim, *first]
+
+
+def describe(packet: Any, names: Mapping[str, str], gossip: Wire, port: int) -> Frame | None:
+    """Decode one of scapy's packets.  `names`: hosts by MAC address.  Return None for other traffic."""
+    target = names.get(packet.dst, "all")
+    frame = partial(Frame, float(packet.time), names.get(packet.src, packet.src), target)
+    inner = packet.payload
+    if inner.name == "ARP" and inner.psrc == inner.pdst:
+        return frame("gratuitous", f"gratuitous ARP: {inner.psrc} is at {inner.hwsrc}")
+    if inner.name == "ARP":
+        return frame("answer", f"ARP reply: {inner.psrc} is at {inner.hwsrc}") if inner.op == 2 else None
+    if (advertisement := packet.getlayer("ICMPv6ND_NA")) is not None:
+        kind: Kind = "answer" if advertisement.S else "gratuitous"
+        return frame(kind, f"NDP: {'' if advertisement.S else 'un'}solicited NA for {advertisement.tgt}")
+    if (icmp := packet.getlayer("ICMP")) is not None and icmp.type in (0, 8):
+        return (
+            frame("check", "ICMP echo request, no answer")
+            if icmp.type
+            else frame("answer", "ICMP echo reply")
+        )
+    if (udp := packet.getlayer("UDP")) is None:
+        return None
+    if port not in (udp.sport, udp.dport):
+        return frame("answer", f"UDP answer from {inner.src}") if target == "client" else None
+    return frame(*_describe_gossip(bytes(udp.payload), gossip))
+
+
+def _describe_gossip(datagram: bytes, gossip: Wire) -> tuple[Kind, str]:
+    types = [
+        type(messages.decode(bytes.fromhex(each["payload"]))).__name__ if "payload" in each else each["type"]
+        for each in decode_packet(datagram, gossip).get("messages", ())
+    ]
+    if news := [name for name in types if name not in ("ping", "ackResp")]:
+        return "gossip", f"gossip: {GOSSIP.get(news[0], news[0])}"
+    return ("check", "gossip: ping, no answer") if "ping" in types else ("answer", "gossip: ack")
+
+
+class Tap:
+    """Listens at the ports of the switch while a node fails, and saves the frames in a pcap file."""
+
+    def __init__(self, cluster: Cluster, file: Path) -> None:
+        self._cluster = cluster
+        self._file = file
+        self._sockets: list[Any] = []
+        self.shown: Sequence[Frame] = ()
+        """The frames that explain the failover in the file."""
+
+    async def prepare(self, say: Callable[[str], None]) -> bool:
+        """Import scapy.  Return False if it cannot capture on this machine."""
+
+        def load() -> None:
+            import scapy.layers.inet6  # noqa: F401
+            from scapy.arch.common import compile_filter
+
+            compile_filter(PROTOCOLS, linktype=1)
+
+        try:
+            await trio.to_thread.run_sync(load)
+        except ImportError as problem:
+            say(f"no frames are captured: {problem} (Debian package libpcap0.8)")
+            return False
+        return True
+
+    async def start(self, lost: str) -> None:
+        """Begin to capture, before the node `lost` fails."""
+        await trio.to_thread.run_sync(netns.inside, self._cluster.lan.switch, partial(self._listen, lost))
+        await trio.sleep(LEAD)
+
+    def _listen(self, lost: str) -> None:
+        from scapy.arch.linux import L2ListenSocket
+
+        lan = self._cluster.lan
+        for host in (lan.client, *lan.nodes.values()):
+            if host.name != lost and lan.is_on(host.name):
+                # Frames of the lost node count where they arrive, because a cut cable lets none through.
+                arrives = f"(ether dst {host.mac} or ether dst {ASKER_MAC})"
+                ours = f"ether src {host.mac} or (ether src {lan.nodes[lost].mac} and {arrives})"
+                sock = L2ListenSocket(iface=host.name, filter=f"({ours}) and ({PROTOCOLS})", promisc=False)
+                sock.ins.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)
+                sock.ins.setblocking(False)
+                self._sockets.append(sock)
+
+    async def stop(self, lost: str) -> None:
+        """End the capture.  Keep it if an address has moved."""
+        await trio.to_thread.run_sync(self._save, lost)
+
+    def _save(self, lost: str) -> None:
+        from scapy.layers.l2 import Ether
+        from scapy.utils import wrpcap
+
+        cluster = self._cluster
+        names = {host.mac: host.name for host in (cluster.lan.client, *cluster.lan.nodes.values())}
+        names[ASKER_MAC] = "client"
+        secret = (cluster.kubelet.secret_directory(lost) / SECRET_FILE).read_bytes()
+        gossip, port = Wire(Keyring.metallb(secret)), cluster.settings.gossip_port or GOSSIP_PORT
+        packets, frames, end = [], [], math.inf
+        for at, data in sorted(self._read()):
+            if at > end:
+                break
+            packets.append(packet := Ether(data))
+            packet.time = at
+            if (frame := describe(packet, names, gossip, port)) is not None:
+                frames.append(frame)
+                end = min(end, at + LEAD) if frame.kind == "gratuitous" and frame.source != lost else end
+        if shown := pick(frames, lost):
+            self.shown = shown
+            wrpcap(str(self._file), packets)
+
+    def _read(self) -> Iterator[tuple[float, bytes]]:
+        while self._sockets:
+            with self._sockets.pop() as sock, suppress(BlockingIOError):
+                sock.ins.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 0)  # no further frames fit in
+                while True:
+                    _, data, at = sock.recv_raw()
+                    yield at, data

@@ -1,0 +1,141 @@
+"""Tests the demo's picture, its ending, its recording and its choice of frames, without a LAN."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from xml.etree import ElementTree
+
+import pytest
+from rich.text import Text
+from scapy.layers.inet import ICMP, IP, UDP
+from scapy.layers.inet6 import ICMPv6ND_NA, IPv6
+from scapy.layers.l2 import ARP, Ether
+
+from lab.client.prober import VipSegments, VipView
+from lab.client.probes import Segment, join_by_node
+from lab.demo import ending
+from lab.demo.ending import CpuTime
+from lab.demo.observe import Snapshot, SpeakerStatus, find_homeless
+from lab.demo.picture import Scene, draw
+from lab.demo.recording import Recording
+from lab.demo.report import STORY, DemoReport, EventResult, ScenarioResult, VipResult
+from lab.demo.scenarios import ACCIDENTS, Event, Fault
+from lab.demo.wire import Frame, describe, pick
+from memberlist.wire.packet import Wire
+
+VIP = "fd00:c71e:7::200"
+RESULT = VipResult(
+    "default/web", VIP, 62, 9, 1, 9, 1, 358, 100, 33, 61, 0, 60, ("node-1",), ("node-10",), True
+)
+PHASE = EventResult("node-1 loses power", 10, 2, (RESULT,), 0, 0)
+CLAIM = Frame(1.06, "node-10", "all", "gratuitous", "gratuitous ARP: 172.30.0.200 is at 02:c7:1e:07:00:0c")
+
+
+def _scene(nodes: int = 3) -> Scene:
+    owners = (Segment(0, 10, ("node-1",)), Segment(10, 10.1, ()), Segment(10.1, 20, ("node-2",)))
+    pods = (Segment(0, 10, ("node-1",)), Segment(0, 20, ("node-2",)), Segment(0, 20, ("node-3",)))
+    snapshot = Snapshot(
+        20,
+        {f"node-{n}": SpeakerStatus(f"node-{n}", True, True, (), {}) for n in range(1, nodes + 1)},
+        {VIP: VipView(VIP, 11, ("node-2",), "node-2")},
+        {VIP: VipSegments(owners, owners, pods)},
+        connections={"node-2": 75, "node-3": 25},
+    )
+    events = [Event(10, text.format(f"node-{nodes}"), PHASE) for text, _ in ACCIDENTS.values()]
+    wire = [Frame(1, "node-1", "client", "answer", "UDP answer"), CLAIM]
+    return Scene("Crier --balance", 0, snapshot, {"node-1": Fault.OFF}, events, wire)
+
+
+def _report(phase: EventResult = PHASE) -> DemoReport:
+    scenarios = [ScenarioResult(name, 1, "node-1", phase, None) for name in STORY]
+    return DemoReport(3, {"pod_failover": True}, {}, scenarios)
+
+
+def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
+    assert [line.plain.rstrip() for line in draw([_scene()], 80, 24)[2:6]] == [
+        "node-1  no power   ███████████████                                0",
+        "node-2  answers    ▄▄▄▄▄▄▄▄▄▄▄▄▄▄████████████████                75 ■■■■■■■■■",
+        "node-3             ▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄▄                25 ■■■",
+        "client             ──────────────X───────────────",
+    ]
+
+
+@pytest.mark.parametrize(("width", "height"), [(80, 24), (120, 40)])
+@pytest.mark.parametrize("nodes", [2, 3, 10])
+@pytest.mark.parametrize("systems", [["Crier"], ["Crier", "MetalLB 0.16.2"]])
+def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[str]) -> None:
+    reports = dict.fromkeys(systems, _report())
+    scenes = [_scene(nodes)] * len(systems)
+    footer = [*ending.tell(reports), *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9))]
+    live, last = draw(scenes, width, height), draw(scenes, width, height - 2, footer, end=True)
+    assert max(len(line) for line in (*live, *last, *ending.tabulate(reports))) <= width
+    assert any("rolling upgrade of all speakers" in line for line in live), "the newest event"
+    assert last[-len(footer) :] == footer
+
+
+def test_the_ending_has_the_measured_figures() -> None:
+    fine = replace(PHASE, vips=(replace(RESULT, outage_ms=0, connections_reset=0),))
+    assert (
+        ending.tell({"Crier": _report()})[0].plain.split(":")[1].strip()
+        == "62 ms outage, 67 of 100 connections kept"
+    )
+    assert "no outage, all 100 connections kept" in ending.tell({"Crier": _report(fine)})[0]
+    table = "\n".join(line.plain for line in ending.tabulate({"Crier": _report()}))
+    assert f"{VIP} node-1 node-10 62 358 33/100 61" in " ".join(table.split())
+    assert "the lost node's pods" in table, "why connections fail for longer than the outage"
+
+
+@pytest.mark.parametrize(("late", "idle", "why"), [(0, 50, ""), (30, 50, "30 ms late"), (0, 2, "98% busy")])
+def test_a_busy_machine_is_named(late: float, idle: int, why: str) -> None:
+    report = _report(replace(PHASE, client_late_ms=late))
+    warning = ending.warn_if_busy([report], CpuTime(0, 0), CpuTime(idle, 100))
+    assert [why in line for line in warning] == [True] * bool(why)
+
+
+def test_a_pod_serves_until_its_answers_pause() -> None:
+    answers = [Segment(at, at + 1, (node,)) for at, node in enumerate("ababbba")]
+    assert join_by_node(answers, 1) == [Segment(0, 3, ("a",)), Segment(6, 7, ("a",)), Segment(1, 6, ("b",))]
+
+
+def test_metallb_is_not_steady_before_a_vip_is_back() -> None:
+    snapshot, homes = _scene().snapshot, {VIP: "node-1"}
+    assert find_homeless(snapshot, homes, frozenset({"node-2"})) is None
+    assert find_homeless(snapshot, homes, frozenset({"node-1"})) == f"{VIP} has not moved to node-1 yet"
+
+
+def test_the_recording_has_each_piece_once_with_its_times() -> None:
+    recording = Recording()
+    for at, word in enumerate(["<one>", "<one>", "two"]):
+        recording.add(at * 5, [Text("title  ██"), Text(word)])
+    groups = ElementTree.fromstring(recording.render()).findall("{*}g")
+    assert {group[0].get("keyTimes"): "".join(group.itertext()) for group in groups} == {
+        "0.0000;0.0000;0.5000": "<one>",
+        "0.0000;0.0000;1.0000": "title",
+        "0.0000;0.5000;1.0000": "two",
+    }
+
+
+@pytest.mark.parametrize(
+    "claim",
+    [
+        ARP(psrc="172.30.0.200", pdst="172.30.0.200", hwsrc="02:00:00:00:00:02"),
+        IPv6(src=VIP, dst="ff02::1") / ICMPv6ND_NA(tgt=VIP, S=0),
+    ],
+)
+def test_the_frames_of_a_failover_are_picked(claim: object) -> None:
+    macs = {name: f"02:00:00:00:00:0{n}" for n, name in enumerate(["client", "dead", "heir", "third"])}
+    ip = IP(src="172.30.0.200", dst="172.30.0.100")
+    answer, ping = ip / UDP(sport=8000, dport=9), ip / ICMP(type=8)
+    sent = [
+        ("dead", "client", answer), ("heir", "dead", ping), ("dead", "client", answer),
+        ("heir", "third", ping), ("heir", "dead", ping), ("third", "dead", ping),
+        ("heir", "client", claim), ("heir", "client", answer), ("heir", "client", answer),
+    ]  # fmt: skip
+    frames = []
+    for at, (source, target, payload) in enumerate(sent):
+        packet = Ether(bytes(Ether(src=macs[source], dst=macs[target]) / payload))
+        packet.time = at
+        frames.append(describe(packet, {mac: name for name, mac in macs.items()}, Wire(None), 7946))
+    picked = [(frame.at, frame.kind) for frame in pick(frames, "dead")]
+    assert picked == [(2, "answer"), (4, "check"), (6, "gratuitous"), (7, "answer")]
+    assert pick(frames[:6], "dead") == []
