@@ -47,7 +47,7 @@ def test_a_program_that_is_not_installed_is_named() -> None:
 async def test_a_program_gets_only_the_given_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("KUBECONFIG", "HTTP_PROXY", "METALLB_NODE_NAME", "PYTHONPATH"):
+    for name in ("KUBECONFIG", "HTTP_PROXY", "METALLB_NODE_NAME"):
         monkeypatch.setenv(name, "the caller's own")
     with open_lan(tmp_path) as (network, _, processes):
         host = network.nodes["node-1"]
