@@ -5,7 +5,7 @@ BENCH := failover returning_node connection_events connection_cost balance route
 	migration controller speaker_cost scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
-.PHONY: help setup demo demo-svg test quick test-system test-all test-long test-cluster lint bench release generate hashes clean
+.PHONY: help setup demo demo-svg test quick test-system test-all test-long test-cluster lint bench image release generate hashes clean
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -55,6 +55,9 @@ generate:  ## write the chart's schema and the reference in docs/configuration.m
 	@hack/setup.sh test
 	@$(PY) hack/values_schema.py
 	@$(PY) hack/reference.py
+
+image:  ## the image, and manifests in dist/; IMAGE=... pushes it there, LOAD="ssh -l root" loads it into each node
+	@python3 hack/deliver.py $(if $(IMAGE),--image "$(IMAGE)") $(if $(LOAD),--load "$(LOAD)") $(if $(ARCH),--arch "$(ARCH)") dist
 
 release:  ## everything for a release page, in dist/; IMAGE=... says where the image will be, URL=... the repository
 	@hack/setup.sh release

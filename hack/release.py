@@ -27,6 +27,7 @@ import archives
 from rootfs import MACHINES
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
+URL: Final = "https://git.example.org/crier"
 PLUGIN: Final = """#!/bin/sh
 # crier {version}: the command, with its own Python.  The first start unpacks it.
 set -eu
@@ -69,6 +70,15 @@ class Release:
         """The version in the form that Helm and krew require."""
         return self.tag.replace(".dev", "-dev.")
 
+    @property
+    def reference(self) -> str:
+        """Name of the image with its tag."""
+        return f"{self.image}:{self.tag}"
+
+    def archive(self, arch: str) -> Path:
+        """Return the path of the image's archive."""
+        return self.out / f"crier-image-{arch}.tar"
+
     def write(self, name: str, data: bytes | str) -> bytes:
         """Write a file of the release, and return its content."""
         content = data.encode() if isinstance(data, str) else data
@@ -82,11 +92,7 @@ def main() -> int:
     parser.add_argument(
         "--image", default="registry.example.org/crier", help="where the image will be published"
     )
-    parser.add_argument(
-        "--url",
-        default="https://git.example.org/crier",
-        help="address of the repository with the release page",
-    )
+    parser.add_argument("--url", default=URL, help="address of the repository with the release page")
     parser.add_argument("--tag", help="check that the version fits this tag, such as v0.2.0")
     parser.add_argument("--cache", type=Path, help="keep downloads here for the next time")
     options = parser.parse_args()
@@ -94,25 +100,29 @@ def main() -> int:
     if any(options.directory.iterdir()):
         parser.error(f"{options.directory} is not empty")
     with tempfile.TemporaryDirectory(prefix="crier-release-") as scratch:
-        source = Path(scratch, "source")
-        export(source)
-        version = runpy.run_path(str(source / "crier" / "version.py"))
-        if options.tag not in (None, f"v{version['version']()}"):
-            sys.exit(f"release: {options.tag} does not fit {version['RELEASE']} in crier/version.py")
-        moment = int(version["find_commit"]().partition(" ")[0])
-        os.environ["SOURCE_DATE_EPOCH"] = str(moment)
-        release = Release(
-            source, options.directory.absolute(), version["version"](), options.image, options.url, moment
-        )
-        name_release(release)
+        release = prepare(Path(scratch), options.directory, options.image, options.url)
+        if options.tag not in (None, f"v{release.version}"):
+            sys.exit(f"release: {options.tag} does not fit {release.version}; see crier/version.py")
         build(release, (options.cache or Path(scratch, "cache")).absolute(), Path(scratch))
     return 0
+
+
+def prepare(scratch: Path, out: Path, image: str, url: str = URL) -> Release:
+    """Copy the current commit into `scratch`, with the names of a release."""
+    source = scratch / "source"
+    export(source)
+    version = runpy.run_path(str(source / "crier" / "version.py"))
+    moment = int(version["find_commit"]().partition(" ")[0])
+    os.environ["SOURCE_DATE_EPOCH"] = str(moment)
+    release = Release(source, out.absolute(), version["version"](), image, url, moment)
+    name_release(release)
+    return release
 
 
 def build(release: Release, cache: Path, scratch: Path) -> None:
     manifests(release)
     wheels(release)
-    plugins = {arch: image(release, arch, cache, scratch / arch) for arch in MACHINES}
+    plugins = {arch: plugin(release, arch, cache, scratch / arch) for arch in MACHINES}
     release.write("krew.yaml", krew_manifest(release, plugins))
     sums = [
         f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n"
@@ -133,10 +143,10 @@ def name_release(release: Release) -> None:
     chart = {r"^version: .*": f"version: {release.semver}", r"^appVersion: .*": f"appVersion: {release.tag}"}
     substitute(release.source / "setup.cfg", {r"^(license = .*)": rf"\1\nurl = {release.url}"})
     substitute(release.source / "manifests/chart/Chart.yaml", chart)
-    substitute(
-        release.source / "manifests/chart/values.yaml",
-        {r"repository: crier$": f"repository: {release.image}"},
-    )
+    for name in ("values.yaml", "files/defaults.json"):
+        substitute(
+            release.source / "manifests/chart" / name, {'(repository"?): ""': rf'\1: "{release.image}"'}
+        )
     for library in release.source.glob("*/pyproject.toml"):
         version = {r"^__version__: Final = .*": f'__version__: Final = "{release.version}"'}
         substitute(library.with_name("__init__.py"), version)
@@ -177,28 +187,33 @@ def wheels(release: Release) -> None:
 
 
 def image(release: Release, arch: str, cache: Path, root: Path) -> bytes:
-    """Write image, bill of materials and kubectl plugin for an architecture.  Return the plugin's archive."""
+    """Write the image for an architecture, and its bill of materials.  Return its compressed layer."""
     rootfs = release.source / "hack" / "rootfs.py"
     run(sys.executable, str(rootfs), f"--arch={arch}", f"--cache={cache}", str(root))
     layer = archives.tar(root, release.moment)
     compressed = archives.compress(layer)
-    name = f"{release.image}:{release.tag}"
     settings = image_settings(release)
-    release.write(
-        f"crier-image-{arch}.tar", archives.image(layer, compressed, arch, settings, name, release.moment)
+    release.archive(arch).write_bytes(
+        archives.image(layer, compressed, arch, settings, release.reference, release.moment)
     )
     shutil.copy(root / "usr/share/crier/sbom.cdx.json", release.out / f"crier-image-{arch}.cdx.json")
+    return compressed
+
+
+def plugin(release: Release, arch: str, cache: Path, root: Path) -> bytes:
+    """Write the image, and the kubectl plugin that contains its files.  Return the plugin's archive."""
+    compressed = image(release, arch, cache, root)
     start = PLUGIN.format(
         version=release.version, digest=hashlib.sha256(compressed).hexdigest()[:16], machine=MACHINES[arch],
         lines=PLUGIN.count("\n") + 1,
     )  # fmt: skip
-    plugin = root.with_name(f"plugin-{arch}")
-    plugin.mkdir()
-    (plugin / "kubectl-crier").write_bytes(start.encode() + compressed)
-    (plugin / "kubectl-crier").chmod(0o755)
-    shutil.copy(release.source / "LICENSE", plugin)
-    check(release, arch, root, plugin / "kubectl-crier")
-    archive = archives.compress(archives.tar(plugin, release.moment), level=1)
+    folder = root.with_name(f"plugin-{arch}")
+    folder.mkdir()
+    (folder / "kubectl-crier").write_bytes(start.encode() + compressed)
+    (folder / "kubectl-crier").chmod(0o755)
+    shutil.copy(release.source / "LICENSE", folder)
+    check(release, arch, root, folder / "kubectl-crier")
+    archive = archives.compress(archives.tar(folder, release.moment), level=1)
     return release.write(f"kubectl-crier-linux-{arch}.tar.gz", archive)
 
 

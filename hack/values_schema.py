@@ -52,8 +52,9 @@ THRESHOLD: Final = {
         "labels": {"type": "object"},
     },
 }
-IGNORED: Final = {"global": {"type": "object"}, "enabled": {"type": "boolean"}}
-"""Values that Helm adds if another chart includes this one, perhaps with the condition `crier.enabled`."""
+IGNORED: Final = {"global": {"type": "object"}, "enabled": {"type": "boolean"}, "USER-SUPPLIED VALUES": {}}
+"""Values that Helm adds if another chart includes this one, perhaps with the condition `crier.enabled`, and
+the heading that `helm get values` prints."""
 UNUSED: Final = (
     "configInline", "controller.tlsCipherSuites", "controller.tlsMinVersion", "crds.validationFailurePolicy",
     "frr-k8s", "prometheus.controllerMetricsTLSSecret", "prometheus.rbacProxy",

@@ -11,7 +11,6 @@ from typing import Any, Final
 import yaml
 
 from bgp_lite.host.health_checks import CommandCheck
-from crier import __version__
 from crier.cli._command import Exit, Parser, complete
 from crier.cli._output import Output
 from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
@@ -39,9 +38,7 @@ def main(argv: list[str]) -> int:
         allow_abbrev=False,
     )
     parser.add_argument("kind", choices=("api-server", "systemd"))
-    parser.add_argument(
-        "--image", default=f"crier:{__version__.partition('+')[0]}", help="image of the static pod"
-    )
+    parser.add_argument("--image", help="image of the static pod; api-server needs it")
     parser.add_argument(
         "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
     )
@@ -62,6 +59,8 @@ def main(argv: list[str]) -> int:
         _check_paths(settings, options.program)
         if is_pod:
             _check_commands(vips)
+            if not options.image:
+                raise SettingsError("--image: name an image of Crier that the nodes can pull")
     except SettingsError as problem:
         Output(sys.stderr).say(f"crier manifest: {problem}")
         return Exit.USAGE

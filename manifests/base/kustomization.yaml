@@ -10,6 +10,7 @@ resources:
   - networkpolicy.yaml
   - controller.yaml
   - speaker.yaml
+# No registry has this name. `make image` writes a copy of these files with the real one, into dist/manifests.
 images:
   - name: crier
     newTag: 0.2.0

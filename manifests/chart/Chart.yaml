@@ -1,6 +1,6 @@
 apiVersion: v2
 name: crier
-description: Crier, a gossip-clustered, L2-first load balancer for bare-metal Kubernetes
+description: A load balancer for bare-metal Kubernetes that replaces MetalLB and fails over in about 0.1 s
 type: application
 version: 0.2.0
 appVersion: 0.2.0

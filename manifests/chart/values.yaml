@@ -98,7 +98,8 @@ controller:
   replicas: 1
   logLevel: info
   image:
-    repository: crier
+    # `make image` and a release fill it in
+    repository: ""
     tag: ""
     pullPolicy: null
   revisionHistoryLimit: 10
@@ -183,7 +184,8 @@ speaker:
   # layer 2: spread the new connections of each VIP over all nodes
   balance: false
   image:
-    repository: crier
+    # `make image` and a release fill it in
+    repository: ""
     tag: ""
     pullPolicy: null
   revisionHistoryLimit: 10

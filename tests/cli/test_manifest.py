@@ -14,11 +14,12 @@ from crier.cli.main import main
 from lab.kube import Kube
 from lab.kube.install import Accounts
 
+IMAGE = "--image=registry.example.org/crier:1"
 FLAGS = ["--vip=192.0.2.10", "--peers=192.0.2.11,192.0.2.12,192.0.2.13"]
 
 
 def test_the_static_pod_checks_the_api_server(capsys: pytest.CaptureFixture[str]) -> None:
-    assert manifest.main(["api-server", "--image=registry.example.org/crier:1", *FLAGS]) == Exit.OK
+    assert manifest.main(["api-server", IMAGE, *FLAGS]) == Exit.OK
     pod = yaml.safe_load(capsys.readouterr().out)
     (container,) = pod["spec"]["containers"]
     assert container["image"] == "registry.example.org/crier:1"
@@ -78,7 +79,7 @@ def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.C
 
 def test_the_static_pod_gets_the_check_as_typed(capsys: pytest.CaptureFixture[str]) -> None:
     """Kubernetes makes one $ of two."""
-    manifest.main(["api-server", *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
+    manifest.main(["api-server", IMAGE, *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
     (container,) = yaml.safe_load(capsys.readouterr().out)["spec"]["containers"]
     assert "--check=/usr/bin/python3.11 -c 'open(\"/run/$$$$\")'" in container["args"]
 
@@ -99,6 +100,7 @@ def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.Capt
         ("systemd --image=crier:1", "--image: has no effect with systemd"),
         ("api-server --program=/opt/crier-speaker", "--program: has no effect with api-server"),
         ("api-server --check=/etc/check.sh", "the pod has no /etc/check.sh"),
+        ("api-server", "--image: name an image"),
     ],
 )
 def test_a_flag_that_cannot_work_is_refused(
@@ -113,7 +115,7 @@ def test_a_file_of_vips_leaves_the_api_server_its_check(
     flags: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "vips").write_text("- address: 192.0.2.20")
-    assert manifest.main(["api-server", f"--vips-file={tmp_path}/vips", *flags]) == Exit.OK
+    assert manifest.main(["api-server", IMAGE, f"--vips-file={tmp_path}/vips", *flags]) == Exit.OK
     assert f"--check={manifest.API_SERVER_CHECK}" in capsys.readouterr().out
 
 
@@ -121,9 +123,9 @@ def test_a_file_of_vips_leaves_the_api_server_its_check(
 def test_an_api_server_accepts_the_static_pod(
     real: tuple[Kube, Accounts], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    manifest.main(["api-server", "--vips-file=/etc/vips", *FLAGS])
+    manifest.main(["api-server", IMAGE, "--vips-file=/etc/vips", *FLAGS])
     kube, _ = real
     assert "/etc/vips" in capsys.readouterr().err, "the file must exist here, so that mistakes are found now"
-    manifest.main(["api-server", *FLAGS])
+    manifest.main(["api-server", IMAGE, *FLAGS])
     pod = capsys.readouterr().out
     kube.kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", stdin=pod)

@@ -4,12 +4,14 @@ The line before each block of shell commands says how to run it, or why it is no
 
     <!-- run: kube -->          with KUBECONFIG for the administrator of a real API server
     <!-- run: cluster -->       only on a cluster with kubelets (tests/cluster)
+    <!-- run: migration -->     on an API server with a release of MetalLB's chart (tests/migration)
     <!-- run: here -->          on this machine, without a cluster
     <!-- not run: why -->
 """
 
 from __future__ import annotations
 
+import importlib
 import os
 import re
 import shutil
@@ -18,6 +20,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import ModuleType
 
 from tests.manifests import helm
 
@@ -27,7 +30,7 @@ DOCUMENTS = (
     "docs/api-server-vip.md", "docs/installation.md",
 )  # fmt: skip
 """The documents in the order in which they are tested.  The last one uninstalls Crier."""
-MODES = ("kube", "cluster", "here")
+MODES = ("kube", "cluster", "migration", "here")
 FENCE = re.compile(
     r"(?:^<!-- (?P<mark>[^\n]*) -->\n)?^```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL
 )
@@ -61,30 +64,41 @@ def blocks() -> Iterator[Block]:
 BLOCKS = tuple(blocks())
 
 
-def write_release(place: Path, image: str) -> None:
-    """Write the manifests and the chart of a release as `make release` does."""
+def find_block(document: str, words: str) -> str:
+    """Return the only block of a document that contains these words."""
+    (block,) = (block for block in BLOCKS if block.document == document and words in block.body)
+    return block.body
+
+
+def import_hack(name: str) -> ModuleType:
+    """Import a program of hack/."""
     sys.path.append(str(CHECKOUT / "hack"))
     try:
-        import release
+        return importlib.import_module(name)
     finally:
         sys.path.remove(str(CHECKOUT / "hack"))
-    shutil.copytree(CHECKOUT / "manifests", place / "manifests")
-    shutil.copy(CHECKOUT / "setup.cfg", place)
+
+
+def write_dist(place: Path, image: str) -> None:
+    """Write the manifests and the chart into `place`/dist, as `make image` does."""
+    deliver, release = import_hack("deliver"), import_hack("release")
+    source = place / "source"
+    shutil.copytree(CHECKOUT / "manifests", source / "manifests")
+    shutil.copy(CHECKOUT / "setup.cfg", source)
     name, _, version = image.rpartition(":")
-    made = release.Release(place, place, version, name, "https://example.org", 0)
+    made = release.Release(source, place / "dist", version, name, release.URL, 0)
     release.name_release(made)
-    release.manifests(made)
-    (place / f"crier-{made.semver}.tgz").rename(place / "crier-0.2.0.tgz")
+    deliver.write_manifests(made)
 
 
 class Shell:
-    """Runs scripts beside the files of a release, with the documents' tools."""
+    """Runs scripts beside the files of `make image`, with the documents' tools."""
 
     def __init__(self, place: Path, image: str = "registry.example.org/crier:0.2.0") -> None:
         self._place = place
         self._tools = place / ".tools"
         self._tools.mkdir()
-        write_release(place, image)
+        write_dist(place, image)
         for name, program in {
             "helm": helm.program(),
             "crier": Path(sys.executable).with_name("crier"),

@@ -15,7 +15,7 @@ import pytest
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import install
 from tests.allocator import test_main
-from tests.docs.blocks import BLOCKS, CHECKOUT, DOCUMENTS, MODES, Block, Shell
+from tests.docs.blocks import BLOCKS, CHECKOUT, DOCUMENTS, MODES, Block, Shell, find_block
 
 
 @pytest.mark.parametrize("document", DOCUMENTS)
@@ -69,8 +69,8 @@ def test_the_uninstallation_leaves_the_services_their_addresses(
     kube_programs: KubePrograms, shell: Shell
 ) -> None:
     """The controller may still run during the removal, as with `helm uninstall` or `kubectl delete -k`."""
-    (installation,) = [block for block in BLOCKS if "cat > my-crier" in block.body]
-    (removal,) = [block for block in BLOCKS if "kubectl delete --wait=false" in block.body]
+    installation = find_block("docs/installation.md", "cat > my-crier")
+    removal = find_block("docs/installation.md", "kubectl delete --wait=false")
     show = ("get", "service", "web", "--output", "jsonpath={.status.loadBalancer.ingress[0].ip}")
     with start_kube(kube_programs) as kube:
         account = install(kube).controller
@@ -79,8 +79,8 @@ def test_the_uninstallation_leaves_the_services_their_addresses(
         with test_main.program(account) as controller:
             controller.until("service_written", service="default/web")
             address = kube.kubectl(*show)
-            shell(installation.body, kube.kubeconfig)
-            shell(removal.body, kube.kubeconfig)
+            shell(installation, kube.kubeconfig)
+            shell(removal, kube.kubeconfig)
             controller.end(signal.SIGTERM)
         assert kube.kubectl(*show) == address != ""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from tests.manifests.render import Document
 
 VERSION = "v3.18.6"
 KUBERNETES = "1.34.0"
+IMAGE = "registry.example.org/crier"
 CHART = MANIFESTS / "chart"
 
 
@@ -44,12 +46,19 @@ def run(kubeconfig: Path, directory: Path, *arguments: str) -> str:
 
 
 def template(
-    values: dict[str, Any], directory: Path, release: str = "metallb"
+    values: dict[str, Any], directory: Path, release: str = "metallb", chart: Path | None = None
 ) -> subprocess.CompletedProcess[str]:
-    """Run `helm template` with these values, and return the finished process."""
+    """Run `helm template` with these values, and return the finished process.
+
+    The default chart is that of the checkout, with `IMAGE` as its image.
+    """
+    if chart is None:
+        chart = shutil.copytree(CHART, directory / "named-chart", dirs_exist_ok=True)
+        for defaults in (chart / "values.yaml", chart / "files" / "defaults.json"):
+            defaults.write_text(re.sub('(repository"?): ""', rf'\1: "{IMAGE}"', defaults.read_text()))
     file = directory / "values.yaml"
     file.write_text(yaml.safe_dump(values), encoding="utf-8")
-    command = [str(program()), "template", release, str(CHART), "--namespace", "metallb-system"]
+    command = [str(program()), "template", release, str(chart), "--namespace", "metallb-system"]
     command += ["--kube-version", KUBERNETES, "--values", str(file)]
     environment = {"PATH": os.environ.get("PATH", os.defpath), "HOME": str(directory)}
     return subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment, check=False)

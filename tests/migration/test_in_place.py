@@ -14,6 +14,7 @@ from lab.comparison import metallb
 from lab.host import gobuild
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import MANIFESTS
+from tests.docs.blocks import Shell, find_block
 from tests.manifests import helm
 from tests.manifests.render import find, kustomize
 
@@ -120,21 +121,20 @@ def test_a_release_of_its_chart_is_upgraded_and_rolled_back(kube: Kube, theirs: 
     helm_run("install", "metallb", chart, "--create-namespace", "--values", str(file))
     before = state()
     assert "metallb" in webhooks()
-    values = yaml.safe_load(helm_run("get", "values", "metallb", "--output", "yaml"))
-    assert values == mine
-    for component in ("controller", "speaker"):
-        values.setdefault(component, {})["image"] = {"repository": "registry.example.org/crier"}
-    file.write_text(yaml.safe_dump(values), encoding="utf-8")
-    helm_run("upgrade", "metallb", str(helm.CHART), "--values", str(file))
+    (tmp_path / "checkout").mkdir()
+    shell = Shell(tmp_path / "checkout", f"{helm.IMAGE}:0.2.0")
+    upgrade = find_block("docs/migrating.md", "helm upgrade")
+    shell(upgrade, kube.kubeconfig)
+    assert yaml.safe_load(helm_run("get", "values", "metallb", "--output", "yaml")) == mine
     assert state() == before
     assert "metallb" not in webhooks()
     # speakers that are not replaced yet keep their permissions until the next upgrade
     assert "namespaces" in str(live(kube, "clusterrole", "metallb:speaker-before-upgrade")["rules"])
     assert "secrets" in str(live(kube, "role", "metallb-pod-lister-before-upgrade")["rules"])
-    helm_run("upgrade", "metallb", str(helm.CHART), "--values", str(file))
+    shell(upgrade, kube.kubeconfig)
     roles = kube.kubectl("get", "clusterroles,roles", "--all-namespaces", "--output=name")
     assert "before-upgrade" not in roles
-    wanted = {document["kind"]: document for document in helm.render(values, tmp_path)}
+    wanted = {document["kind"]: document for document in helm.render(mine, tmp_path)}
     for kind, name in KINDS:
         assert shape(live(kube, kind, f"metallb-{name}")) == shape(wanted[kind])
     pool = {
@@ -142,7 +142,7 @@ def test_a_release_of_its_chart_is_upgraded_and_rolled_back(kube: Kube, theirs: 
         "metadata": {"name": "lan", "namespace": "metallb-system"}, "spec": {"addresses": ["192.0.2.0/28"]},
     }  # fmt: skip
     kube.kubectl("apply", "--filename=-", stdin=json.dumps(pool))
-    helm_run("rollback", "metallb", "1")
+    shell(find_block("docs/migrating.md", "helm rollback").replace("REVISION", "1"), kube.kubeconfig)
     assert state() == before
     assert "lan" in kube.kubectl("--namespace=metallb-system", "get", "ipaddresspools", "--output=name")
 

@@ -3,7 +3,10 @@
 {{- $wrong := list }}
 {{- range $component := list "controller" "speaker" }}
 {{- with index $.Values $component }}
-{{- if regexMatch "(^|/)metallb/(controller|speaker)$" .image.repository }}
+{{- if and .enabled (not .image.repository) }}
+{{- $wrong = append $wrong (printf "%s.image.repository: the chart of a checkout names no image; run `make image` and install dist/manifests/chart, or set the image that you built" $component) }}
+{{- end }}
+{{- if regexMatch "(^|/)metallb/(controller|speaker)$" (toString .image.repository) }}
 {{- $wrong = append $wrong (printf "%s.image.repository: %s is MetalLB's image; set the image of Crier that you built" $component .image.repository) }}
 {{- end }}
 {{- if regexMatch "^v0\\.1[0-9]\\.[0-9]+$" (toString .image.tag) }}

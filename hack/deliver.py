@@ -1,0 +1,110 @@
+#!/usr/bin/env python3
+"""Builds the image of the current commit, and brings it to the nodes of kubectl's cluster: `make image`.
+
+Only then it writes the manifests and the chart, so they never name an image that the nodes cannot get.
+It needs Docker, or Debian 12 with python3-pip and python3-setuptools.
+"""
+
+from __future__ import annotations
+
+import argparse
+import importlib.util
+import json
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+from typing import Final
+
+import release
+from release import Release, run
+from rootfs import MACHINES
+
+LOCAL_NAME: Final = "localhost/crier"
+"""Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
+IMPORT: Final = ("ctr", "--namespace", "k8s.io", "images", "import", "-")
+USAGE: Final = """say how the nodes get the image:
+    make image IMAGE=registry.example.org/crier    pushes it with Docker
+    make image LOAD="docker exec -i"               loads it into the nodes of kind or k3d
+    make image LOAD="ssh -l root"                  loads it into nodes with containerd"""
+
+
+def main(argv: list[str]) -> int:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("directory", type=Path, help="where the image's archive and the manifests go")
+    parser.add_argument("--image", help="name without a tag; without --load, the image is pushed there")
+    parser.add_argument("--load", help="command that runs a command on a node, such as ssh")
+    parser.add_argument("--arch", choices=MACHINES, help="default: that of the nodes")
+    options = parser.parse_args(argv)
+    if not options.image and not options.load:
+        sys.exit(f"image: {USAGE}")
+    if options.image and ("/" not in options.image or ":" in options.image.rpartition("/")[2]):
+        sys.exit(f"image: {options.image}: give a name with a registry and without a tag")
+    nodes = read_nodes() if options.load or not options.arch else {}
+    architectures = {options.arch} if options.arch else set(nodes.values())
+    if len(architectures) != 1 or not architectures <= set(MACHINES):
+        sys.exit(f"image: the nodes are {sorted(architectures)}; docs/building.md says how to build for them")
+    options.directory.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="crier-image-") as scratch:
+        made = release.prepare(Path(scratch), options.directory, options.image or LOCAL_NAME)
+        archive = build(made, architectures.pop(), Path(scratch))
+        if options.load:
+            for node in nodes:
+                load(archive, [*shlex.split(options.load), node, *IMPORT])
+        else:
+            load(archive, ["docker", "load"])
+            run("docker", "push", made.reference)
+        write_manifests(made)
+    print(f"image: the nodes can run {made.reference}. Next: kubectl apply -f {options.directory}/crier.yaml")
+    return 0
+
+
+def read_nodes() -> dict[str, str]:
+    """Return the architecture of each node."""
+    nodes = json.loads(run("kubectl", "get", "nodes", "--output=json"))["items"]
+    return {node["metadata"]["name"]: node["status"]["nodeInfo"]["architecture"] for node in nodes}
+
+
+def build(made: Release, arch: str, scratch: Path) -> Path:
+    """Write the archive of the image, and return its path."""
+    print(f"image: building {made.reference} for {arch}", file=sys.stderr)
+    if is_debian_12():
+        release.image(made, arch, scratch / "cache", scratch / arch)
+    else:
+        run(
+            "docker", "build", f"--platform=linux/{arch}", f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
+            f"--tag={made.reference}", str(made.source),
+        )  # fmt: skip
+        run("docker", "save", f"--output={made.archive(arch)}", made.reference)
+    return made.archive(arch)
+
+
+def is_debian_12() -> bool:
+    """Return True if this machine can do the work of the Dockerfile itself."""
+    version = Path("/etc/debian_version")
+    has_tools = sys.version_info[:2] == (3, 11) and all(map(importlib.util.find_spec, ("pip", "setuptools")))
+    return has_tools and version.exists() and version.read_text(encoding="utf-8").startswith("12.")
+
+
+def load(archive: Path, command: list[str]) -> None:
+    """Run a command that reads the archive from its input."""
+    print(f"image: {shlex.join(command)}", file=sys.stderr)
+    with archive.open("rb") as file:
+        if subprocess.run(command, stdin=file, stdout=subprocess.DEVNULL, check=False).returncode:
+            sys.exit("image: this command failed, so no manifests were written")
+
+
+def write_manifests(made: Release) -> None:
+    """Write crier.yaml and the directory `manifests`, with the name of the image."""
+    shutil.rmtree(made.out / "manifests", ignore_errors=True)
+    shutil.copytree(made.source / "manifests", made.out / "manifests")
+    made.write("crier.yaml", run("kubectl", "kustomize", str(made.out / "manifests" / "base")))
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main(sys.argv[1:]))
+    except FileNotFoundError as missing:
+        sys.exit(f"image: {missing.filename} is not installed")

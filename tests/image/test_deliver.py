@@ -1,0 +1,93 @@
+"""Runs the `make image` commands of the documents, with stand-ins for the build, the nodes and Docker."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.docs.blocks import CHECKOUT, find_block, import_hack
+from tests.manifests import helm
+
+pytestmark = pytest.mark.usefixtures("helm_program")
+
+deliver = import_hack("deliver")
+PUSH, SSH, KIND = find_block("docs/installation.md", "make image").splitlines()
+IMPORT = "ctr --namespace k8s.io images import - <archive"
+
+
+@pytest.fixture
+def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the file in which `ssh` and `docker` write their arguments and their input."""
+    nodes = [{"metadata": {"name": name}, "status": {"nodeInfo": {"architecture": "arm64"}}} for name in "ab"]
+    record = f'echo "${{0##*/}} $* <$([ "$1" = push ] || cat)" >>{tmp_path}/calls; [ ! -e {tmp_path}/down ]'
+    kubectl = (
+        f'[ "$1" = get ] || exec {shutil.which("kubectl")} "$@"; echo \'{json.dumps({"items": nodes})}\''
+    )
+    for name, script in {"ssh": record, "docker": record, "kubectl": kubectl}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+
+    def build(made: Any, arch: str, _: Path) -> Any:
+        assert arch == "arm64"
+        made.archive(arch).write_text("archive")
+        return made.archive(arch)
+
+    monkeypatch.setattr(deliver, "build", build)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setenv("SOURCE_DATE_EPOCH", "0")  # the program changes it
+    monkeypatch.chdir(tmp_path)
+    return tmp_path / "calls"
+
+
+def make(line: str) -> None:
+    """Run the program with the arguments that the Makefile gives it."""
+    command = [*shlex.split(line, comments=True), "--dry-run", "--no-print-directory"]
+    recipe = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, check=True).stdout
+    deliver.main(shlex.split(recipe)[2:])
+
+
+@pytest.mark.parametrize(
+    ("line", "name", "expected"),
+    [
+        (PUSH, "registry.example.org/crier", ["docker load <archive", "docker push {} <"]),
+        (SSH, "localhost/crier", [f"ssh -l root {node} {IMPORT}" for node in "ab"]),
+        (KIND, "localhost/crier", [f"docker exec -i {node} {IMPORT}" for node in "ab"]),
+    ],
+)
+def test_all_files_name_the_image_that_the_nodes_got(
+    line: str, name: str, expected: list[str], calls: Path, tmp_path: Path
+) -> None:
+    make(line)
+    chart = helm.template({"speaker": None}, tmp_path, chart=tmp_path / "dist/manifests/chart").stdout
+    lines = (chart + (tmp_path / "dist/crier.yaml").read_text()).splitlines()
+    (image,) = {line.split()[-1].strip('"') for line in lines if line.strip().startswith("image: ")}
+    assert image.startswith(f"{name}:")
+    assert calls.read_text().splitlines() == [call.format(image) for call in expected]
+
+
+@pytest.mark.usefixtures("calls")
+@pytest.mark.parametrize(
+    ("line", "said"),
+    [
+        (SSH, "no manifests were written"),
+        ("make image", "say how the nodes get the image"),
+        ("make image IMAGE=crier", "with a registry"),
+        ("make image IMAGE=registry.example.org/crier:1", "without a tag"),
+    ],
+)
+def test_no_manifest_names_an_image_that_did_not_arrive(line: str, said: str, tmp_path: Path) -> None:
+    (tmp_path / "down").touch()
+    with pytest.raises(SystemExit, match=said):
+        make(line)
+    assert not (tmp_path / "dist/crier.yaml").exists()
+
+
+def test_the_chart_of_a_checkout_asks_for_an_image(tmp_path: Path) -> None:
+    assert "run `make image`" in helm.template({}, tmp_path, chart=helm.CHART).stderr
