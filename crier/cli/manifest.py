@@ -58,9 +58,7 @@ def main(argv: list[str]) -> int:
         settings, vips = parse(flags)
         _check_paths(settings, options.program)
         if is_pod:
-            _check_commands(vips)
-            if not options.image:
-                raise SettingsError("--image: name an image of Crier that the nodes can pull")
+            _check_pod(vips, options.image)
     except SettingsError as problem:
         Output(sys.stderr).say(f"crier manifest: {problem}")
         return Exit.USAGE
@@ -81,14 +79,16 @@ def _check_paths(settings: Settings, program: str) -> None:
             raise SettingsError(f"--{flag}: {path} is relative; give the absolute path on the machines")
 
 
-def _check_commands(vips: Sequence[VipSettings]) -> None:
-    """Raise SettingsError for a check that the static pod cannot run."""
+def _check_pod(vips: Sequence[VipSettings], image: str | None) -> None:
+    """Raise SettingsError for a check that the static pod cannot run, or if it has no image."""
     for vip in vips:
         if isinstance(vip.check, CommandCheck) and (program := vip.check.command[0]) != IMAGE_PYTHON:
             raise SettingsError(
                 f"the check of {vip.address}: the pod has no {program}, only {IMAGE_PYTHON}; use a URL or"
                 " tcp://HOST:PORT, or `crier manifest systemd`"
             )
+    if not image:
+        raise SettingsError("--image: name an image of Crier that the nodes can pull")
 
 
 def static_pod(image: str, flags: Sequence[str], settings: Settings) -> dict[str, Any]:
