@@ -78,9 +78,6 @@ def chapter(kind: str, spec: dict[str, Any]) -> Iterator[str]:
         if fields := list(rows(schema["properties"].get(part, {}), part)):
             yield "\n| field | type | meaning |\n|---|---|---|\n"
             yield from fields
-    if messages := list(rules(schema)):
-        yield "\nThe API server also refuses:\n\n"
-        yield from (f"* {message}\n" for message in messages)
 
 
 def settings(title: str, declaration: type[Any]) -> Iterator[str]:
@@ -138,16 +135,6 @@ def limits(field: dict[str, Any]) -> Iterator[str]:
             yield f"{low} to {high}."
     if "maxItems" in field:
         yield f"At most {field['maxItems']}."
-
-
-def rules(schema: dict[str, Any]) -> Iterator[str]:
-    """Yield the messages of all validation rules (CEL) in a schema, each once."""
-    messages = [
-        text(rule.get("message", rule["rule"])) for rule in schema.get("x-kubernetes-validations", ())
-    ]
-    for inner in (*schema.get("properties", {}).values(), *([schema["items"]] if "items" in schema else [])):
-        messages += list(rules(inner))
-    yield from dict.fromkeys(messages)
 
 
 def text(description: str) -> str:

@@ -155,7 +155,8 @@ class Settings(CommonSettings):
         default=0,
         minimum=0,
         maximum=2**31 - 1,
-        help="seconds between two announcements of a VIP that has not moved; 0: announce only after a change",
+        help="seconds between two announcements (GARP) of a VIP that has not moved; 0: announce only after a"
+        " change; MetalLB's --gratuitous-arp-interval is the same",
     )
 
     stand_in_time: int = flags.integer(

@@ -147,6 +147,30 @@ def test_a_release_of_its_chart_is_upgraded_and_rolled_back(kube: Kube, theirs: 
     assert "lan" in kube.kubectl("--namespace=metallb-system", "get", "ipaddresspools", "--output=name")
 
 
+def test_a_trial_beside_metallb(kube: Kube, theirs: Path, tmp_path: Path) -> None:
+    """Both speakers use the node's ports.  MetalLB's webhook, which has no pod here, must not be asked."""
+    chart = str(theirs / "charts" / "metallb")
+    helm.run(
+        kube.kubeconfig,
+        tmp_path,
+        "install",
+        "metallb",
+        chart,
+        "--create-namespace",
+        "--set=frrk8s.enabled=false",
+    )
+    Shell(tmp_path)(find_block("docs/trying.md", "helm install"), kube.kubeconfig)
+    path = "{.items[*].spec.template.spec.containers[*].ports[*].containerPort}"
+    ours, metallbs = (
+        set(kube.kubectl("get", "daemonsets", f"--namespace={name}", f"--output=jsonpath={path}").split())
+        for name in ("crier", "metallb-system")
+    )
+    assert ours
+    assert not ours & metallbs
+    pool = find_block("README.md", "kind: IPAddressPool").split("EOF")[1].removeprefix("'")
+    kube.kubectl("apply", "--filename=-", stdin=pool.replace("metallb-system", "crier"))
+
+
 CHANGED: dict[str, Any] = {
     "controller.image.repository": "registry.example.org/crier",
     "speaker.image.repository": "registry.example.org/crier",

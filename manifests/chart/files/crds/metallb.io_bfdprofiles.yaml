@@ -73,8 +73,8 @@ spec:
                   maximum: 60000
                 echoMode:
                   type: boolean
-                  description: Send echo packets. This works only with IPv4 and if the peer is one hop
-                    away.
+                  description: Only with FRR, send echo packets to an IPv4 peer that is one hop away.
+                    Crier's own BFD ignores this field and echoInterval.
                 passiveMode:
                   type: boolean
                   description: Wait until the peer starts the session.
