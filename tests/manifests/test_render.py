@@ -587,4 +587,4 @@ def test_schema_is_about_these_values() -> None:
     schema = json.loads((helm.CHART / "values.schema.json").read_text(encoding="utf-8"))
     assert schema["additionalProperties"] is False
     of_metallb = {"configInline", "frr-k8s", "psp"}
-    assert schema["properties"].keys() == {*values, "global", "enabled", *of_metallb}
+    assert schema["properties"].keys() == {*values, "global", "enabled", "USER-SUPPLIED VALUES", *of_metallb}
