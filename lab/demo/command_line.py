@@ -164,6 +164,8 @@ def main(argv: list[str]) -> int:
             router.check(*router.KINDS[options.bgp].programs)
         _make_directory("--report-dir", options.report_dir)
         if options.record is not None:
+            if options.record.is_dir():
+                raise NotPossible(f"--record: {options.record} is a directory")
             _make_directory("--record", options.record.parent)
         return Demo(
             Options(

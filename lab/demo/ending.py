@@ -50,17 +50,19 @@ def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime)
 
 def tell(reports: Mapping[str, DemoReport]) -> list[Text]:
     """Return one line for each accident of the story, with the worst figures of each load balancer."""
-    lines = []
+    lines: list[Text] = []
+    played = [each.name for each in next(iter(reports.values())).scenarios for _ in each.phases()]
     for name, headline in HEADLINES.items():
         results = [
             [phase for scenario in report.scenarios if scenario.name == name for phase in scenario.phases()]
             for report in reports.values()
         ]
         if all(results):
-            cells = [_tell(phases, brief=len(reports) > 1) for phases in results]
-            lines.append(Text.assemble((f"{headline + ':':20}", "bold"), *(f"{cell:29} " for cell in cells)))
+            title = f"{played.index(name) + 1} {headline}:"  # the number is its mark in the picture
+            cells = (f"{_tell(phases, brief=len(reports) > 1):28} " for phases in results)
+            lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
     if lines and len(reports) > 1:
-        lines.insert(0, Text(" " * 20 + "".join(f"{name:30}" for name in reports), "bold"))
+        lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
     return lines
 
 

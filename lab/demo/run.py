@@ -182,7 +182,7 @@ class Demo:
                     self._say(f"problem of {side.name}: {problem}")
         if ours.report.failure is not None:
             self._say(f"problem: {ours.report.failure}")
-        if self._recording is not None and options.record is not None:
+        if self._recording is not None and options.record is not None and ours.report.failure is None:
             options.record.write_text(self._recording.render(), encoding="utf-8")
         files = "report.json, timeline.svg" + ", failover.pcap" * bool(ours.tap.shown)
         self._say(f"{time.monotonic() - self._started_at:.0f} s; in {ours.directory}: {files}")

@@ -132,7 +132,9 @@ class Director:
             self._say(f"first {off} boots again")
             await self._cue()
             await self._end_fault(off)
-        snapshot = await self.steady()
+            await self.steady()
+            await self._prober.renew_connections()
+        snapshot = await self.steady(hold=0)
         if name == "return" and off is not None:
             return ScenarioResult(name, number, off, await self.mend(off), None)
         node = choose_victim((self._holders(vip)[0] for vip in snapshot.vips.values()), self._rng)

@@ -73,7 +73,7 @@ def test_the_story_loses_connections_only_with_the_power(tmp_path: Path) -> None
     first, *others = (vip["connections_reset"] for each in report["scenarios"] for vip in vips(each))
     assert 0 < first < 100
     assert set(others) == {0}
-    assert "A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
+    assert "1 A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
 
 
 def test_metallb_has_the_same_accidents(tmp_path: Path) -> None:
