@@ -111,7 +111,7 @@ def _head(overview: Overview) -> str:
     elif warnings:
         tone, text = "warn", f"{warnings} warning{'s' * (warnings > 1)}"
     else:
-        tone, text = "good", "no problems"
+        tone, text = "good", "no problems found"
     return (
         f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
         f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "

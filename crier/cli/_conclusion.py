@@ -15,6 +15,8 @@ from crier.ops.text import some
 
 HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
+REQUESTS: Final = "requests (the test only opens connections)"
+CLIENTS: Final = "a client's ARP cache, the route back to it, and a firewall that admits only the cluster"
 
 
 def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> tuple[str, Remedy]:
@@ -33,7 +35,7 @@ def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> 
         if fault.explains & HIDDEN:
             return f"It works for the nodes, but maybe not for clients: {fault}", fault.remedy
     text = "It works from this machine" if from_here else "It works from other nodes, over the LAN"
-    limits = [] if from_here else ["a firewall that admits only the cluster"]
+    limits = [REQUESTS] if from_here else [REQUESTS, CLIENTS]
     words = "test as a client does, on a host of the LAN that is no node"
     remedy = Remedy() if from_here else Remedy(words, shell("crier", "why", way.service.key, "--lan", "eth0"))
     results = {step.severity for step in tests}
@@ -49,7 +51,7 @@ def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> 
         text = "It works as far as the nodes see: its routes were sent, but a router can refuse them"
         words = "look for the route on the router; if it is missing, check the import policy"
         remedy = Remedy(f"{words} (FRR accepts nothing without one: bgp ebgp-requires-policy)")
-    return f"{text}. Not tested: {'; '.join(limits)}." if limits else f"{text}.", remedy
+    return f"{text}. Not tested: {'; '.join(limits)}.", remedy
 
 
 def _blame(verdict: str, way: Way, steps: Sequence[Finding]) -> tuple[str, Remedy]:

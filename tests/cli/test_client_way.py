@@ -29,13 +29,14 @@ def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) ->
 def test_it_works_names_the_limit_of_the_test() -> None:
     found = why(3, 3)
     assert found.conclusion == (
-        "It works from other nodes, over the LAN. Not tested: a firewall that admits only the cluster."
+        "It works from other nodes, over the LAN. Not tested: requests (the test only opens connections);"
+        " a client's ARP cache, the route back to it, and a firewall that admits only the cluster."
     )
     assert found.command == "crier why default/web --lan eth0"
     assert found.steps[-1].text.endswith(
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )
-    assert why(3, 3, here=12).conclusion == "It works from this machine."
+    assert why(3, 3, here=12).conclusion.startswith("It works from this machine. Not tested: requests")
     assert why(0, 3).conclusion == found.conclusion, "the fault is that of the sender"
 
 
