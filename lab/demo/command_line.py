@@ -154,6 +154,8 @@ def main(argv: list[str]) -> int:
     for first, second in CONFLICTS:
         if getattr(options, first) and getattr(options, second):
             flags.error(f"--{first} does not work with --{second}")
+    if options.record is not None and options.record.is_dir():
+        flags.error(f"--record: {options.record} is a directory")
     if options.interactive and not (sys.stdin.isatty() and sys.stdout.isatty()):
         flags.error("--interactive needs a terminal")
     try:
@@ -164,8 +166,6 @@ def main(argv: list[str]) -> int:
             router.check(*router.KINDS[options.bgp].programs)
         _make_directory("--report-dir", options.report_dir)
         if options.record is not None:
-            if options.record.is_dir():
-                raise NotPossible(f"--record: {options.record} is a directory")
             _make_directory("--record", options.record.parent)
         return Demo(
             Options(

@@ -32,6 +32,7 @@ from lab.errors import NotPossible
         (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
         (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
         (["--interactive"], "--interactive needs a terminal"),
+        (["--record", "."], "--record: . is a directory"),
         (["please"], "unrecognized arguments: please"),
     ],
 )
