@@ -162,6 +162,8 @@ class Director:
         result = await self._measure(ENDS[fault].format(node), partial(self._end_fault, node))
         if fault in (Fault.OFF, Fault.CUT):
             await self._prober.renew_connections()
+            await trio.sleep(SETTLE)
+            await self._look()  # the last picture must not show them half open
         return result
 
     # -- the faults

@@ -96,7 +96,7 @@ def describe(packet: Any, names: Mapping[str, str], gossip: Wire, port: int) -> 
             if icmp.type
             else frame("answer", "ICMP echo reply")
         )
-    if (udp := packet.getlayer("UDP")) is None:
+    if (udp := inner.payload).name != "UDP":  # not `getlayer`: ICMP messages quote datagrams
         return None
     if port not in (udp.sport, udp.dport):
         return frame("answer", f"UDP answer from {inner.src}") if target == "client" else None

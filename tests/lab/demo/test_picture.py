@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 import pytest
 from rich.text import Text
 from scapy.layers.inet import ICMP, IP, UDP
-from scapy.layers.inet6 import ICMPv6ND_NA, IPv6
+from scapy.layers.inet6 import ICMPv6ND_NA, ICMPv6ND_Redirect, ICMPv6NDOptRedirectedHdr, IPv6
 from scapy.layers.l2 import ARP, Ether
 
 from lab.client.prober import VipSegments, VipView
@@ -90,6 +90,13 @@ def test_a_busy_machine_is_named(late: float, idle: int, why: str) -> None:
     report = _report(replace(PHASE, client_late_ms=late))
     warning = ending.warn_if_busy([report], CpuTime(0, 0), CpuTime(idle, 100))
     assert [why in line for line in warning] == [True] * bool(why)
+
+
+def test_a_datagram_that_icmp_quotes_is_no_answer() -> None:
+    quoted = ICMPv6NDOptRedirectedHdr(pkt=IPv6(src=VIP, dst=VIP) / UDP(sport=9, dport=8000))
+    ether = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
+    redirect = Ether(bytes(ether / IPv6(src=VIP, dst=VIP) / ICMPv6ND_Redirect() / quoted))
+    assert describe(redirect, {ether.dst: "client"}, Wire(None), 7946) is None
 
 
 def test_a_pod_serves_until_its_answers_pause() -> None:
