@@ -29,6 +29,7 @@ from memberlist import (
     Updated,
     UserMessage,
 )
+from memberlist.driver.member import MAX_BURST
 from memberlist.wire import stream
 from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.messages import StreamMessage, User
@@ -519,3 +520,16 @@ async def test_without_permission_to_ping_hosts_a_member_still_works(monkeypatch
     monkeypatch.setattr("memberlist.driver.member.HostPings", refuse)
     async with cluster("a", "b", ping_hosts=True) as (a, _):
         assert names(a) == ["a", "b"]
+
+
+@with_drivers("trio", "asyncio")
+async def test_a_message_to_many_members_leaves_in_bursts_and_reaches_all() -> None:
+    async with cluster("a", "b") as (a, b):
+        await until(lambda: a.node("b"))
+        events, before = b.events(), a.statistics().packets_sent
+        a.send_many(["b", "unknown"] * 3 * MAX_BURST, b"hello")
+        assert a.statistics().packets_sent - before == MAX_BURST
+        for _ in range(3 * MAX_BURST):
+            while not isinstance(await next_event(events), UserMessage):
+                pass
+        assert a.node("unknown") is None
