@@ -191,10 +191,12 @@ class ClusterState:
 
     @property
     def vips(self) -> dict[str, list[str]]:
-        """All addresses of Services, each with the Services that have it, sorted."""
+        """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
+        served = self.speaker_flag("lb-class")
         for key, service in sorted(self.services.items()):
-            for ip in service.ingress_ips if service.is_load_balancer else ():
+            is_ours = (service.load_balancer_class or "") == served or not self.speakers
+            for ip in service.ingress_ips if service.is_load_balancer and is_ours else ():
                 if ip:
                     vips.setdefault(ip, []).append(key)
         return vips

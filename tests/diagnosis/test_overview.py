@@ -17,7 +17,7 @@ from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSessio
 from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
 from tests.cli.builders import NODES, cluster, event
-from tests.speaker.controlplane.builders import ad_object
+from tests.speaker.controlplane.builders import ad_object, service
 
 VIP = "10.20.30.1"
 
@@ -330,3 +330,10 @@ def test_the_versions_show_how_far_an_update_is() -> None:
     assert new_ones == VersionLine("2.0.dev20261224+g1", speakers=2, controllers=0)
     assert old_ones == VersionLine("1", speakers=1, controllers=0)
     assert unknown.version == ""
+
+
+def test_the_service_of_another_load_balancer_is_no_problem() -> None:
+    state = cluster()
+    other = service("theirs", "192.0.2.9", lb_class="other")
+    summary = overview(replace(state, services={**state.services, other.key: other}))
+    assert (summary.problems, [vip.address for vip in summary.vips]) == ((), ["10.20.30.1"])

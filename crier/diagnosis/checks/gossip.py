@@ -31,7 +31,7 @@ JOIN_TIME: Final = 30.0
 @check("gossip", "the speakers that answer reach each other", "speakers")
 def members(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers say themselves: why gossip does not run, and whom they do not reach."""
-    remedy = Remedy("the settings of gossip are --ml-bindaddr and --ml-bindport")
+    remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     closed, running = [], set()
     for node, document in survey.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime

@@ -118,7 +118,7 @@ class Gossip:
     ) -> None:
         """`on_event` is called for each event of memberlist, `joined` when the other members are known, and
         `failed` when there is another `problem`."""
-        self.problem = "it has not started yet"
+        self.problem = "it waits for the gossip key, or for the first objects from the API"
         """Why gossip does not run; "" if it runs."""
         self._failed = failed
         self._interface = ""
