@@ -18,7 +18,7 @@ from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
 from crier.kube.transport import Stream, Transport
-from crier.ops import backoff
+from crier.ops import pacing
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, Cluster, EmbeddedCluster, open_cluster, open_controller
 from tests.virtual import SEEDS, with_seeds
@@ -160,7 +160,7 @@ def check(cluster: Cluster, claims: Mapping[str, tuple[str, ...]]) -> None:
 
 async def at_rest(cluster: EmbeddedCluster, controller: Controller) -> dict[str, tuple[str, ...]]:
     """Wait until nothing changes any more.  Return the addresses of each Service."""
-    await cluster.server.rest(backoff.MAX + 1)  # a watch that has failed often pauses for so long
+    await cluster.server.rest(pacing.MAX + 1)  # a watch that has failed often pauses for so long
     assert not controller._queue.busy
     return {
         key: tuple(str(address) for address in claim.addresses)

@@ -24,6 +24,7 @@ SMALLEST = {
     "migration": "--runs 1",
     "returning_node": "--vips 3 --connections 10 --runs 1",
     "routed_failover": "--runs 1 --scenarios power-off",
+    "scale": "--nodes 10 --vips 50",
     "speaker_cost": "--services 2 --seconds 1",
 }
 """The programs of `make bench`, each with the arguments for a short run."""

@@ -18,7 +18,7 @@ from tests.waiting import PATIENCE, wait_until
 OWNER = """
 import sys, time
 from pathlib import Path
-from lab import run_directory
+from lab.host import run_directory
 from lab.lan import Lan
 from lab.host.process import Processes
 run = run_directory.create(Path(sys.argv[1]))

@@ -209,7 +209,7 @@ def test_after_lost_netlink_events_the_rest_is_read_before_a_new_dump() -> None:
 
 JOIN_MANY = """
 import socket
-from speaker.dataplane.l2 import ndp
+from crier.net import ndp
 from speaker.dataplane.l2.groups import MulticastGroups
 packet = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
 index = socket.if_nametoindex("eth0")

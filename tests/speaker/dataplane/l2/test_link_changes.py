@@ -129,7 +129,7 @@ def test_a_bridge_of_containers_is_in_no_subnet(ports: list[tuple[str, str]], on
 
 COMMON = """
 import json, socket, subprocess, sys
-from speaker.dataplane.l2 import netlink
+from crier.net import rtnetlink as netlink
 from speaker.dataplane.l2.link_watch import _GROUPS, LinkFollower, read_addresses, read_messages
 from speaker.dataplane.l2.links import Excluded, LinkTable
 from speaker.dataplane.l2.routes import read_routes
