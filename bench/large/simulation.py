@@ -26,6 +26,7 @@ from memberlist.wire.messages import Suspect
 from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
 from speaker.dataplane.ownership.effects import Effect, StartAnswering
 from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
@@ -109,6 +110,9 @@ class LargeCluster(SpeakerSimulation):
         for name in self._names:
             if name != sender:
                 self.charge(self.hosts[name], partial(self._frame, name, vip, sender), packets=1)
+
+    def _node_answered(self, speaker: Speaker, target: Target) -> None:
+        speaker.peers.kernels.answered(target, "eth0")  # a real speaker reads frames before its timers
 
     def _kernel_answers(self, name: str) -> bool:
         self.frames += 1
@@ -230,7 +234,8 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
         victim, began, before = cluster.find_victim(used), cluster.now, dict(cluster.places)
         used.add(victim)
         own = {address for address, node in before.items() if node == victim}
-        packets = cluster.happen(event, victim) - idle
+        share = 1 if event == "power-off" else 0.5  # the other events end after a few seconds
+        packets = cluster.happen(event, victim, share * WINDOW) - share * idle
         del cluster.busy[victim], cluster.longest[victim]
         running = (each for each in cluster.speakers.values() if each.host.running)
         answers = Counter(address for each in running for address in each.answering)
@@ -242,7 +247,12 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
             moved = {address for address in before.keys() - own if cluster.places[address] != before[address]}
         values = (
             ("packets", packets, "", None),
-            ("CPU of another speaker", 1e3 * (statistics.mean(cluster.busy.values()) - resting), "ms", None),
+            (
+                "CPU of another speaker",
+                1e3 * (statistics.mean(cluster.busy.values()) - share * resting),
+                "ms",
+                None,
+            ),
             ("longest stop of another speaker", 1e3 * max(cluster.longest.values()), "ms", 50),
             ("VIPs that move for no reason", len(moved), "", 0),
             ("VIPs of other nodes that are announced", len(announced), "", None if is_split else 0),

@@ -28,6 +28,8 @@ REPEAT_AFTER: Final = (1.0, 2.0, 4.0)
 
 REPEAT_INTERVAL: Final = 1.0
 """Seconds between later votes.  These inform members that have joined in the meantime."""
+MAX_REPEATED: Final = 250
+"""Limit for the packets a second with later votes against a member that is unreachable already."""
 
 
 class VoteSender:
@@ -65,9 +67,10 @@ class VoteSender:
     def send_to_all(self, suspect: MonitoredMember, now: float) -> list[Effect]:
         """Send the vote to all members, and schedule its repetition."""
         member, interval, number = suspect.member, self._config.watch_interval, suspect.votes_sent
-        suspect.vote_at = now + (
-            REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else REPEAT_INTERVAL
-        )
+        later = REPEAT_INTERVAL
+        if member.unreachable:  # the votes have sufficed, and SWIM needs longer in a larger cluster
+            later *= max(1, len(self._table.members) / MAX_REPEATED)
+        suspect.vote_at = now + (REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else later)
         suspect.votes_sent += 1
         if member.gone:
             return []

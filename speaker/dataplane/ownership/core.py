@@ -19,7 +19,7 @@ from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.conflicts import NewAddresses
 from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
-from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.election import LARGE, OwnerElection
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
 from speaker.dataplane.ownership.record import NOBODY, Record, SpareRecords
 from speaker.dataplane.ownership.rules import VipDecisions
@@ -125,15 +125,17 @@ class Ownership:
 
     def update_members(self, peers: PeerView, now: float) -> list[Effect]:
         """Apply the newest state of the other speakers and their nodes."""
-        change = self._election.update(peers, now)
+        away, change = self.peers.away, self._election.update(peers, now)
         if not change:
             return []
         if self._waits and change.lost:
             self._may_answer_at = now
+        # A speaker that starts gets all records in its push/pull.  One packet of each owner would flood it.
+        returned = frozenset(change.returned - away if len(peers.abilities) > LARGE else change.returned)
         concerned = self._unsettled | (self._list_held_by(change.worse) if change.worse else {})
         # Its own VIPs come last, because perhaps no node answers for the others.
         addresses = sorted(concerned, key=lambda address: isinstance(self._vips[address].phase, Owned))
-        self._decide_later(addresses, Cause(Decide(change.why), frozenset(change.returned)))
+        self._decide_later(addresses, Cause(Decide(change.why), returned))
         return self._work(now)
 
     def _list_held_by(self, nodes: AbstractSet[str]) -> dict[str, None]:

@@ -18,7 +18,7 @@ from speaker.ipc.messages import Vip
 WITNESSES: Final = 10
 """Number of speakers that look after a VIP: they check it after a move, and remind the one that must act."""
 LARGE: Final = 50
-"""Number of speakers above which one that is cut off takes only a few VIPs.  See `stays_out`."""
+"""Number of speakers above which they save work that would grow with the cluster."""
 SETTLED: Final = 1.0
 """Seconds after which a speaker that has returned counts in `OwnerElection.had_majority`."""
 

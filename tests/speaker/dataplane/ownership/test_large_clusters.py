@@ -132,3 +132,13 @@ def test_a_node_that_is_cut_off_from_a_large_cluster_takes_few_vips_and_watches_
     cluster.happen("nothing", "", 3.0)
     assert all(len(cluster.answering(vip)) == 1 for vip in before)
     assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
+
+
+@pytest.mark.parametrize(
+    ("size", "was_away", "tells"), [(100, True, False), (100, False, True), (5, True, True)]
+)
+def test_the_owners_of_a_large_cluster_do_not_flood_a_speaker_that_starts(size, was_away, tells):
+    others = {f"n{number}" for number in range(size)}
+    owner = member("a", "a", "b", others=others)
+    sees(owner, others, 1.0, away={"b": {"eth0"}} if was_away else {})
+    assert (told(sees(owner, {"b", *others}, 2.0)) == ["b"]) is tells

@@ -123,7 +123,7 @@ def test_of_two_nodes_the_one_that_clients_reached_keeps_all_vips(
 @pytest.mark.parametrize("older", ["n0", "n1", "n2"])
 def test_one_owner_remains_beside_a_speaker_whose_take_overs_are_all_final(seed: int, older: str) -> None:
     lan = cluster(seed, 3)
-    lan.speakers[older].ownership._decisions.election.provisional.add = lambda *_: None
+    lan.speakers[older].ownership._election.provisional.add = lambda *_: None
     lan.unplug(*lan.speakers)
     lan.run(2.0)
     lan.heal()
