@@ -11,7 +11,7 @@ import socket
 import statistics
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import IPv4Address
 from typing import Any, Final
@@ -56,6 +56,7 @@ class LargeCluster(SpeakerSimulation):
         """`packet_cost` 0: no work takes time, and the same seed gives the same run."""
         self._is_ready, self._packet_cost, self._spent, self._depth = False, packet_cost, 0.0, 0
         self._waiting: dict[str, deque[Any]] = defaultdict(deque)
+        self._states: dict[Speaker, deque[bytes]] = defaultdict(deque)
         self.frames = 0
         """Announcements and queries to kernels."""
         self.announced: set[str] = set()
@@ -176,14 +177,28 @@ class LargeCluster(SpeakerSimulation):
             self.charge(speaker.host, partial(super()._turn, speaker))
 
     def merge(self, speaker: Speaker, state: bytes) -> None:
-        slices = speaker.dialogue.merge_state(state, lambda: self.now, self.now)
+        """Read one list of records after the other, and equal ones once, as `Gossip` does."""
+        states = self._states[speaker]
+        if state not in states:
+            states.append(state)
+            if len(states) == 1:
+                self._read_state(speaker)
+
+    def _read_state(self, speaker: Speaker, slices: Iterator[list[Effect]] | None = None) -> None:
+        host, states = speaker.host, self._states[speaker]
+        left = slices or speaker.dialogue.merge_state(states[0], lambda: self.now, self.now)
 
         def take() -> None:
-            if speaker.host.running and (effects := next(slices, None)) is not None:
-                self._act(speaker, effects)
-                self._at(speaker.host.frozen_until, partial(self.charge, speaker.host, take))
+            nonlocal slices
+            effects = next(left, None)
+            slices = None if effects is None else left
+            self._act(speaker, effects or [])
 
-        self.charge(speaker.host, take)
+        self.charge(host, take)
+        if slices is None:
+            states.popleft()
+        if states and host.running:  # packets get their turn in between
+            self._at(max(host.frozen_until, self.now) + 0.001, partial(self._read_state, speaker, slices))
 
     # -------------------------------------------------------------------------------------------- events
 
