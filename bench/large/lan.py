@@ -9,7 +9,7 @@ import operator
 import select
 import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -112,8 +112,9 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
     cluster.processes.start(
         "crowd", [sys.executable, "-m", crowd.__name__, *arguments], namespace=client.netns
     )
-    for name in crowd.REAL:
+    for count, name in enumerate(crowd.REAL, 1):  # at once, their real-time priority would take all CPUs
         cluster.start_speaker(name)
+        await _wait_for_rest(cluster, crowd.REAL[:count])
     numbers = [number for number in crowd.REAL_VIPS if number < vips]
     places = {
         IPv4Address(objects.address_vip(each)): cluster.lan.nodes[crowd.place(each, names)].mac
@@ -170,7 +171,6 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         died_at = time.monotonic()
         await trio.to_thread.run_sync(cluster.power_off, VICTIM)
 
-    await _wait_for_rest(cluster)
     with trio.move_on_after(PATIENCE) as patience:
         while (
             (seen := await watch(trio.lowlevel.checkpoint)).moved
@@ -209,16 +209,16 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
     ]
 
 
-async def _wait_for_rest(cluster: Cluster) -> None:
+async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) -> None:
     """Wait until the speakers have started, and use little CPU time."""
 
     def read(name: str) -> float:
         pid = cluster.speaker(name).pid
         return sum(map(objects.read_cpu, (pid, *descendants(pid))))
 
-    before = [-1.0] * len(crowd.REAL)
+    before = [-1.0] * len(names)
     with trio.move_on_after(PATIENCE):
-        while max(map(operator.sub, used := [*map(read, crowd.REAL)], before)) > 0.5:
+        while max(map(operator.sub, used := [*map(read, names)], before)) > 0.9:
             before = used
             await trio.sleep(3.0)
 
