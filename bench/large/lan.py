@@ -151,13 +151,13 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         await restart()
 
     async def give_back() -> None:
-        """Bring the victim's VIPs back to it, as `crier rebalance` would."""
-        for node in (crowd.REAL[0], crowd.REAL[1], VICTIM):
+        """Bring all VIPs back to their nodes, as `crier rebalance` would."""
+        for step in (1, 2, 3):
             for number in numbers:
-                if crowd.place(number, names) == VICTIM:
-                    path = resources.SERVICES.path("default", f"s{number}")
-                    patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
-                    await trio.to_thread.run_sync(cluster.kubelet.api.merge, path, patch)
+                path = resources.SERVICES.path("default", f"s{number}")
+                node = crowd.REAL[(number + step) % len(crowd.REAL)]
+                patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
+                await trio.to_thread.run_sync(cluster.kubelet.api.merge, path, patch)
             await trio.sleep(3.0)
 
     async def cut_off() -> None:
@@ -189,8 +189,13 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         ("power-off", power_off),
     ):
         seen = await watch(action)
-        figures.append(Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", 50))
-        if action is cut_off:  # both sides have owners for a moment
+        limit = None if action is cut_off else 50  # then both sides have owners for a moment
+        figures.append(
+            Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", limit)
+        )
+        if action is cut_off:
+            moved = (await watch(trio.lowlevel.checkpoint)).moved.keys() - own
+            figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), ""))
             await give_back()
             continue
         moved = seen.moved.keys() - (own if action is power_off else ())
