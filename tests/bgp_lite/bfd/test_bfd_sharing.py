@@ -47,12 +47,12 @@ class Bfd:
         return [event for event in events if event["event"] == name]
 
 
-def frr(lan: Rig, number: int, *peers: str, multiplier: int = 100) -> Frr:
+def frr(lan: Rig, number: int, *peers: str, multiplier: int = 100, bfd: bool = True) -> Frr:
     """Start a router.  By default, its BFD sessions survive 30 s without packets, so no pause ends them."""
     lines = "".join(
         f" neighbor {peer} remote-as external\n neighbor {peer} timers connect 1\n"
-        f" neighbor {peer} bfd\n neighbor {peer} bfd profile patient\n"
-        f" address-family ipv4 unicast\n  neighbor {peer} activate\n exit-address-family\n"
+        + (f" neighbor {peer} bfd\n neighbor {peer} bfd profile patient\n" if bfd else "")
+        + f" address-family ipv4 unicast\n  neighbor {peer} activate\n exit-address-family\n"
         for peer in peers
     )
     profile = f"exit\nbfd\n profile patient\n  detect-multiplier {multiplier}\n"
@@ -69,10 +69,14 @@ def count(router: Frr, counter: str) -> int:
 
 
 def test_the_nodes_own_frr_keeps_its_packets(lan: Rig) -> None:
-    router, other = frr(lan, ROUTER, "10.9.0.2"), frr(lan, OTHER, "10.9.0.2")
-    node = frr(lan, NODE, "10.9.0.1")
-    # When BGP connects, FRR replaces its BFD session by one with a local address.  The router counts that as
-    # a failure, so only this second session must stay up.
+    router, other = frr(lan, ROUTER, "10.9.0.2", bfd=False), frr(lan, OTHER, "10.9.0.2")
+    node = frr(lan, NODE, "10.9.0.1", bfd=False)
+    # FRR replaces its BFD session when BGP connects.  After one packet of the first session, its peer would
+    # wait for that one for 100 s.  So BFD starts after BGP.
+    ends = ((node, NODE, "10.9.0.1"), (router, ROUTER, "10.9.0.2"))
+    wait_until(lambda: all(end.neighbor(peer).get("bgpState") == "Established" for end, _, peer in ends))
+    for end, number, peer in ends:
+        end.do("configure terminal", f"router bgp {65000 + number}", f"neighbor {peer} bfd profile patient")
     for attempt in eventually():
         with attempt:
             assert node.neighbor("10.9.0.1").get("bgpState") == "Established"
