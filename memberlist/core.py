@@ -173,12 +173,8 @@ class Core:
         rounds = timing.retransmit_limit(len(self.table.members), mult=config.retransmit_mult)
         return 1 + rounds * ((config.gossip_nodes and config.gossip_interval) or config.probe_interval)
 
-    def send_user(self, to: MemberEntry, payload: bytes) -> list[Effect]:
-        """Send a user message in one datagram, which may get lost."""
-        return [SendPacket(to.to, (User(payload),), to.speaks(5))]
-
-    def send_user_to(self, names: Iterable[str], payload: bytes) -> list[Effect]:
-        """Do the same for all of these members that are in the table."""
+    def send_user(self, names: Iterable[str], payload: bytes) -> list[Effect]:
+        """Send a user message in one datagram to each of these members that is in the table."""
         parts, members = (codec.encode(User(payload)),), filter(None, map(self.table.members.get, names))
         return [SendPacket(member.to, parts, member.speaks(5)) for member in members]
 

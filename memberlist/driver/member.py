@@ -285,7 +285,7 @@ class Member:
         check_octets("payload", payload)
         if len(payload) > MAX_PAYLOAD:
             raise CannotSendError(f"{len(payload)} octets; at most {MAX_PAYLOAD} fit one datagram")
-        self._perform(self._core.send_user_to(names, payload))
+        self._perform(self._core.send_user(names, payload))
 
     async def send_reliable(self, name: str, payload: bytes) -> None:
         """Send a user message over TCP.

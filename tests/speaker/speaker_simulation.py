@@ -372,7 +372,7 @@ class SpeakerSimulation(Simulation):
                     speaker.answering.pop(vip, None)
                     speaker.announcements.stop(vip)
                 case Send(names, payload) if speaker.host.running:
-                    self._perform(speaker.host, speaker.host.core.send_user_to(names, payload))
+                    self._perform(speaker.host, speaker.host.core.send_user(names, payload))
                 case Announce(vip, rounds):
                     speaker.announcements.start(vip, self.now, rounds or ROUNDS)
         self._announce(speaker)

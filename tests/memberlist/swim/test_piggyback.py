@@ -9,6 +9,7 @@ from memberlist.delegate import Delegate
 from memberlist.effects import Notify, SendPacket
 from memberlist.events import UserMessage
 from memberlist.swim.urgent_broadcast import UrgentBroadcast
+from memberlist.wire import codec
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.messages import VSN, Ack, Alive, Dead, PacketMessage, Ping, Suspect, User
 from tests.memberlist.one_core import SENDER, make, meet, only, parts, run
@@ -39,8 +40,8 @@ def test_gossip_goes_to_recently_dead_members_but_not_to_those_that_left() -> No
 def test_a_checksum_is_sent_to_members_that_support_it() -> None:
     for vsn, crc in ((VSN, True), (bytes((1, 4, 2, 0, 0, 0)), False)):
         core = meet(make(probe_interval=0), "x", vsn=vsn)
-        (effect,) = core.send_user(core.table.members["x"], b"hello")
-        assert effect == SendPacket(("10.0.0.2", 7946), (User(b"hello"),), crc)
+        (effect,) = core.send_user(["x"], b"hello")
+        assert effect == SendPacket(("10.0.0.2", 7946), (codec.encode(User(b"hello")),), crc)
 
 
 def test_delegate_broadcasts_fill_the_rest_of_a_packet() -> None:
