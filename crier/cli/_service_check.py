@@ -33,16 +33,18 @@ OWN_SYNS: Final = 12
 
 async def check_service(command: Command, cluster: ClusterState, service: Service) -> ClusterState:
     """Return the cluster with what speakers have just found out about a Service."""
-    for _ in range(ATTEMPTS if any(service.ingress_ips) else 0):
-        vips = _find_vips(cluster, service)
-        path = f"/why?{urlencode({'service': service.key})}"
+    if not any(service.ingress_ips):
+        return cluster
+    vips, path = _find_vips(cluster, service), f"/why?{urlencode({'service': service.key})}"
+    for _ in range(ATTEMPTS):
         results, _ = await ask_all(command, choose_speakers(cluster, vips), path, WhyDocument)
         cluster = replace(
             cluster,
             at=time.time(),
             speakers=tuple(add_result(speaker, results.get(speaker.node)) for speaker in cluster.speakers),
         )
-        if all(vip.health != "unknown" or vip.owner not in results for vip in _find_vips(cluster, service)):
+        vips = _find_vips(cluster, service)
+        if all(vip.health != "unknown" or vip.owner not in results for vip in vips):
             break
     return cluster
 

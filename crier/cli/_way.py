@@ -110,7 +110,7 @@ class Way:
         if not service.is_load_balancer:
             remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
             return step("service", "error", f"its type is {service.type}, not LoadBalancer", remedy)
-        if (service.load_balancer_class or "") != served:
+        if not self.cluster.serves(service):
             text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
             text += f"; Crier serves {served or 'Services without one'}"
             # Kubernetes lets the class change only with the type

@@ -173,6 +173,10 @@ class ClusterState:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
         return self.speakers[0].pod.flag(name) if self.speakers else ""
 
+    def serves(self, service: Service) -> bool:
+        """Return whether a Service has the loadBalancerClass of the speakers."""
+        return (service.load_balancer_class or "") == self.speaker_flag("lb-class")
+
     def placements(self, service: str) -> dict[str, ServicePlacement]:
         """Return what each speaker plans for a Service, by node.  `service`: `namespace/name`."""
         plans = {speaker.node: speaker.why.services for speaker in self.speakers if speaker.why}
@@ -193,9 +197,8 @@ class ClusterState:
     def vips(self) -> dict[str, list[str]]:
         """All addresses of Services of the speakers' class, each with the Services that have it, sorted."""
         vips: dict[str, list[str]] = {}
-        served = self.speaker_flag("lb-class")
         for key, service in sorted(self.services.items()):
-            is_ours = (service.load_balancer_class or "") == served or not self.speakers
+            is_ours = self.serves(service) or not self.speakers
             for ip in service.ingress_ips if service.is_load_balancer and is_ours else ():
                 if ip:
                     vips.setdefault(ip, []).append(key)

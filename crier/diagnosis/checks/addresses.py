@@ -111,10 +111,7 @@ def waiting(survey: Survey) -> Iterator[Finding]:
             "error", f"no address: {why}", remedy, symptom=Symptom.NO_ADDRESS, suspects=suspects
         )
 
-    ours = cluster.speaker_flag("lb-class")
-    services = {
-        key: each for key, each in cluster.services.items() if (each.load_balancer_class or "") == ours
-    }
+    services = {key: each for key, each in cluster.services.items() if cluster.serves(each)}
     keys = (key for key, each in services.items() if each.is_load_balancer and not any(each.ingress_ips))
     return join("Service", map(explain, sorted(keys)))
 
