@@ -13,7 +13,7 @@ from typing import Final
 
 from memberlist import Conflict, Event, Lagged, Silent, UserMessage
 from speaker.dataplane.l2.answers import pack
-from speaker.dataplane.ownership import messages as messages
+from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import (
     AskPredecessor,

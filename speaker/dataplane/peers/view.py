@@ -119,8 +119,8 @@ class Peers:
             self.kernels.forget(name)
             return None
         metadata, has_left = member_metadata.read(node.meta), node.state is State.LEFT
-        is_crier = member_metadata.is_crier(node.meta)
-        self._store(name, metadata, member_metadata.find_abilities(node.meta) if is_crier else None)
+        abilities = Ability(metadata.abilities) if member_metadata.is_crier(node.meta) else None
+        self._store(name, metadata, abilities)
         if has_left:
             self._able[Ability.KEEPS_RECORDS].discard(name)
         # Dead members stay.  A returning one announces VIPs before gossip reports its return, and the last

@@ -32,7 +32,7 @@ class MemberReport:
         statuses = {name: status for name, (_, status, _) in self._known.items()}
         # Gossip does not know all away nodes: it forgot them, or this speaker started after they had failed.
         statuses |= {name: MemberStatus(name, "", 0, "dead", False) for name in peers.away - statuses.keys()}
-        for name in statuses.keys() & (statuses.keys() - (peers.reachable or ()) | peers.without_kube_proxy):
+        for name in statuses.keys() - ((peers.reachable or frozenset()) - peers.without_kube_proxy):
             statuses[name] = msgspec.structs.replace(
                 statuses[name],
                 reachable=peers.is_reachable(name),
