@@ -29,6 +29,8 @@ from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.events import Recorder, Reference
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
+from crier.kube.model.announcement import WHY
+from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
@@ -274,7 +276,7 @@ class Controller:
         if self.problems:
             self.errors += 1
             log.error("config_rejected", problems=self.problems)
-            self.allocator.reject(sorted({text.partition(": ")[0] for text in self.problems}))
+            self.allocator.reject(sorted(set(map(find_object, self.problems))))
         return True
 
     def _read_advertisements(self) -> None:
@@ -366,7 +368,9 @@ class Controller:
         if service is None:
             return False
         about = Reference("v1", "Service", service.namespace, service.name, service.uid)
-        return self.recorder.record(about, event.type, event.reason, event.message)
+        return self.recorder.record(
+            about, event.type, event.reason, event.message, {WHY: event.summary} if event.summary else {}
+        )
 
 
 def _selected_keys(pools: Iterable[PoolObject]) -> Iterator[str]:

@@ -30,6 +30,8 @@ class ServiceEvent:
     why: str = ""
     """Why the Service gets no address; "" for other events."""
     remedy: Remedy = Remedy()
+    summary: str = ""
+    """The short form of the message that `crier` shows."""
 
 
 def assigned(service: str, addresses: Sequence[Address]) -> ServiceEvent:
@@ -105,22 +107,22 @@ def unknown_annotation(service: str, explanation: str) -> ServiceEvent:
 
 
 def status_overwritten(service: str, times: int, writer: str, pause: float) -> ServiceEvent:
+    summary = f"{writer} undid {times} writes of this Service's status or annotations"
     message = (
-        f"{writer} undid {times} writes of this Service's status or annotations.  The next write waits "
-        f"{pause:.0f} s.  If it only removes annotations, let it keep those of metallb.io and crier.dev.  "
-        "Otherwise, only one controller may manage a Service: give it a loadBalancerClass, or stop the other "
-        "controller"
+        f"{summary}.  The next write waits {pause:.0f} s.  If it only removes annotations, let it keep those "
+        "of metallb.io and crier.dev.  Otherwise, only one controller may manage a Service: give it a "
+        "loadBalancerClass, or stop the other controller"
     )
-    return ServiceEvent(service, "Warning", "StatusOverwritten", message)
+    return ServiceEvent(service, "Warning", "StatusOverwritten", message, summary=summary)
 
 
 def status_shared(service: str, writer: str, addresses: Sequence[str]) -> ServiceEvent:
+    summary = f"{writer} replaced the addresses in this Service's status"
     message = (
-        f"{writer} replaced the addresses in this Service's status.  The status now has those of both, and "
-        f"{quoted(addresses)} continues to work.  Only one load balancer should manage a Service: give it a "
-        "loadBalancerClass, or stop the other one"
+        f"{summary}.  The status now has those of both, and {quoted(addresses)} continues to work.  Only one "
+        "load balancer should manage a Service: give it a loadBalancerClass, or stop the other one"
     )
-    return ServiceEvent(service, "Warning", "StatusShared", message)
+    return ServiceEvent(service, "Warning", "StatusShared", message, summary=summary)
 
 
 def node_changed(service: str, before: str, after: str) -> ServiceEvent:

@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from bgp_lite.config import PeerConfig
+from bgp_lite.errors import Explanation
 from bgp_lite.prefix import Family
 from bgp_lite.wire.messages import Capabilities, Capability, Notification
 
@@ -88,6 +89,8 @@ NOTIFICATIONS: Final = {
     ),
 }
 """Likely cause and remedy for a NOTIFICATION, by its code and subcode."""
+_HERE: Final = {(2, 1), (2, 2), (2, 6), (3, 8), (6, 3), (6, 5), (6, 7)}
+"""The NOTIFICATIONs that a setting of this end can cause."""
 
 
 def describe(notification: Notification) -> str:
@@ -123,13 +126,13 @@ def family_name(afi: int, safi: int) -> str:
     return f"{afis[afi]} {safis[safi]}" if afi in afis and safi in safis else f"AFI {afi} SAFI {safi}"
 
 
-def notification_received(notification: Notification, *, asn: int, local: str) -> str:
+def notification_received(notification: Notification, *, asn: int, local: str) -> Explanation:
     """Explain a NOTIFICATION from the router.  `asn` is the AS number of this end."""
-    cause, remedy = NOTIFICATIONS.get((notification.code, notification.subcode), ("", ""))
-    return _explain(f"the router sent {describe(notification)}", cause, remedy, asn=asn, local=local)
+    key, what = (notification.code, notification.subcode), f"the router sent {describe(notification)}"
+    return _explain(what, *NOTIFICATIONS.get(key, ("", "")), is_here=key in _HERE, asn=asn, local=local)
 
 
-def connect_failed(config: PeerConfig, router: str, problem: OSError | None) -> str:
+def connect_failed(config: PeerConfig, router: str, problem: OSError | None) -> Explanation:
     """Explain why the TCP connection to the router failed.  `problem` is None after a timeout."""
     where = f"{router} port {config.port}"
     if problem is None or problem.errno == errno.ETIMEDOUT:
@@ -142,7 +145,7 @@ def connect_failed(config: PeerConfig, router: str, problem: OSError | None) -> 
         else:
             cause = "the router has another password for this neighbor, or none"
             remedy = "set the same password on both sides"
-        return _explain(f"no answer from {where}", cause, remedy)
+        return _explain(f"no answer from {where}", cause, remedy, is_here=config.password is None)
     reason = problem.strerror or str(problem)
     cause, remedy = "", ""
     match problem.errno:
@@ -167,10 +170,16 @@ def connect_failed(config: PeerConfig, router: str, problem: OSError | None) -> 
             cause, remedy = "there is no interface {scope}", "correct the interface or VRF"
     # Remove the address that trio puts in front of the kernel's text, because `where` has it already.
     what = f"cannot connect to {where}: {reason.rpartition('): ')[2]}"
-    return _explain(what, cause, remedy, source=config.source, scope=config.scope)
+    is_here = problem.errno in (
+        errno.ECONNREFUSED,
+        errno.EHOSTUNREACH,
+        errno.ENETUNREACH,
+        errno.EADDRNOTAVAIL,
+    )
+    return _explain(what, cause, remedy, is_here=is_here, source=config.source, scope=config.scope)
 
 
-def no_open(config: PeerConfig, local: str, what: str, *, distant: bool) -> str:
+def no_open(config: PeerConfig, local: str, what: str, *, distant: bool) -> Explanation:
     """Explain why a connection ended before the router had sent an OPEN.
 
     `what` says how it ended.  `distant` is True if the router is not on one of this host's networks.
@@ -181,10 +190,10 @@ def no_open(config: PeerConfig, local: str, what: str, *, distant: bool) -> str:
     else:
         cause = "it has no neighbor {local}, has disabled it, or activates no address family for it"
         remedy = _CONFIGURE
-    return _explain(what, cause, remedy, asn=config.local_as, local=local)
+    return _explain(what, cause, remedy, is_here=remedy is _CONFIGURE, asn=config.local_as, local=local)
 
 
-def connection_lost(problem: OSError | None, *, hold_time: float) -> str:
+def connection_lost(problem: OSError | None, *, hold_time: float) -> Explanation:
     """Explain why a connection ended after the router had sent its OPEN.
 
     `problem` is None if the router has closed the connection.  `hold_time` is the negotiated one.
@@ -196,10 +205,10 @@ def connection_lost(problem: OSError | None, *, hold_time: float) -> str:
     if problem.errno == errno.ETIMEDOUT:
         cause, remedy = _MTU if hold_time else ("the router or the path to it is down", "check both")
         return _explain("the router does not acknowledge what this end sends", cause, remedy)
-    return f"connection lost: {problem.strerror or problem}"
+    return Explanation(f"connection lost: {problem.strerror or problem}")
 
 
-def no_common_family(wanted: Iterable[Family], theirs: Capabilities) -> str:
+def no_common_family(wanted: Iterable[Family], theirs: Capabilities) -> Explanation:
     """Explain that the router supports none of the wanted address families.  `theirs` comes from its OPEN."""
     offered = sorted({(int(family), 1) for family in theirs.families} | theirs.other_families)
     names = ", ".join(family_name(*family) for family in offered[:4])
@@ -207,13 +216,13 @@ def no_common_family(wanted: Iterable[Family], theirs: Capabilities) -> str:
     return _explain(what, "", f"activate {family_name(min(wanted), 1)} for this neighbor on the router")
 
 
-def hold_timer_expired(seconds: float) -> str:
+def hold_timer_expired(seconds: float) -> Explanation:
     """Explain that the session ended because the router has sent nothing for `seconds`, the hold time."""
     cause = "its BGP process hangs, or the path to it is down"
     return _explain(f"hold timer expired: the router sent nothing for {seconds:g} s", cause, "check both")
 
 
-def routes_withheld(family: Family, *, negotiated: bool, has_next_hop: bool = False) -> str:
+def routes_withheld(family: Family, *, negotiated: bool, has_next_hop: bool = False) -> Explanation:
     """Explain why routes of an address family are not sent although the session is up.
 
     `negotiated` is True if both sides support the family.  `has_next_hop` is True if the session has a next
@@ -229,7 +238,9 @@ def routes_withheld(family: Family, *, negotiated: bool, has_next_hop: bool = Fa
     else:
         cause = "the router does not exchange this family with this neighbor"
         remedy = "activate {name} for this neighbor on the router"
-    return _explain(f"{name} routes are not sent", cause, remedy, name=name)
+    return _explain(
+        f"{name} routes are not sent", cause, remedy, is_here=negotiated and not has_next_hop, name=name
+    )
 
 
 def bfd_not_up(router: str, port: int, *, heard: bool, is_off: bool, rejected: bool, low_ttl: int) -> str:
@@ -240,49 +251,55 @@ def bfd_not_up(router: str, port: int, *, heard: bool, is_off: bool, rejected: b
     arrived that were dropped for it, or 0.
     """
     if is_off:
-        return _explain(f"{router} has shut BFD down", "", "enable it on the router")
-    if low_ttl:
+        what, cause, remedy = f"{router} has shut BFD down", "", "enable it on the router"
+    elif low_ttl:
         what = f"BFD packets from {router} arrive with TTL {low_ttl}"
         cause = "the router is more than one hop away"
-        return _explain(what, cause, "configure multihop on both sides, or a lower minimum TTL")
-    if heard:
+        remedy = "configure multihop on both sides, or a lower minimum TTL"
+    elif heard:
+        what = f"{router} does not receive this host's BFD packets"
         cause = f"a firewall drops UDP port {port}, or the router expects another source address"
         remedy = "open the port in both directions, and compare the addresses"
-        return _explain(f"{router} does not receive this host's BFD packets", cause, remedy)
-    if rejected:
-        remedy = "start BFD on the router"
-        return _explain(f"{router} rejects UDP port {port}", "BFD does not run there", remedy)
-    cause = "the router has no BFD for this neighbor, only one side has multihop, or a firewall drops UDP"
-    remedy = "configure BFD and multihop alike on both sides, and open the port in both directions"
-    return _explain(f"no BFD packet has arrived from {router}", f"{cause} port {port}", remedy)
+    elif rejected:
+        what = f"{router} rejects UDP port {port}"
+        cause, remedy = "BFD does not run there", "start BFD on the router"
+    else:
+        what = f"no BFD packet has arrived from {router}"
+        cause = "the router has no BFD for this neighbor, only one side has multihop, or a firewall drops UDP"
+        cause += f" port {port}"
+        remedy = "configure BFD and multihop alike on both sides, and open the port in both directions"
+    return str(_explain(what, cause, remedy))
 
 
-def router_awaits_bfd() -> str:
+def router_awaits_bfd() -> Explanation:
     """Explain that the router closes connections until BFD is up, as some versions of FRR do since 10.2."""
     what = (
         "the router closed the connection before it sent an OPEN, and its BFD session with this host is down"
     )
     cause = "it opens no BGP session until BFD is up"
-    return _explain(what, cause, "run BFD with it here, too, or turn it off for this neighbor on the router")
+    return _explain(
+        what, cause, "run BFD with it here, too, or turn it off for this neighbor on the router", is_here=True
+    )
 
 
-def bfd_awaited(router: str) -> str:
+def bfd_awaited(router: str) -> Explanation:
     """Explain that FRR on this host opens no session with the router."""
     what, cause = f"BFD with {router} is down", "FRR opens no BGP session until it is up"
-    return _explain(what, cause, "configure BFD for this neighbor on the router, too, or turn it off here")
+    return _explain(
+        what, cause, "configure BFD for this neighbor on the router, too, or turn it off here", is_here=True
+    )
 
 
 def bfd_of_another_program(router: str) -> str:
     """Explain that this process must not start BFD, because the router has only one session for both."""
     what = f"another program on this host, such as FRR or BIRD, has a BFD session with {router}"
-    return _explain(what, "", "turn off BFD for this peer here or there, or use another source address here")
+    remedy = "turn off BFD for this peer here or there, or use another source address here"
+    return str(Explanation(what, remedy))
 
 
-def _explain(what: str, cause: str, remedy: str, **known: object) -> str:
-    """Join the three parts to one text.  `known` has the values for placeholders in `cause` and `remedy`."""
-    text = what
-    if cause:
-        text += f". Likely cause: {cause.format(**known)}"
-    if remedy:
-        text += f". Remedy: {remedy.format(**known)}"
-    return text
+def _explain(
+    what: str, cause: str, remedy: str, *, is_here: bool = False, local: str = "", **known: object
+) -> Explanation:
+    """Join the parts.  `known` has the values for placeholders in `cause` and `remedy`."""
+    cause, remedy = (text.format(local="{local}", **known) for text in (cause, remedy))
+    return Explanation(f"{what}. Likely cause: {cause}" if cause else what, remedy, is_here, local)

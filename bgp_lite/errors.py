@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from enum import IntEnum
 from inspect import iscoroutinefunction
 
@@ -34,6 +35,26 @@ class Cease(IntEnum):
     BFD_DOWN = 10
 
 
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """Why a session fails, and what to do.  `str` returns the whole text."""
+
+    problem: str = ""
+    remedy: str = ""
+    is_here: bool = False
+    """True if a setting of this end can be wrong."""
+    local: str = ""
+    """This end's address, for `{local}` in the texts.  So the same fault on many hosts has the same texts."""
+
+    @classmethod
+    def of(cls, why: Explanation | str) -> Explanation:
+        return cls(why) if isinstance(why, str) else why
+
+    def __str__(self) -> str:
+        text = f"{self.problem}. Remedy: {self.remedy}" if self.remedy else self.problem
+        return text.replace("{local}", self.local) if self.local else text
+
+
 class BgpError(Exception):
     """Base class of the exceptions of this package."""
 
@@ -53,9 +74,9 @@ class PeerError(BgpError):
     §6).
     """
 
-    def __init__(self, code: Code, subcode: int, why: str, data: bytes = b"") -> None:
-        super().__init__(why)
-        self.code, self.subcode, self.data = code, subcode, data
+    def __init__(self, code: Code, subcode: int, why: Explanation | str, data: bytes = b"") -> None:
+        super().__init__(str(why))
+        self.code, self.subcode, self.why, self.data = code, subcode, Explanation.of(why), data
 
 
 def check_callback(name: str, value: object) -> None:

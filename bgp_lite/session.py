@@ -25,7 +25,7 @@ from bgp_lite.effects import Close as Close
 from bgp_lite.effects import Connect as Connect
 from bgp_lite.effects import Effect as Effect
 from bgp_lite.effects import Flush as Flush
-from bgp_lite.errors import Cease, Code, PeerError, UsageError, check_stop
+from bgp_lite.errors import Cease, Code, Explanation, PeerError, UsageError, check_stop
 from bgp_lite.fsm import TRANSITIONS, UNEXPECTED_SUBCODE, Action, Event, State
 from bgp_lite.prefix import UNICAST, Family
 from bgp_lite.wire import capabilities
@@ -98,6 +98,8 @@ class Session:
         """The negotiated hold time in seconds.  0 means that there is no hold timer."""
         self.last_error = ""
         """The reason why the last connection ended.  Empty while the session is up."""
+        self.explanation = Explanation()
+        """The parts of `last_error`."""
         self._rng = rng
         self._framer = Framer()
         self._out = bytearray()
@@ -113,7 +115,7 @@ class Session:
         """True if the peer has opened the present connection."""
         self._distant = False
         """True if the router is not on one of this host's networks."""
-        self._refusal, self._refused_at = "", -math.inf
+        self._refusal, self._refused_at = Explanation(), -math.inf
 
     def start(self, now: float) -> list[Effect]:
         if self.config.passive and self.state is State.IDLE:
@@ -195,7 +197,7 @@ class Session:
             self.rib.resend(family)
         return [Flush()]
 
-    def failed(self, now: float, why: str) -> list[Effect]:
+    def failed(self, now: float, why: Explanation | str) -> list[Effect]:
         """Handle a failed attempt to connect."""
         return self._fire(Event.FAILED, now, why)
 
@@ -210,11 +212,12 @@ class Session:
             why = self._no_open("the router accepted the connection and does not answer the OPEN")
         elif bfd_awaited:
             why = diagnosis.router_awaits_bfd()
-        elif self._refusal:
+        elif self._refusal.problem:
             # After a refusal, routers close new connections without a reason.
             why = self._refusal
             if now - self._refused_at >= REFUSAL_LASTS:
-                why += ". Since then, it has closed each connection without a reason"
+                since = "Since then, it has closed each connection without a reason"
+                why = replace(why, problem=f"{why.problem}. {since}")
         else:
             why = self._no_open("the router closed the connection before it sent an OPEN")
         return self._fire(Event.FAILED, now, why)
@@ -293,8 +296,8 @@ class Session:
                 effects += self._message(*frame, now)
         except PeerError as problem:
             notification = Notification(problem.code, problem.subcode, problem.data)
-            self._refusal, self._refused_at = str(problem), now
-            effects += self._fire(Event.BROKEN, now, str(problem), notification)
+            self._refusal, self._refused_at = problem.why, now
+            effects += self._fire(Event.BROKEN, now, problem.why, notification)
         return effects
 
     def tick(self, now: float) -> list[Effect]:
@@ -311,7 +314,7 @@ class Session:
             effects += self._fire(Event.HOLD_EXPIRED, now, why, Notification(Code.HOLD_TIMER, 0))
         if self._send_hold_at <= now:
             # A NOTIFICATION would not reach a peer that does not read (RFC 9687 §3.2).
-            why = "send hold timer expired: the router does not read what this end sends"
+            why = Explanation("send hold timer expired: the router does not read what this end sends")
             effects += self._leave(State.ACTIVE, why, b"", now)
         if self._keepalive_at <= now:
             self._keepalive_at = now + self._keepalive_interval()
@@ -343,6 +346,9 @@ class Session:
 
     def withheld(self) -> str:
         """Return the reason why some routes are not sent although the session is up, or ""."""
+        return str(self.explain_withheld() or "")
+
+    def explain_withheld(self) -> Explanation | None:
         for family in self.withheld_families():
             assert self._encoding is not None
             return diagnosis.routes_withheld(
@@ -350,7 +356,7 @@ class Session:
                 negotiated=family in self._encoding.families,
                 has_next_hop=family in self._encoding.next_hops,
             )
-        return ""
+        return None
 
     def withheld_families(self) -> tuple[Family, ...]:
         """Return the address families whose routes are not sent although the session is up."""
@@ -398,18 +404,19 @@ class Session:
         """Check the peer's OPEN (RFC 4271 §6.2).  Raises PeerError if it must be refused."""
         asn = message.real_asn
         if asn == 0 or not self.config.accepts_as(asn):
-            why = f"the router is AS {asn}, expected {self.config.peer_as}"
-            raise PeerError(Code.OPEN, 2, f"{why}. Remedy: correct the peer's AS number or address here")
+            what = f"the router is AS {asn}, expected {self.config.peer_as}"
+            remedy = "correct the peer's AS number or address here"
+            raise PeerError(Code.OPEN, 2, Explanation(what, remedy, is_here=True))
         if asn == self.config.local_as and message.router_id == self._router_id:
-            why = f"the router has this end's router ID {self.config.router_id}"
-            raise PeerError(Code.OPEN, 3, f"{why}. Remedy: give each of the two its own")
+            what = f"the router has this end's router ID {self.config.router_id}"
+            raise PeerError(Code.OPEN, 3, Explanation(what, "give each of the two its own"))
         if not self.config.families & message.capabilities.families:
             wanted = Capabilities(families=self.config.families)
             why = diagnosis.no_common_family(self.config.families, message.capabilities)
             raise PeerError(Code.OPEN, 7, why, capabilities.encode(wanted))
 
     def _fire(
-        self, event: Event, now: float, why: str, notification: Notification | None = None
+        self, event: Event, now: float, why: Explanation | str, notification: Notification | None = None
     ) -> list[Effect]:
         if (transition := TRANSITIONS[self.state].get(event)) is None:
             return []
@@ -444,16 +451,16 @@ class Session:
         self.counters.notifications_sent += 1
         return self._leave(new, why, encode(notification), now)
 
-    def _enter(self, new: State, why: str) -> list[Effect]:
+    def _enter(self, new: State, why: Explanation | str) -> list[Effect]:
         if new is self.state:
             return []
         old, self.state = self.state, new
-        return [Changed(old, new, why)]
+        return [Changed(old, new, str(why))]
 
-    def _leave(self, new: State, why: str, last: bytes, now: float) -> list[Effect]:
+    def _leave(self, new: State, why: Explanation | str, last: bytes, now: float) -> list[Effect]:
         """Close the connection and change to state IDLE, or to ACTIVE with a running retry timer."""
         effects = self._drop(last, now)
-        self.last_error = why
+        self.last_error, self.explanation = str(why), Explanation.of(why)
         if new is State.IDLE:
             self._retry_at, self._failures, self._trying_since = math.inf, 0, None
         else:
@@ -510,7 +517,7 @@ class Session:
         self._restart_hold(now)
         self._keepalive_at = now + self._keepalive_interval() if self.hold_time else math.inf
         self.rib.session_up(self._encoding.families)
-        self.last_error = ""
+        self.last_error, self.explanation = "", Explanation()
         return self._enter(State.ESTABLISHED, "session up")
 
     def _restart_hold(self, now: float) -> None:
@@ -529,7 +536,7 @@ class Session:
         own = self._local.get(Family.IPV6 if self._over_ipv6 else Family.IPV4, b"")
         return str(ip_address(own)) if len(own) in (4, 16) else "this host"
 
-    def _no_open(self, what: str) -> str:
+    def _no_open(self, what: str) -> Explanation:
         return diagnosis.no_open(self.config, self._local_address, what, distant=self._distant)
 
     @property

@@ -65,6 +65,8 @@ class ConfigFinding:
     """The path of the field, and what is wrong with it."""
     reason: str = CONFIGURATION_ERROR
     """CONFIGURATION_ERROR if speakers refuse the configuration, else the kind of warning."""
+    missing: str = ""
+    """With UNKNOWN_REFERENCE: the kind of the object that does not exist."""
 
     def __str__(self) -> str:
         return f"{self.resource.kind} {self.name}: {self.text}"
@@ -132,7 +134,7 @@ def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Itera
     pools = {pool.name for pool in objects.pools}, "IPAddressPool", "the name selects nothing"
     peers = {peer.name for peer in objects.peers}, "BGPPeer", "no router gets the routes"
     profiles = {profile.name for profile in objects.profiles}, "BFDProfile", "BFD uses the default values"
-    aliases = alias_names, "Community with", "the advertisement waits"
+    aliases = alias_names, "Community", "the advertisement waits"
     references: list[tuple[Resource, SpecObject[Any], str, Iterable[str] | None, _Existing]] = []
     for l2_ad in objects.l2_advertisements:
         names = l2_ad.spec.ip_address_pools
@@ -150,8 +152,9 @@ def _find_missing(objects: ConfigObjects, alias_names: Collection[str]) -> Itera
     for resource, obj, path, named, (existing, kind, effect) in references:
         for index, name in enumerate(named or ()):
             if name and name not in existing:
-                text = f"spec.{path.format(index)}: there is no {kind} {quote(name)}: {effect}"
-                yield ConfigFinding(resource, obj.namespace, obj.name, obj.uid, text, UNKNOWN_REFERENCE)
+                what = f"{kind} with" if kind == "Community" else kind
+                text = f"spec.{path.format(index)}: there is no {what} {quote(name)}: {effect}"
+                yield ConfigFinding(resource, obj.namespace, obj.name, obj.uid, text, UNKNOWN_REFERENCE, kind)
 
 
 def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[ConfigFinding]:

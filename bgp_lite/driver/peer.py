@@ -20,7 +20,7 @@ from bgp_lite.config import PeerConfig
 from bgp_lite.diagnosis import connect_failed
 from bgp_lite.driver.connection import Connection, ConnectionLost, connect
 from bgp_lite.driver.router_finder import RouterFinder
-from bgp_lite.errors import Cease, Timeout, UsageError, check_callback, check_seconds, check_stop
+from bgp_lite.errors import Cease, Explanation, Timeout, UsageError, check_callback, check_seconds, check_stop
 from bgp_lite.fsm import State
 from bgp_lite.host import addresses
 from bgp_lite.host import socket_options as options
@@ -291,7 +291,7 @@ class Driver:
             self._bfd_guard.sock.close()
             self._bfd_guard = None
 
-    async def _dial(self) -> str:
+    async def _dial(self) -> Explanation | str:
         """Connect and set `_stream`.  If this fails, return the reason."""
         config = self.session.config
         peer = config.peer

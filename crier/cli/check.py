@@ -19,7 +19,7 @@ from allocator.addresses.choose import Choice, RefusalReason, choose
 from allocator.addresses.external import resolve_external
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable, Assignment
-from allocator.config.validation import LIKELY_MISTAKE, UNKNOWN_REFERENCE, ConfigObjects, validate
+from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
 from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
 from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete
@@ -264,8 +264,7 @@ class Checker:
         )
         for found in validate(objects, PoolIndex(pools)):
             source = self._sources[found.resource][found.name]
-            if found.reason == UNKNOWN_REFERENCE:
-                kind = found.text.partition("there is no ")[2].split()[0]
+            if kind := found.missing:
                 error = self._has_all(_OURS[kind])
                 fix = f"correct the name, or add the {kind}" if error else _ELSEWHERE
                 self._report(source, found.text, fix, error=error)

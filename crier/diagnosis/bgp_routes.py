@@ -12,8 +12,9 @@ from typing import Final
 from crier.diagnosis.health import RouteFault
 from crier.diagnosis.sentences import read_session_error
 from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus
+from crier.ops.text import some
 
 ESTABLISHED: Final = "Established"
 
@@ -40,16 +41,17 @@ def merge_peers(planned: Iterable[Peers]) -> dict[str, tuple[str, ...]]:
 
 
 def session_problem(session: SpeakerBgpSession) -> str:
-    """Return why a peer gets no routes, or not all; "" if it gets all."""
+    """Return what is wrong if a peer gets no routes, or not all; "" if it gets all."""
     if session.state != ESTABLISHED:
-        return f"the session with {session.peer} is {session.state}" + _reason(session.last_error)
+        return f"the session with {session.peer} is {session.state}"
     if session.withheld or session.sent < session.wanted:
-        return f"the session with {session.peer} does not carry all routes" + _reason(session.last_error)
+        return f"the session with {session.peer} does not carry all routes"
     return ""
 
 
-def _reason(text: str) -> str:
-    return f": {text}" if text else ""
+def describe(problem: str, error: SessionError, *addresses: str) -> str:
+    """Add the speaker's reason to a session's problem.  `addresses`: those of all nodes that have it."""
+    return ": ".join(filter(None, (problem, error.problem))).replace("{local}", some(addresses))
 
 
 class RouteReceivers:
@@ -85,4 +87,5 @@ class RouteReceivers:
         version = 6 if ":" in address else 4
         if session.state == ESTABLISHED and version not in session.withheld:
             return ""
-        return read_session_error(session_problem(session), "", peer)[0]
+        error = session.error or read_session_error(session.last_error)
+        return describe(session_problem(session), error, error.local)

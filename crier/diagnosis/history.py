@@ -7,8 +7,9 @@ from dataclasses import astuple, dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
+from crier.diagnosis.sentences import read_announcement
 from crier.inspect.objects import Event
-from crier.kube.model.announcement import BEGAN, ENDED, WHY, Announcement
+from crier.kube.model.announcement import BEGAN, ENDED, WHY
 
 UNANSWERED: Final = frozenset({ENDED, "addressUnanswered"})
 """Reasons of Events after which no node serves a Service."""
@@ -59,7 +60,7 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
     """The moves, each with the resource version of its Event."""
     last_second: dict[str, str] = {}
     for event in events:
-        found = Announcement.read(event.facts, event.message) if event.reason == BEGAN else None
+        found = read_announcement(event) if event.reason == BEGAN else None
         if found is None:
             continue
         last_second[event.about] = max(last_second.get(event.about, ""), event.first, event.last)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.diagnosis.sentences import first_sentence
+from crier.diagnosis.sentences import read_summary
 from crier.election.own_addresses import find_own_addresses
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.pool import PoolIndex, read_pools
@@ -29,5 +29,5 @@ def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
         if service is None or event.reason not in REASONS or event.last < since:
             continue
         if event.last >= just or find_own_addresses(service, pools) != service.ingress_ips:
-            found[event.about] = f"another load balancer writes its status: {first_sentence(event.message)}"
+            found[event.about] = f"another load balancer writes its status: {read_summary(event)}"
     return found

@@ -1,6 +1,6 @@
-"""Finds facts in sentences: those of MetalLB, of older pods, and of `bgp_lite`.
+"""Finds facts in the sentences of MetalLB and of older pods.  Today's pods pass them in fields.
 
-No other module searches a text.  If a check needs a new fact, add a field to the pod's document.
+If a check needs a new fact, add a field to the pod's document.
 """
 
 from __future__ import annotations
@@ -11,16 +11,17 @@ from typing import Final
 
 from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HinderedServices
-from crier.ops.remedies import Remedy, edit
+from crier.inspect.objects import Event
+from crier.inspect.speaker_documents import HinderedServices, Mistake, SessionError
+from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
+from crier.kube.model.errors import find_object
+from crier.kube.model.states import ERROR
+from crier.ops.remedies import Remedy
 
 _COMMAND: Final = re.compile(r"(?:^|: )((?:crictl|crier|echo|ip|kubectl|sysctl|timedatectl) .+)$")
-_PREFIX: Final = "configuration error: "
-_POOL_FIELD: Final = re.compile(r"spec\.(addresses|autoAssign|avoidBuggyIPs|serviceAllocation)")
+_ANNOUNCING: Final = re.compile(r'announcing from node "([^"]{1,253})" with protocol "([a-z0-9]{1,16})"')
 _PEER: Final = re.compile(r'for peer config "[^"]*"/"([^"]*)"')
 """Finds the BGPPeer in MetalLB's message about its Secret."""
-UNKNOWN: Final = "the cause is unknown: read the router's log, and compare its settings with the BGPPeer"
-OWN: Final = "\0"
 
 
 def read_remedy(remedy: str, command: str | None = None) -> Remedy:
@@ -34,50 +35,39 @@ def read_fix(group: HinderedServices) -> Fix | None:
     return next((fix for fix in Fix if group.fix == fix.name or group.remedy == fix.value), None)
 
 
-def read_session_error(error: str, namespace: str, peer: str) -> tuple[str, Remedy]:
-    """Divide a text of `bgp_lite` into what is wrong and the remedy, which says "here" for this end.
-
-    If the BGPPeer `peer` can be wrong, the remedy has the command that opens it.
-    """
-    text, _, words = error.partition(". Remedy: ")
-    words = words or UNKNOWN
-    is_ours = re.search(r"\b(here|address|BGPPeer)\b", words)
-    return text, Remedy(words, edit("bgppeers", namespace, peer) if is_ours else "")
-
-
-def hide_address(error: str, addresses: Iterable[str]) -> tuple[str, str]:
-    """Replace a node's own address with `OWN`, so that the errors of nodes are equal.  Return it, too."""
-    for address in addresses:
-        text, count = re.subn(rf"(?<![\w.:]){re.escape(address)}(?![\w:]|\.\d)", OWN, error)
+def read_session_error(error: str, addresses: Iterable[str] = ()) -> SessionError:
+    """Divide a text of `bgp_lite` into its parts.  `addresses`: those of the speaker's node."""
+    local = ""
+    for address in filter(None, addresses):
+        error, count = re.subn(rf"(?<![\w.:]){re.escape(address)}(?![\w:]|\.\d)", "{local}", error)
         if count:
-            return text, address
-    return error, ""
+            local = address
+            break
+    problem, _, remedy = error.partition(". Remedy: ")
+    return SessionError(problem, remedy, bool(re.search(r"\b(here|address)\b", remedy)), local)
 
 
-def read_mistake(problem: str, cluster: ClusterState) -> tuple[str, Remedy]:
-    """Return the text and the remedy for the message of a ConfigurationState.
-
-    The message begins with the name of the object, but does not name its kind.
-    """
-    text, until = problem.removeprefix(_PREFIX), "until then, its last valid version is in use"
-    peer = _PEER.search(text)
-    name = peer[1] if peer else text.partition(": ")[0]
-    objects = {
-        "ipaddresspool": cluster.pools.values(),
-        "l2advertisement": cluster.l2_advertisements,
-        "bgpadvertisement": cluster.bgp_advertisements,
-        "bgppeer": cluster.peers,
-    }
+def read_mistake(message: str, cluster: ClusterState) -> Mistake:
+    """Read the message of a ConfigurationState.  It names the object, but not its kind."""
+    text = message.removeprefix(ERROR)
+    if peer := _PEER.search(text):
+        return Mistake(text, "BGPPeer", peer[1])
+    name, objects = (
+        find_object(text),
+        {"BGPAdvertisement": cluster.bgp_advertisements, "BGPPeer": cluster.peers},
+    )
     kinds = [kind for kind, found in objects.items() if any(each.name == name for each in found)]
-    if len(kinds) > 1:
-        is_pool = bool(_POOL_FIELD.search(text.partition(";")[0]))
-        kinds = [
-            kind for kind in kinds if (kind == "bgppeer" if peer else (kind == "ipaddresspool") == is_pool)
-        ]
-    if not kinds:
-        return text, Remedy(f"correct the object that the message names; {until}")
-    return text, Remedy(f"correct it; {until}", edit(kinds[0], cluster.namespace, name))
+    return Mistake(text, kinds[0], name) if len(kinds) == 1 else Mistake(text)
 
 
-def first_sentence(message: str) -> str:
-    return message.partition(".  ")[0]
+def read_announcement(event: Event) -> Announcement | None:
+    """Return None if the Event does not name a node."""
+    facts, text = event.facts, event.message
+    if facts.get(NODE):
+        return Announcement(facts[NODE], facts.get(PROTOCOL, "layer2"), facts.get(WHY, ""))
+    match = _ANNOUNCING.search(text)
+    return match and Announcement(match[1], match[2], text[match.end() :].removeprefix(": ")[: LENGTHS[WHY]])
+
+
+def read_summary(event: Event) -> str:
+    return event.facts.get(WHY) or event.message.partition(".  ")[0]

@@ -108,6 +108,15 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """In a view, instead of `shares`: all candidates except these have equal shares."""
 
 
+class SessionError(msgspec.Struct, frozen=True):
+    """The parts of a session's error; see `bgp_lite.errors.Explanation`."""
+
+    problem: str = ""
+    remedy: str = ""
+    is_here: bool = False
+    local: str = ""
+
+
 class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """A BGP session."""
 
@@ -123,6 +132,8 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """Unix time of the last change of state."""
     last_error: str = ""
     """Why the session last failed, or why some routes are not sent to the router; "" if neither applies."""
+    error: SessionError | None = None
+    """The parts of `last_error`; None if the speaker is older."""
     wanted: int = 0
     """Number of prefixes that the speaker should announce to the peer."""
     sent: int = 0
@@ -203,6 +214,15 @@ class HinderedServices(msgspec.Struct, frozen=True):
     """The name of a `crier.diagnosis.obstacles.Fix`, if the command depends on the Service."""
 
 
+class Mistake(msgspec.Struct, frozen=True):
+    """A reason why a speaker does not use the newest configuration."""
+
+    text: str
+    kind: str = ""
+    name: str = ""
+    """Kind and name of the object; "" if no single object is wrong."""
+
+
 class LanAnswer(msgspec.Struct, frozen=True, gc=False, array_like=True):
     """The only answer to a speaker's last query for a VIP; see `SpeakerVip`."""
 
@@ -237,6 +257,8 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     unrouted: tuple[HinderedServices, ...] | None = None
     """Those of them that this node announces to no BGP peer; None if the speaker is older.  The view `own`
     has only those with the policy Local whose pods are here."""
+    mistakes: tuple[Mistake, ...] | None = None
+    """The first mistakes, except those in pools and L2Advertisements; None if the speaker is older."""
     keeping: KeepingStatus = KeepingStatus()
     desired_state: DesiredStateStatus = DesiredStateStatus()
     view: str = ""

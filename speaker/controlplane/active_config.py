@@ -12,6 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from crier.election.cluster_state import Configuration, addresses
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.annotations import ALLOCATED_FROM
+from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.service import Service
@@ -27,6 +28,8 @@ class ActiveConfig:
         self.in_use: Configuration | None = None
         self.condition: Condition | None = None
         """The condition for the ConfigurationState object; None before the first `update`."""
+        self.waiting = ""
+        """Why the newest configuration cannot be used yet."""
         self.unusable = ""
         """The errors, if no IPAddressPool or no L2Advertisement can be used because of them."""
         self._pools = LastValid(read_pools)
@@ -54,10 +57,11 @@ class ActiveConfig:
         if self._objects != objects or self._newest is None:
             self._objects = objects
             self._newest = self._read(pools, advertisements, errors)
-        self.condition = find_condition(configstate.CONDITION, self._problems)
+        self.condition, self.waiting = find_condition(configstate.CONDITION, self._problems), ""
         if self._newest is not self.in_use:
             if self.in_use is not None and (why := find_service_outside_pools(self._newest, announced)):
                 self.condition = configstate.with_problems(configstate.waiting(why), self._problems)
+                self.waiting = why
                 return
             self.in_use = self._newest
 
@@ -72,7 +76,7 @@ class ActiveConfig:
         configuration = Configuration.of(valid_pools, valid_ads)
         self._faulty_pools = frozenset(
             (
-                *(text.partition(": ")[0] for text in pool_problems),
+                *(find_object(text) for text in pool_problems),
                 *(key.rpartition("/")[2] for key in errors if key.startswith(IP_ADDRESS_POOLS.kind)),
             )
         )

@@ -137,7 +137,7 @@ class ControlPlane:
             self.dataplane,
             self.watches,
             self.bgp,
-            planned=lambda: Planned(self.plan, self._generation, self._problem),
+            planned=lambda: Planned(self.plan, self._generation, self._problem, self._config.waiting),
             send=link.send,
             kube_proxy=self._kube_proxy,
             keeper=self._keeper,

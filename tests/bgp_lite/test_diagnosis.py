@@ -47,7 +47,7 @@ def test_a_notification_is_named_in_the_words_of_its_rfc(
 
 def test_every_known_notification_has_its_cause_and_remedy() -> None:
     for code, subcode in diagnosis.NOTIFICATIONS:
-        text = diagnosis.notification_received(Notification(code, subcode), asn=65001, local="10.0.0.2")
+        text = str(diagnosis.notification_received(Notification(code, subcode), asn=65001, local="10.0.0.2"))
         assert ". Likely cause: " in text
         assert ". Remedy: " in text
         assert "{" not in text
@@ -72,7 +72,7 @@ def test_a_failed_connection_has_its_cause_and_remedy(
     config: PeerConfig, number: int | None, cause: str
 ) -> None:
     problem = None if number is None else OSError(number, os.strerror(number))
-    text = diagnosis.connect_failed(config, "10.0.0.1", problem)
+    text = str(diagnosis.connect_failed(config, "10.0.0.1", problem))
     assert "10.0.0.1 port 179" in text
     assert cause in text.partition(". Likely cause: ")[2]
     assert ". Remedy: " in text
@@ -82,4 +82,4 @@ def test_a_failed_connection_has_its_cause_and_remedy(
 @pytest.mark.parametrize(("hold_time", "cause"), [(90, "full-sized packets are lost"), (0, "is down")])
 def test_a_router_that_does_not_acknowledge(hold_time: int, cause: str) -> None:
     problem = OSError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
-    assert cause in diagnosis.connection_lost(problem, hold_time=hold_time)
+    assert cause in str(diagnosis.connection_lost(problem, hold_time=hold_time))

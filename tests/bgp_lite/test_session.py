@@ -369,7 +369,9 @@ def test_a_refusal_explains_connections_that_the_router_closes_after_it() -> Non
     assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from 10.0.0.2" in refused
     assert closed() == refused
     router.wait(60)
-    assert closed() == f"{refused}. Since then, it has closed each connection without a reason"
+    assert closed() == refused.replace(
+        ". Remedy", ". Since then, it has closed each connection without a reason. Remedy"
+    )
 
 
 def test_stop_with_and_without_a_notification() -> None:

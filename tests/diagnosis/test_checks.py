@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from allocator.events import status_overwritten
 from crier.cli.doctor import Check
 from crier.diagnosis.overview import overview
 from crier.diagnosis.vips import vip_lines
@@ -23,6 +24,7 @@ from crier.inspect.speaker_documents import (
     SpeakerMember,
 )
 from crier.inspect.surroundings import Surroundings
+from crier.kube.model.announcement import WHY
 from crier.kube.model.network_policy import NetworkPolicy
 from crier.kube.model.states import ConfigurationState
 from crier.kube.model.timestamps import format_time
@@ -568,6 +570,16 @@ def test_another_load_balancer_that_replaces_the_addresses() -> None:
                 "default/web: another load balancer writes its status: kube-vip undid 3 writes" in check.text
             )
             assert "loadBalancerClass" in check.advice
+
+
+def test_the_controller_passes_the_summary_of_its_event() -> None:
+    state, written = cluster(), status_overwritten("default/web", 3, "kube-vip", 10)
+    seen = event(
+        written.service, written.reason, "other words", format_time(state.at), facts={WHY: written.summary}
+    )
+    assert (
+        "kube-vip undid 3 writes" in only(examine(replace(state, events=(seen,))), "other-load-balancer").text
+    )
 
 
 def test_a_mistake_in_a_pool_is_no_other_load_balancer() -> None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from crier.diagnosis.overview import overview
-from crier.diagnosis.sentences import read_mistake, read_remedy
+from crier.diagnosis.sentences import read_remedy
 from crier.inspect.cluster import ClusterState, Controller
-from crier.inspect.speaker_documents import ControllerDocument
+from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.states import ConfigurationState
 from tests.cli.builders import cluster, examine, pod
 from tests.speaker.controlplane.builders import ad_object, pool_object
 
@@ -34,20 +36,31 @@ def state() -> ClusterState:
     )
 
 
-@pytest.mark.parametrize(
-    ("problem", "kind"),
-    [
-        ("configuration error: lan: spec.addresses[0]: invalid IP range", "ipaddresspool"),
-        ("lan: spec.interfaces[0]: invalid name", "l2advertisement"),
-        (SECRET, "bgppeer"),
-    ],
-)
-def test_the_object_with_the_mistake_is_opened(state: ClusterState, problem: str, kind: str) -> None:
-    assert read_mistake(problem, state)[1].command == f"kubectl -n metallb-system edit {kind} lan"
+def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older: bool = False) -> list[str]:
+    """Return the commands for the mistakes, if the ConfigurationState of iris1 has this message."""
+    told = None if is_older else mistakes
+    speakers = tuple(
+        replace(each, document=msgspec.structs.replace(each.document, mistakes=told))
+        for each in state.speakers
+        if each.document
+    )
+    written = ConfigurationState(namespace="m", name="speaker-iris1", node="iris1", error_summary=message)
+    checks = examine(replace(state, speakers=speakers, states=(written,)))
+    found = (each for each in checks if (each.name, each.state) == ("configuration", "fail"))
+    return [each.command.removeprefix("kubectl -n metallb-system edit ") for each in found]
 
 
-def test_a_message_about_an_unknown_object_has_no_command(state: ClusterState) -> None:
-    assert not read_mistake("$(reboot): spec.addresses: no", state)[1].command
+def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
+    state = replace(state, pools={"lan": pool_object("lan", "10.20.30.0/24", "no", "neither")})
+    found = corrections(state, "other words", Mistake("any words", "BFDProfile", "lan"))
+    assert found == ["ipaddresspool lan", "bfdprofile lan"]
+
+
+def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> None:
+    assert not corrections(state, SECRET)
+    for message in (SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
+        assert corrections(state, message, is_older=True) == ["bgppeer lan"]
+    assert corrections(state, "$(reboot): spec.addresses: no", is_older=True) == [""]
 
 
 def test_why_services_wait_for_an_address() -> None:

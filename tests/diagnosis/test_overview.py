@@ -9,6 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
+from bgp_lite.diagnosis import notification_received
+from bgp_lite.wire.messages import Notification
 from crier.diagnosis.lines import VersionLine
 from crier.diagnosis.overview import Overview, overview
 from crier.diagnosis.vips import VipLine
@@ -16,6 +18,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSession
 from crier.inspect.surroundings import ObjectName
 from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
+from speaker.controlplane.bgp.backend import with_error
 from tests.cli.builders import NODES, cluster, event
 from tests.speaker.controlplane.builders import ad_object, service
 
@@ -257,6 +260,19 @@ def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes(
     assert session.remedy == "configure the neighbor 192.0.2.1, 192.0.2.2, 192.0.2.3 on the router"
     assert session.addresses == ("10.20.30.1",)
     assert not any("no router" in problem.text for problem in summary.problems[1:])
+
+
+def test_the_parts_of_an_error_count_and_not_its_text() -> None:
+    """The source addresses of the sessions need not be those of the Nodes."""
+    down = SpeakerBgpSession("tor", state="Active", wanted=2)
+    sessions = {}
+    for number, name in enumerate(NODES, 1):
+        why = notification_received(Notification(6, 5), asn=65001, local=f"10.9.9.{number}")
+        sessions[name] = msgspec.structs.replace(with_error(down, why), last_error="other words")
+    (problem,) = overview(with_sessions(cluster(), **sessions)).problems
+    assert "it has no neighbor 10.9.9.1, 10.9.9.2, 10.9.9.3" in problem.text
+    assert problem.remedy.startswith("configure the neighbor 10.9.9.1, 10.9.9.2, 10.9.9.3 with AS 65001")
+    assert problem.command == "kubectl -n metallb-system edit bgppeers tor"
 
 
 def test_the_session_with_the_services_own_peer_is_blamed() -> None:

@@ -216,7 +216,9 @@ def test_a_notification_from_the_router_is_explained() -> None:
         lastResetDueTo="BGP Notification received",
         lastErrorCodeSubcode="0202",
     ).error
-    assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from this node" in error
+    assert "Bad Peer AS (2/2). Likely cause: it expects another AS number than 65001 from this node" in str(
+        error
+    )
 
 
 def test_bfd() -> None:

@@ -2,59 +2,81 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from typing import Final, TypeAlias
 
-from crier.diagnosis.bgp_routes import ESTABLISHED, session_problem
+import msgspec
+
+from crier.diagnosis.bgp_routes import ESTABLISHED, describe, session_problem
 from crier.diagnosis.finding import Finding, Severity, Symptom, named
-from crier.diagnosis.sentences import OWN, UNKNOWN, hide_address, read_session_error
+from crier.diagnosis.sentences import read_session_error
 from crier.diagnosis.survey import Survey, check
-from crier.inspect.speaker_documents import SpeakerBgpSession
-from crier.ops.remedies import Remedy
+from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
+from crier.ops.remedies import Remedy, edit
 from crier.ops.text import some
+
+UNKNOWN: Final = "the cause is unknown: read the router's log, and compare its settings with the BGPPeer"
+Fault: TypeAlias = tuple[str, str, str, SessionError]
+"""The node, the BGPPeer, what is wrong, and the speaker's reason."""
 
 
 @check("bgp")
 def sessions(survey: Survey) -> Iterator[Finding]:
-    found = [session for document in survey.documents.values() for session in document.bgp]
-    working = {session.peer for session in found if not session_problem(session)}
-    for finding in sorted(_by_error(survey, session_problem), key=lambda each: each.remedy.words == UNKNOWN):
+    found = list(_find_sessions(survey))
+    working = {session.peer for _, session, _ in found if not session_problem(session)}
+    failed = [
+        (node, session.peer, problem, session.error or read_session_error(session.last_error, addresses))
+        for node, session, addresses in found
+        if (problem := session_problem(session))
+    ]
+    for finding in _join(survey, sorted(failed, key=lambda fault: not fault[3].remedy)):
         severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, explains=Symptom.NO_ROUTE)
-    for finding in _by_error(survey, _held):
-        yield replace(finding, remedy=Remedy("repair the session of the node that got the new settings"))
-    if found and not any(session_problem(session) or session.held for session in found):
+    fix = SessionError(remedy="repair the session of the node that got the new settings")
+    held = [
+        (node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix)
+        for node, each, _ in found
+        if each.held
+    ]
+    yield from _join(survey, held)
+    if found and not failed and not held:
         yield Finding("ok", f"{len(found)} sessions are up, and all routes were sent")
-
-
-def _held(session: SpeakerBgpSession) -> str:
-    return session.held and f"the session with {session.peer} keeps its old settings, because {session.held}"
 
 
 @check("bfd")
 def bfd(survey: Survey) -> Iterator[Finding]:
-    def find_error(session: SpeakerBgpSession) -> str:
-        if session.bfd in ("", "Up") or session.state != ESTABLISHED:
-            return ""
-        text = f"the session with {session.peer}: BFD is {session.bfd}"
-        return f"{text}: {session.bfd_error}" if session.bfd_error else text
+    failed = (
+        (
+            node,
+            each.peer,
+            f"the session with {each.peer}: BFD is {each.bfd}",
+            read_session_error(each.bfd_error),
+        )
+        for node, each, _ in _find_sessions(survey)
+        if each.bfd not in ("", "Up") and each.state == ESTABLISHED
+    )
+    return _join(survey, failed)
 
-    return _by_error(survey, find_error)
 
-
-def _by_error(survey: Survey, find_error: Callable[[SpeakerBgpSession], str]) -> Iterator[Finding]:
-    """Yield a warning for each error, with all nodes that have it.  It names the addresses of all of them."""
-    found: dict[tuple[str, str], dict[str, str]] = {}
+def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tuple[str, ...]]]:
+    """Yield each session, with the name and the addresses of its node."""
     for speaker in survey.cluster.speakers:
         node = survey.cluster.nodes.get(speaker.node)
         for session in speaker.document.bgp if speaker.document else ():
-            if error := find_error(session):
-                error, own = hide_address(
-                    error, (*(node.internal_ips if node else ()), speaker.pod.ip or OWN)
-                )
-                found.setdefault((session.peer, error), {})[speaker.node] = own
-    for (peer, error), nodes in found.items():
-        text, remedy = read_session_error(error.replace(OWN, some(nodes.values())), survey.namespace, peer)
-        yield Finding(
-            "warning", text, remedy, named("Node", *nodes) + named("BGPPeer", peer), about=some(nodes)
+            yield speaker.node, session, (*(node.internal_ips if node else ()), speaker.pod.ip)
+
+
+def _join(survey: Survey, faults: Iterable[Fault]) -> Iterator[Finding]:
+    """Yield a warning for each error, with all nodes that have it.  It names the addresses of all of them."""
+    found: dict[tuple[str, str, SessionError], dict[str, str]] = {}
+    for node, peer, problem, error in faults:
+        found.setdefault((peer, problem, msgspec.structs.replace(error, local="")), {})[node] = error.local
+    for (peer, problem, error), nodes in found.items():
+        command = edit("bgppeers", survey.namespace, peer) if error.is_here or not error.remedy else ""
+        remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())) or UNKNOWN, command)
+        text, subjects = (
+            describe(problem, error, *nodes.values()),
+            named("Node", *nodes) + named("BGPPeer", peer),
         )
+        yield Finding("warning", text, remedy, subjects, about=some(nodes))

@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 
 from crier.diagnosis.finding import Finding, Symptom, join, named
 from crier.diagnosis.obstacles import Fix, complete
 from crier.diagnosis.sentences import read_mistake
 from crier.diagnosis.survey import Survey, check
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.common_mistakes import misaligned_cidr, unknown_annotations
+from crier.kube.model.errors import find_object
 from crier.kube.model.pool import read_pools
 from crier.kube.model.selector import parse_selector
 from crier.ops.remedies import Remedy, edit, edit_service, shell
@@ -39,17 +43,31 @@ def objects(survey: Survey) -> Iterator[Finding]:
 
 @check("configuration", "controller and speakers use all pools and advertisements", "ipaddresspools")
 def mistakes(survey: Survey) -> Iterator[Finding]:
-    cluster = survey.cluster
-    reported = dict.fromkeys(state.problems for state in cluster.states if state.problems)
-    for problem in reported:
-        yield Finding("error", *read_mistake(problem, cluster))
+    invalid = {(each.kind, each.name) for each in survey.cluster.faults}  # `objects` has these
+    texts: dict[tuple[str, str], list[str]] = {}
+    for each in dict.fromkeys(_find_mistakes(survey.cluster)):
+        if (each.kind, each.name) not in invalid:
+            texts.setdefault((each.kind, each.name or each.text), []).append(each.text)
+    until = "until then, its last valid version is in use"
+    for (kind, name), found in texts.items():
+        remedy = Remedy(f"correct it; {until}", edit(kind.lower(), survey.namespace, name))
+        unnamed = Remedy(f"correct the object that the message names; {until}")
+        yield Finding("error", "; ".join(found), remedy if kind else unnamed)
+
+
+def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
+    """Read pools and L2Advertisements as the programs do.  Only speakers know the other mistakes."""
     own = {
-        "ipaddresspools": read_pools(cluster.pools.values())[1],
-        "l2advertisements": read_l2_advertisements(cluster.l2_advertisements)[1],
+        "IPAddressPool": read_pools(cluster.pools.values())[1],
+        "L2Advertisement": read_l2_advertisements(cluster.l2_advertisements)[1],
     }
-    for kind, problems in own.items() if not reported else ():  # no program runs, or it has not written yet
-        remedy = Remedy("correct it", edit(kind, survey.namespace))
-        yield from (Finding("error", problem, remedy) for problem in problems)
+    found = [Mistake(text, kind, find_object(text)) for kind, texts in own.items() for text in texts]
+    told = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
+    found += chain.from_iterable(told.values())
+    if any(each.document for each in cluster.controllers):
+        told[""] = ()  # its state names no node, and has only the mistakes in pools
+    older = (state for state in cluster.states if state.problems and state.node not in told)
+    return found or [read_mistake(state.problems, cluster) for state in older]
 
 
 @check("pools", "", "ipaddresspools")

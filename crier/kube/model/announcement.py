@@ -6,7 +6,6 @@ MetalLB's speakers write only the text, in the same form.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -20,7 +19,6 @@ PROTOCOL: Final = "crier.dev/protocol"
 WHY: Final = "crier.dev/why"
 LENGTHS: Final[Mapping[str, int]] = {NODE: 253, PROTOCOL: 16, WHY: 1000}
 """The annotations, and the largest number of characters that is read of each."""
-_TEXT: Final = re.compile(r'announcing from node "([^"]{1,253})" with protocol "([a-z0-9]{1,16})"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,16 +41,6 @@ class Announcement:
     def facts(self) -> dict[str, str]:
         """The annotations of the Event."""
         return {NODE: self.node, PROTOCOL: self.protocol, **({WHY: self.why} if self.why else {})}
-
-    @classmethod
-    def read(cls, facts: Mapping[str, str], text: str) -> Announcement | None:
-        """Read an Event, or return None if it does not name a node."""
-        if facts.get(NODE):
-            return cls(facts[NODE], facts.get(PROTOCOL, "layer2"), facts.get(WHY, ""))
-        match = _TEXT.search(text)
-        return (
-            cls(match[1], match[2], text[match.end() :].removeprefix(": ")[: LENGTHS[WHY]]) if match else None
-        )
 
 
 def pick_facts(annotations: Mapping[str, str] | None) -> dict[str, str]:

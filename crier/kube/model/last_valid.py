@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from typing import Generic, Protocol, TypeVar
 
+from crier.kube.model.errors import find_object
+
 
 class ConfigObject(Protocol):
     """An object of the configuration."""
@@ -60,5 +62,5 @@ class LastValid(Generic[T, V]):
         """Return what is valid in the objects to use, and all errors of the newest versions."""
         newest = tuple(newest)
         value, problems = self._read(newest)
-        chosen = self._versions.choose(newest, {text.partition(": ")[0] for text in problems})
+        chosen = self._versions.choose(newest, set(map(find_object, problems)))
         return (value if chosen == newest else self._read(chosen)[0]), problems

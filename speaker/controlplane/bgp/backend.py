@@ -5,13 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol, TypeAlias
 
+from msgspec.structs import replace
+
+from bgp_lite.errors import Explanation
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
-from crier.inspect.speaker_documents import SpeakerBgpSession
+from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 
 SessionView: TypeAlias = SpeakerBgpSession
+
+
+def with_error(view: SessionView, why: Explanation | str) -> SessionView:
+    """Return the session with its error, as text and in parts."""
+    parts = Explanation.of(why)
+    error = SessionError(parts.problem, parts.remedy, parts.is_here, parts.local)
+    return replace(view, last_error=str(why), error=error)
 
 
 class BgpBackend(Protocol):

@@ -21,7 +21,7 @@ from crier.kube.model.bgpadvertisement import (
 )
 from crier.kube.model.bgppeer import BgpPeer, BgpPeerObject, read_bgp_peers
 from crier.kube.model.community import CommunityObject, read_communities
-from crier.kube.model.errors import by_age
+from crier.kube.model.errors import by_age, find_object
 from crier.kube.model.last_valid import PreviousVersions
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool
@@ -277,4 +277,4 @@ class ActiveBgpConfig:
 
 def make_fault(kind: str, text: str) -> Fault:
     """Return the fault for an error text, which begins with the name of the object."""
-    return Fault(kind, text.partition(": ")[0], text)
+    return Fault(kind, find_object(text), text)

@@ -247,9 +247,13 @@ class BgpController:
         return self._announced.announced
 
     @property
+    def faults(self) -> tuple[Fault, ...]:
+        return (*self._config.faults, *self._overruled)
+
+    @property
     def problems(self) -> str:
         """The errors of the newest configuration, or ""."""
-        return "; ".join(dict.fromkeys(fault.text for fault in (*self._config.faults, *self._overruled)))
+        return "; ".join(dict.fromkeys(fault.text for fault in self.faults))
 
     @property
     def summary(self) -> str:
@@ -262,7 +266,7 @@ class BgpController:
         return self._announced_to if self.planned else None
 
     def _report_faults(self) -> None:
-        faults = frozenset((*self._config.faults, *self._overruled))
+        faults = frozenset(self.faults)
         for fault in sorted(faults - self._reported_faults, key=lambda fault: fault.text):
             log.error("bgp_object_not_used", kind=fault.kind, name=fault.name, why=fault.text)
             if (reference := self._reference(fault.kind, fault.name)) is not None:

@@ -12,7 +12,7 @@ import trio
 
 from bgp_lite.config import PeerConfig
 from bgp_lite.driver.peer import Driver
-from bgp_lite.errors import Cease, UsageError
+from bgp_lite.errors import Cease, Explanation, UsageError
 from bgp_lite.fsm import State
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.session import Changed, Counters, Session
@@ -22,7 +22,7 @@ from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import backoff
-from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
 from speaker.controlplane.bgp.routes import differences
@@ -140,7 +140,7 @@ class _PeerSession:
     since: float = field(default_factory=unix_time)
     bfd: BfdChange = _NO_BFD
     """The last report about BFD with this peer."""
-    last_error: str = ""
+    last_error: Explanation | str = ""
     earlier: Counter[str] = field(default_factory=Counter)
     """The sum of the counters of earlier sessions with this peer."""
     restarted: bool = True
@@ -268,14 +268,13 @@ class _PeerSession:
 
     def view(self) -> SessionView:
         peer, session = self.peer, self._session
-        return SessionView(
+        view = SessionView(
             peer=peer.name,
             address=str(peer.address) if peer.address is not None else peer.interface,
             port=peer.port,
             vrf=peer.vrf,
             state=_NAMES[session.state if session is not None else State.IDLE],
             since=self.since,
-            last_error=(session.withheld() if session is not None else "") or self.last_error,
             wanted=len(self.routes),
             sent=len(self.sent),
             withheld=tuple(_VERSIONS[family] for family in session.withheld_families()) if session else (),
@@ -283,6 +282,7 @@ class _PeerSession:
             bfd_error=self.bfd.problem if peer.bfd is not None else "",
             counters={**self._counters(), **self.bfd.counters},
         )
+        return with_error(view, (session and session.explain_withheld()) or self.last_error)
 
     def _counters(self) -> Counter[str]:
         counters = Counter(self.earlier)
@@ -292,20 +292,22 @@ class _PeerSession:
     def _on_state(self, change: Changed) -> None:
         name, new = self.peer.name, _NAMES[change.new]
         self.since = unix_time()
+        session = self._session
+        why = session.explanation if session and session.last_error == change.why else change.why
         if change.new is State.ESTABLISHED:
             log.info("bgp_session_up", peer=name, address=str(self.peer.address or self.peer.interface))
         elif change.old is State.ESTABLISHED:
-            self.last_error = change.why
+            self.last_error = why
             log.warning("bgp_session_down", peer=name, why=change.why)
         elif change.new in (State.ACTIVE, State.IDLE):
-            self._failed(change.why)
+            self._failed(why)
         log.debug("bgp_state", peer=name, old=_NAMES[change.old], new=new, why=change.why)
         self.changed()
 
-    def _failed(self, why: str) -> None:
+    def _failed(self, why: Explanation | str) -> None:
         if why != self.last_error:  # log the same error once, not with every attempt
             self.last_error = why
-            log.warning("bgp_session_failed", peer=self.peer.name, why=why)
+            log.warning("bgp_session_failed", peer=self.peer.name, why=str(why))
             self.changed()
 
 

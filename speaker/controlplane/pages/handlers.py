@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from copy import copy
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import trio
 
@@ -14,6 +14,7 @@ from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
     DesiredStateStatus,
+    Mistake,
     SpeakerDocument,
     WhyDocument,
 )
@@ -34,6 +35,8 @@ from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import AskLan
 from speaker.settings import Settings
 
+MAX_MISTAKES: Final = 20
+
 
 class Planned(NamedTuple):
     """The plan of the control plane at one moment."""
@@ -42,6 +45,8 @@ class Planned(NamedTuple):
     generation: int
     problem: str
     """The problem with the newest configuration; "" if there is none."""
+    waiting: str
+    """Why it cannot be used yet, although no single object is wrong."""
 
 
 class Documents:
@@ -82,12 +87,16 @@ class Documents:
 
     def _status(self, view: str = "", connections: dict[str, int] | None = None) -> Response:
         uptime = round(trio.current_time() - self._started_at, 3)
+        mistakes = [Mistake(each.text, each.kind, each.name) for each in self._bgp.faults[:MAX_MISTAKES]]
+        if waiting := self._planned().waiting:
+            mistakes.append(Mistake(waiting))
         head = SpeakerDocument(
             self._dataplane.hello.node,
             __version__,
             dataplane=http_documents.describe_dataplane(self._dataplane, os.getppid()),
             controlplane=ControlPlaneStatus(os.getpid(), uptime, self._watches.synced),
             bgp=tuple(self._bgp.sessions),
+            mistakes=tuple(mistakes),
             balancing=self._report.describe_balancing(),
             kube_proxy=self._kube_proxy.status,
             keeping=self._report.describe_keeping(connections),

@@ -25,7 +25,7 @@ from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup, backoff
-from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.changes import (
     BFDD,
@@ -413,20 +413,20 @@ class FrrBackend:
             error = bfd_awaited(key[1])
         if withheld:
             error = routes_withheld(Family.IPV6 if withheld == (6,) else Family.IPV4, negotiated=False)
-        return SessionView(
+        view = SessionView(
             peer=peer.name,
             address=key[1],
             port=peer.port,
             vrf=peer.vrf,
             state=name,
             since=since,
-            last_error=error or next(iter((*self._faults, *self._extras.faults)), ""),
             wanted=len(wanted),
             withheld=withheld,
             sent=bgp.sent if bgp is not None else 0,
             bfd=(bfd.state if bfd is not None else "Down") if peer.bfd is not None else "",
             counters={**(bgp.counters if bgp else {}), **(bfd.counters if bfd else {})},
         )
+        return with_error(view, error or next(iter((*self._faults, *self._extras.faults)), ""))
 
     async def _configure_by_file(self) -> None:
         """Configure FRR with a frr.conf file until bgpd's socket exists.

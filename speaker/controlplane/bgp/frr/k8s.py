@@ -23,7 +23,7 @@ from crier.kube.watch import Mirror, watch
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import Wakeup, backoff
-from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables
 from speaker.controlplane.bgp.frr.k8sdocument import FRR_CONFIGURATIONS, Existing, Routes, SessionState
@@ -273,15 +273,16 @@ class FrrK8sBackend:
         ignored = document.ignored_setting(self._routes.get(peer.name, {}), self._unknown)
         unread = "" if self._mirror.synced else "FRRConfigurations cannot be read (yet)"
         unknown = "" if seen is not None else "FRR-K8s has not reported this session yet"
-        return SessionView(
+        view = SessionView(
             peer=peer.name,
             address=peer_id(peer),
             port=peer.port,
             vrf=peer.vrf,
             state=state,
             since=before.since if before is not None and before.state == state else self._wall(),
-            last_error=refused or unread or self._problem or self._node_problem or unknown or ignored,
             wanted=wanted,
             sent=wanted if state == "Established" else 0,
             bfd=(seen.bfd if seen is not None and seen.bfd else "Down") if peer.bfd is not None else "",
         )
+        why = refused or unread or self._problem or self._node_problem or unknown or ignored
+        return with_error(view, why)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final
 
 import msgspec
 
 from bgp_lite.diagnosis import notification_received
+from bgp_lite.errors import Explanation
 from bgp_lite.wire.messages import Notification
 
 SHOW_NEIGHBORS: Final = "show bgp vrf all neighbors json"
@@ -61,7 +62,7 @@ class NeighborState:
     state: str
     established_at: float | None
     """Unix time at which the session was established; None if it is not established."""
-    error: str
+    error: Explanation | str
     sent: int
     versions: tuple[int, ...] = (4, 6)
     """The IP versions whose routes the router accepts in this session."""
@@ -132,7 +133,7 @@ def _versions(fields: Mapping[str, Any]) -> tuple[int, ...]:
     )
 
 
-def _error(fields: Mapping[str, Any]) -> str:
+def _error(fields: Mapping[str, Any]) -> Explanation | str:
     """Return why the session last ended or does not start, with an explanation of a router's NOTIFICATION."""
     why = _text(fields, "lastResetDueTo")
     if not _number(fields, "connectionsDropped") and (
@@ -144,7 +145,8 @@ def _error(fields: Mapping[str, Any]) -> str:
         notification = Notification(*bytes.fromhex(code))
         local = _text(fields, "hostLocal") or "this node"
         explained = notification_received(notification, asn=_number(fields, "localAs"), local=local)
-        return ": ".join(part for part in (explained, _text(fields, "lastShutdownDescription")) if part)
+        parts = [explained.problem, _text(fields, "lastShutdownDescription")]
+        return replace(explained, problem=": ".join(filter(None, parts)))
     parts = [why, _text(fields, "lastNotificationReason"), _text(fields, "lastShutdownDescription")]
     return ": ".join(part for part in parts if part)[:_MAX_TEXT]
 

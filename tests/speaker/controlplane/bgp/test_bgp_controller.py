@@ -127,6 +127,8 @@ async def test_an_unreachable_peer_has_its_reason_in_status(cluster: Cluster) ->
         assert (session["peer"], session["address"], session["port"]) == ("router", HERE, 1)
         assert session["state"] in ("Active", "Connect")
         assert session["last_error"].startswith("cannot connect to 127.0.0.1 port 1: ")
+        error = session["error"]
+        assert (error["remedy"], error["is_here"]) == ("start it, or correct the address or port", True)
 
 
 async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) -> None:
@@ -148,6 +150,8 @@ async def test_an_invalid_peer_is_in_state_events_and_metrics(cluster: Cluster) 
             "bad",
         )
         assert [view.peer for view in speaker.program.bgp.sessions] == ["good"]
+        (mistake,) = json.loads((await speaker.fetch("/status"))[1])["mistakes"]
+        assert (mistake["kind"], mistake["name"]) == ("BGPPeer", "bad")
         metrics = (await speaker.fetch("/metrics"))[1].decode()
         assert "metallb_k8s_client_config_stale_bool 1" in metrics
         await cluster.api.delete(resources.BGP_PEERS, "bad", namespace=SPACE)
