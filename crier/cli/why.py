@@ -8,7 +8,7 @@ from typing import Final
 
 from crier.cli import _tables as tables
 from crier.cli._address_query import Answer, query_all
-from crier.cli._client_way import HERE, Tests, judge_tests
+from crier.cli._client_way import CHECK, HERE, Tests, judge_tests
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._conclusion import conclude
@@ -62,7 +62,10 @@ class Explanation:
 
     @property
     def healthy(self) -> bool:
-        return not any(step.state == "fail" for step in self.steps)
+        """False if clients fail, even if only some of their connections do."""
+        return not any(
+            step.state == "fail" or (step.step, step.state) == (CHECK, "warn") for step in self.steps
+        )
 
 
 def main(argv: list[str]) -> int:

@@ -69,6 +69,12 @@ def test_a_known_cause_is_named() -> None:
     assert [each.name for each in partly.suspects] == ["iris2"], "the sender may have the fault"
 
 
+def test_a_service_that_works_only_in_part_is_a_problem() -> None:
+    assert not why(2, 1).healthy
+    assert not why(3, 3, here=7).healthy
+    assert why(3, 3, state=losing(STATE, "iris1")).healthy, "a warning, but all connections were accepted"
+
+
 def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
     found = why(3, 3, here=0)
     assert found.conclusion.startswith(
