@@ -115,7 +115,7 @@ def _head(overview: Overview) -> str:
     return (
         f'<h1>Crier</h1><span class="tag {tone}" role="status">{text}</span>'
         f"<p>{len(overview.vips)} VIPs on {len(overview.nodes)} nodes, "
-        f"namespace {escape(overview.namespace)}</p>"
+        f"namespace {escape(overview.namespace)}{overview.limit and '. '}{overview.limit}</p>"
         f'<p class="when">as of <time datetime="{overview.at}">{overview.at.replace("T", " ")}</time></p>'
     )
 
@@ -171,10 +171,11 @@ def _vip_table(caption: str, vips: Iterable[VipLine], colours: Mapping[str, int]
     for vip in vips:
         note = f" <small>{escape(vip.note)}</small>" if vip.note else ""
         bgp = f" <small>from {escape(', '.join(vip.bgp_nodes))}</small>" if vip.bgp_nodes else ""
+        meaning = vip.seen if vip.is_only_routed and vip.health == "ok" else EXPLANATIONS[vip.health]
         rows.append(
             (
                 f"<code>{escape(vip.address)}</code>",
-                f"{tag(vip.health, EXPLANATIONS[vip.health])}{note}",
+                f"{tag(vip.health, meaning)}{note}",
                 f"{node(vip.owner, colours)}{_shares(vip)}",
                 escape(", ".join(vip.services)),
                 f"{escape(', '.join(vip.protocols) or '–')}{bgp}",

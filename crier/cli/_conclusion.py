@@ -47,7 +47,7 @@ def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> 
         limits.insert(0, f"a client's way to {'each' if 'ok' in results else 'its'} node")
     if ranges := some(way.service.source_ranges):
         limits.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
-    if any(vip.bgp_nodes and not vip.answering for vip in way.vips):
+    if any(vip.is_only_routed for vip in way.vips):
         text = "It works as far as the nodes see: its routes were sent, but a router can refuse them"
         words = "look for the route on the router; if it is missing, check the import policy"
         remedy = Remedy(f"{words} (FRR accepts nothing without one: bgp ebgp-requires-policy)")

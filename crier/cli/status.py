@@ -42,7 +42,7 @@ def render(command: Command, summary: Overview, *, everything: bool = False) -> 
     hints = [each for each in summary.problems[:most] if each.severity == "info"]
     problems = [each for each in summary.problems[:most] if each.severity != "info"]
     if not problems:
-        command.say("No problems found. `crier why SERVICE` also tests connections.")
+        command.say(f"No problems found. {summary.limit or '`crier why SERVICE` also tests connections.'}")
         command.say()
     for title, found in (("Problems", problems), ("Hints", hints)):
         if found:

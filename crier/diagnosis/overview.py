@@ -86,6 +86,12 @@ class Overview:
     def healthy(self) -> bool:
         return not any(problem.severity == "error" for problem in self.problems)
 
+    @property
+    def limit(self) -> str:
+        """What can be wrong although there is no problem; "" if all addresses are seen on the LAN."""
+        is_routed = any(vip.is_only_routed for vip in self.vips)
+        return "Not tested: whether the routers accept the routes." if is_routed else ""
+
 
 def overview(cluster: ClusterState) -> Overview:
     survey = Survey(cluster)

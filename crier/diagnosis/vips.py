@@ -79,6 +79,10 @@ class VipLine:
     cause: Cause | None = None
     """Why the VIP does not work, or why its health is unknown."""
 
+    @property
+    def is_only_routed(self) -> bool:
+        return bool(self.bgp_nodes) and not self.answering
+
 
 def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     """Return a line for each address of a Service, sorted."""

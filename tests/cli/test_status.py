@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from allocator.page.html import page
 from crier.cli._command import Command, _explain_outage
 from crier.cli._output import Output, Styled, Table
 from crier.cli.main import main, verbs
@@ -29,6 +30,7 @@ from crier.inspect.surroundings import ObjectName, Surroundings
 from crier.kube.model.timestamps import format_time
 from tests.cli.builders import AT, NODES, change_documents, cluster
 from tests.diagnosis.test_checks import with_host, with_ports
+from tests.diagnosis.test_overview import UP, with_sessions
 
 SIX = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
 
@@ -45,6 +47,15 @@ def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80
     unused: Any = None
     render(Command(Namespace(), unused, unused, Output(stream)), summary)
     return re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue()).splitlines()
+
+
+def test_no_problem_is_no_claim_that_routers_accept_the_routes(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = "Not tested: whether the routers accept the routes."
+    routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, UP)))
+    assert shown(routed, monkeypatch)[0] == f"No problems found. {limit}"
+    assert limit in page(routed, "1")
+    assert "only the owner answers" not in page(routed, "1")
+    assert limit not in page(overview(cluster()), "1")
 
 
 def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pytest.MonkeyPatch) -> None:
