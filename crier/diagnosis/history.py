@@ -53,8 +53,8 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
     Args:
         owners: the current owner of each Service.  The time of an Event has a resolution of one second.  If
             several nodes started in the same last second, the current owner was the last.  In other cases,
-            the Events of the same second are sorted by resource version.  If another node started after the
-            owner, the owner has never stopped.  The other one was cut off, and only a second owner.
+            the Events of the same second are sorted by resource version.  If other nodes started after the
+            owner, the owner has never stopped.  They were cut off, and only second owners.
     """
     starts: list[tuple[int, Move]] = []
     """The moves, each with the resource version of its Event."""
@@ -83,10 +83,15 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
         if before != move.node:  # if equal, the speaker restarted or the Event was repeated
             history.append(replace(move, before=before))
     history.reverse()
+    places: dict[str, list[int]] = {}
     for place, move in enumerate(history):
-        is_last = move.protocol == "layer2" and announcing.pop(move.service, "")
-        owner = owners.get(move.service) or move.node
-        if is_last and owner != move.node and move.before in ("", owner):
+        if move.protocol == "layer2" and owners.get(move.service):
+            places.setdefault(move.service, []).append(place)
+    for service, found in places.items():
+        owner, nodes = owners[service], [history[place].node for place in found]
+        # without an Event of the owner, several moves are more likely true, and its Event is on the way
+        for place in found[: nodes.index(owner) if owner in nodes else len(found) == 1]:
+            move = history[place]
             why = f"{move.node} was a second owner" + (move.why and f": {move.why}")
             history[place] = replace(move, node=owner, before=owner, why=why, second=move.node)
     return tuple(history)

@@ -80,3 +80,9 @@ def test_a_node_that_was_cut_off_is_only_a_second_owner() -> None:
         last = moves(known, {"default/web": "a"})[0]
         assert last == Move(THEN, "default/web", "a", "layer2", "a", "b was a second owner", "b")
     assert moves(events, {"default/web": "c"})[0].node == "b", "the Event of c is on its way"
+
+
+def test_all_nodes_that_started_after_the_owner_are_second_owners() -> None:
+    events = [taken("default/web", *each) for each in (("a", FIRST), ("b", THEN), ("c", LAST))]
+    found = moves(events, {"default/web": "a"})
+    assert [(move.node, move.second) for move in found] == [("a", "c"), ("a", "b"), ("a", "")]
