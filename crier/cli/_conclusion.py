@@ -15,6 +15,7 @@ from crier.ops.text import some
 
 HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
+TESTS: Final = (CHECK, "answer", "lan", "port")
 REQUESTS: Final = "requests (the test only opens connections)"
 CLIENTS: Final = "a client's ARP cache, the route back to it, and a firewall that admits only the cluster"
 
@@ -54,13 +55,24 @@ def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> 
     return f"{text}. Not tested: {'; '.join(limits)}.", remedy
 
 
+def find_remedy(way: Way, step: Finding) -> Remedy:
+    """Return the remedy of a step.  If a test has failed and a check knows why, it is that of the cause."""
+    cause = _find_cause(way, step) if step.symptom and step.check in TESTS else None
+    return (cause or step).remedy
+
+
 def _blame(verdict: str, way: Way, steps: Sequence[Finding]) -> tuple[str, Remedy]:
     """Return the verdict with the cause of a step's fault, if a check knows one, or else with the first."""
-    known = ((step, fault) for step in steps for fault in way.faults if _explains(fault, step))
+    known = ((step, fault) for step in steps if (fault := _find_cause(way, step)))
     step, cause = next(known, (steps[0], steps[0]))
     step = step if cause.remedy == step.remedy else cause
     remedy = step.remedy if step.remedy.words else Remedy("the cause is unknown; run all checks", DOCTOR)
     return f"{verdict}: {step}", remedy
+
+
+def _find_cause(way: Way, step: Finding) -> Finding | None:
+    faults = (*way.faults, *way.silences) if step.check == CHECK else way.faults
+    return next((fault for fault in faults if _explains(fault, step)), None)
 
 
 def _explains(fault: Finding, step: Finding) -> bool:

@@ -11,7 +11,7 @@ from crier.cli._election import elect
 from crier.cli._tables import listed
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, Severity, Subject, named, step
+from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.health import DUPLICATES
 from crier.diagnosis.history import moves
 from crier.diagnosis.obstacles import explain_endpoints, find_obstacle
@@ -85,6 +85,8 @@ class Way:
         ]
         self.faults = [each for each in self._found if each.is_problem and not near.isdisjoint(each.subjects)]
         """The problems of the Service, its addresses and the nodes that get its packets."""
+        self.silences = [each for each in self._found if each.explains & Symptom.SILENCE]
+        """The faults because of which a node can miss the answers to its tests."""
 
     def steps(self) -> Iterator[Finding]:
         """Yield the steps.  Only one at which clients fail is an error."""

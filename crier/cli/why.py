@@ -11,7 +11,7 @@ from crier.cli._address_query import Answer, query_all
 from crier.cli._client_way import CHECK, HERE, Tests, judge_tests
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
-from crier.cli._conclusion import conclude
+from crier.cli._conclusion import conclude, find_remedy
 from crier.cli._output import Styled, Table
 from crier.cli._service_check import check_service, connect_as_client
 from crier.cli._way import NodeRole, Way
@@ -124,7 +124,7 @@ def explain(
         service=service.key,
         addresses=way.addresses,
         owner=way.owner,
-        steps=tuple(Step(each.check, each.state, str(each), str(each.remedy)) for each in steps),
+        steps=tuple(Step(each.check, each.state, str(each), str(find_remedy(way, each))) for each in steps),
         nodes=way.roles,
         vips=way.vips,
         answers=answers,

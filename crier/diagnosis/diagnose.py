@@ -53,7 +53,8 @@ def _link(findings: Sequence[Finding]) -> list[Finding]:
             if findings[cause].explains & effect.symptom and not findings[cause].symptom & effect.explains
         }
         # the cause for one of its addresses must not hide the others
-        if {each.kind for each in causes} - {each.kind for each in effect.subjects if each not in causes}:
+        kinds = {each.kind for each in causes} - {each.kind for each in effect.subjects if each not in causes}
+        if kinds or (causes and effect.suspects and causes.keys() >= {*effect.suspects}):
             first = next(iter(causes.values()))
             cause, affected = linked[first], (each for each in linked[place].subjects if each.kind != "Node")
             remedy, evidence = cause.narrow(causes).remedy, f"the cause: {cause}"

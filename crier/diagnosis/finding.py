@@ -33,8 +33,8 @@ class Symptom(Flag):
     NO_ADDRESS = auto()
     SPLIT = auto()
     """Speakers do not agree who is there, or who has an address."""
-    SILENT_PORT = auto()
-    """The gossip port of a speaker that runs does not answer."""
+    SILENCE = auto()
+    """A node does not answer other nodes, the API server or a router."""
     SECOND_NODE = auto()
     """A node answers for an address although its speaker does not."""
     NO_ANSWER = auto()

@@ -387,4 +387,4 @@ def _explain_connections(
     if len(silent) == len(pods):
         words = "compare its targetPort with the port of its pods, and check NetworkPolicies"
         remedy = Remedy(words, kubectl(namespace, "describe", "service", name))
-    return _wrong("unserved", text, remedy, Symptom.NO_POD, node)
+    return _wrong("unserved", text, remedy, Symptom.NO_POD, node, *(pod.node for pod in silent))

@@ -176,6 +176,8 @@ class BalancingStatus(msgspec.Struct, frozen=True):
     enabled: bool = False
     problem: str = ""
     """The reason why the node takes no part; "" if it does."""
+    silent: tuple[str, ...] = ()
+    """The nodes that do not answer its tests, if that is the problem."""
 
 
 class KeepingStatus(msgspec.Struct, frozen=True):
@@ -186,6 +188,8 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     """The reason why it does not; "" if it does."""
     connections: dict[str, int] | None = None
     """With `?connections=now`, if keeping works: for each VIP, the open connections that the node serves."""
+    silent: tuple[str, ...] = ()
+    """See `BalancingStatus`."""
 
 
 class KubeProxyStatus(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from tests.cli.builders import cluster
 from tests.diagnosis.test_checks import TWO_NETWORKS, with_host
-from tests.diagnosis.test_links import losing
+from tests.diagnosis.test_links import clones, losing
 
 VIP = "10.20.30.1"
 STATE = cluster(placed={"web": "iris1"})
@@ -67,6 +67,12 @@ def test_a_known_cause_is_named() -> None:
     tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 2)]}
     (partly,) = judge_tests(STATE.services["default/web"], [vip], tests)
     assert [each.name for each in partly.suspects] == ["iris2"], "the sender may have the fault"
+
+
+def test_a_failed_test_has_the_remedy_of_its_cause() -> None:
+    found = why(2, 1, state=clones("eth0", cluster(placed={"web": "iris1"})))
+    assert "same MAC address" in found.conclusion
+    assert {step.remedy for step in found.steps if step.remedy} == {found.remedy}
 
 
 def test_a_service_that_works_only_in_part_is_a_problem() -> None:

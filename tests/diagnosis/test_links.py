@@ -5,11 +5,21 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from msgspec.structs import replace as change
+
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import KernelRoute, PortCheck, SpeakerInterface
-from tests.cli.builders import NODES, cluster, pod
+from crier.inspect.speaker_documents import (
+    BalancingStatus,
+    KeepingStatus,
+    KernelRoute,
+    PortCheck,
+    SpeakerBgpSession,
+    SpeakerInterface,
+)
+from tests.cli.builders import NODES, change_documents, cluster, pod
 from tests.diagnosis.test_checks import with_host
 
 MAC, OTHER = "02:00:00:00:00:01", "02:00:00:00:00:02"
@@ -49,9 +59,9 @@ def test_a_single_lost_packet_is_no_problem() -> None:
     assert not problems(with_host(cluster(), "iris1", gossip=(port,)))
 
 
-def clones(interface: str, **fault: Any) -> ClusterState:
+def clones(interface: str, state: ClusterState | None = None, **fault: Any) -> ClusterState:
     """Give iris2 and iris3 one MAC address on an interface.  `fault`: that of their gossip ports."""
-    state = cluster()
+    state = state or cluster()
     for node, other in (("iris2", "iris3"), ("iris3", "iris2")):
         state = with_host(
             state, node, interfaces=(SpeakerInterface(interface, True, MAC),),
@@ -70,6 +80,38 @@ def test_clones_are_named_instead_of_a_closed_port() -> None:
         (found,) = problems(clones("eth0", **fault))
         assert found.text.startswith(f"iris2, iris3 have the same MAC address, {MAC}")
     assert not problems(clones("idrac"))
+
+
+def test_all_that_follows_from_clones_has_their_remedy() -> None:
+    """Also iris1 misses their answers, and so do the API server and the router."""
+    cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
+    state = with_host(
+        clones("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))
+    )
+    one, two, three = state.speakers
+    assert one.document
+    assert two.document
+    keeping = KeepingStatus(True, "no test frame returns", silent=("iris3",))
+    balancing = BalancingStatus(True, "a connection gets no answer", silent=("iris1",))
+    works, session = BalancingStatus(True), SpeakerBgpSession("tor", last_error="hold timer expired")
+    one = replace(one, document=change(one.document, keeping=keeping, balancing=works))
+    two = replace(two, document=change(two.document, keeping=keeping, balancing=balancing, bgp=(session,)))
+    state = replace(state, speakers=(one, two, replace(three, document=None, error="timed out")))
+    (problem,) = overview(state).problems
+    assert problem.check == "mac-addresses"
+    assert {str(each.remedy) for each in diagnose(state) if each.is_problem} == {problem.remedy}
+
+
+def test_clones_explain_no_fault_that_has_another_cause() -> None:
+    state = change_documents(clones("eth0"), balancing=BalancingStatus(True, "it lacks NET_ADMIN"))
+    assert problems(state, "balancing")
+
+
+def test_no_vips_should_move_to_clones() -> None:
+    services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
+    uneven = cluster(services, placed=dict.fromkeys(services, "iris1"))
+    assert [each.check for each in overview(uneven).problems] == ["spread"]
+    assert [each.check for each in overview(clones("eth0", uneven)).problems] == ["mac-addresses"]
 
 
 def test_a_neighbour_names_clones_that_do_not_answer() -> None:

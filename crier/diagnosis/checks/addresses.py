@@ -142,4 +142,6 @@ def uneven(survey: Survey) -> Iterator[Finding]:
     if len(moves) * UNEVEN_SHARE >= len(survey.vips) > 0:
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
-        yield Finding("note", text, Remedy("spread them evenly", shell("crier", "rebalance")), about="VIPs")
+        remedy = Remedy("spread them evenly", shell("crier", "rebalance"))
+        emptier = named("Node", *(move.after for move in moves))
+        yield Finding("note", text, remedy, about="VIPs", symptom=Symptom.SILENCE, suspects=emptier)

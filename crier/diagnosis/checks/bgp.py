@@ -32,7 +32,7 @@ def sessions(survey: Survey) -> Iterator[Finding]:
     ]
     for finding in _join(survey, sorted(failed, key=lambda fault: not fault[3].remedy)):
         severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
-        yield replace(finding, severity=severity, explains=Symptom.NO_ROUTE)
+        yield replace(finding, severity=severity, symptom=Symptom.SILENCE, explains=Symptom.NO_ROUTE)
     fix = SessionError(remedy="repair the session of the node that got the new settings")
     held = [
         (node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix)
@@ -56,7 +56,7 @@ def bfd(survey: Survey) -> Iterator[Finding]:
         for node, each, _ in _find_sessions(survey)
         if each.bfd not in ("", "Up") and each.state == ESTABLISHED
     )
-    return _join(survey, failed)
+    return (replace(each, symptom=Symptom.SILENCE) for each in _join(survey, failed))
 
 
 def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tuple[str, ...]]]:

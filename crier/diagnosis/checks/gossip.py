@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, TypeAlias
 
+from crier.diagnosis.checks.links import find_clones
 from crier.diagnosis.finding import Finding, Symptom, join, named, step
 from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey, check
@@ -59,7 +60,7 @@ def members(survey: Survey) -> Iterator[Finding]:
         yield Finding(
             "warning" if ports else "error", text,
             remedy, named("Node", node), about=node, evidence=evidence, symptom=Symptom.SPLIT,
-            suspects=named("Node", *others) if len(others) == 1 else (), explains=Symptom.SPLIT,
+            suspects=named("Node", *sorted(others)), explains=Symptom.SPLIT,
         )  # fmt: skip
 
 
@@ -67,10 +68,10 @@ def members(survey: Survey) -> Iterator[Finding]:
 def ports(survey: Survey) -> Iterator[Finding]:
     """Judge the tests between speakers that say that their gossip runs.  Other checks explain the rest."""
     running = {node for node, each in survey.documents.items() if not each.dataplane.gossip_problem}
-    running -= {each.node for each in survey.cluster.speakers if each.pod.terminating}
+    running -= {each.node for each in survey.cluster.speakers if each.pod.terminating} | find_clones(survey)
     reports = {pair: port for pair, port in survey.ports.items() if {*pair} <= running}
     if not reports:
-        yield from (step(f"gossip-{each}", "skipped", "there are no two live speakers") for each in PROTOCOLS)
+        yield from (step(f"gossip-{each}", "skipped", "no two speakers can be tested") for each in PROTOCOLS)
         return
     foreign = {pair for pair, port in reports.items() if port.other_key}
     yield from _check_keys(survey, reports, foreign)
@@ -128,8 +129,7 @@ def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
     for first, second in _group(pair for pair, sender in senders.items() if not sender and pair[0] < pair[1]):
         text = f"no packet arrives between {some(first)} and {some(second)}"
         remedy = Remedy("check the VLAN, the switch ports and the firewalls between them")
-        fault = _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
-        yield replace(fault, symptom=Symptom.SILENT_PORT)
+        yield _fault("gossip-path", text, remedy, first + second, Symptom.UNREACHABLE)
 
 
 def _find_unheard(here: str, there: str, reports: Reports) -> str:
@@ -163,7 +163,7 @@ def _explain_port(
         evidence = "the cause is unknown; its speaker runs"
         words = f"capture packets on port {port.port} of both nodes, to see where they get lost"
     nodes = targets if len(targets) <= len(askers) else askers
-    return replace(_fault("", text, Remedy(words), nodes), evidence=evidence, symptom=Symptom.SILENT_PORT)
+    return replace(_fault("", text, Remedy(words), nodes), evidence=evidence)
 
 
 def _check_sizes(survey: Survey, reports: Reports) -> Iterator[Finding]:

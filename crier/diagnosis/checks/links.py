@@ -21,7 +21,7 @@ MIN_LOST: Final = 2
 @check("loss", "no packets get lost between the nodes", "hosts")
 def loss(survey: Survey) -> Iterator[Finding]:
     """Name a node if packets get lost between it and all others, but not among these; else the pairs."""
-    clones = {node for _, nodes in _find_clones(survey) for node in nodes}
+    clones = find_clones(survey)
     worst: dict[frozenset[str], PortCheck] = {}  # of both directions, because some answers are sent twice
     pairs_of: dict[str, set[frozenset[str]]] = {}
     for node, host in survey.hosts.items():
@@ -55,17 +55,22 @@ def loss(survey: Survey) -> Iterator[Finding]:
 
 @check("mac-addresses", "each node has its own MAC address", "hosts")
 def same_mac(survey: Survey) -> Iterator[Finding]:
-    for mac, nodes in _find_clones(survey):
+    for mac, nodes in _find_shared_macs(survey):
         yield Finding(
             "error",
             f"{some(nodes)} have the same MAC address, {mac}, so each gets packets of the other",
             Remedy("give each its own MAC address; machines that were cloned often have the same"),
             named("Node", *nodes),
-            explains=Symptom.SPLIT | Symptom.SILENT_PORT | Symptom.UNREACHABLE,
+            explains=Symptom.SPLIT | Symptom.SILENCE | Symptom.UNREACHABLE,
         )
 
 
-def _find_clones(survey: Survey) -> Iterator[tuple[str, list[str]]]:
+def find_clones(survey: Survey) -> set[str]:
+    """Return the nodes that share a MAC address.  Tests to and from them fail by chance, and show nothing."""
+    return {node for _, nodes in _find_shared_macs(survey) for node in nodes}
+
+
+def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, list[str]]]:
     """Yield each MAC address of several nodes.  These answer only now and then, so neighbours count, too."""
     owners: dict[str, dict[str, str]] = {}
     for node, host in survey.hosts.items():

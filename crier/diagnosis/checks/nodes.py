@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crier.diagnosis.finding import Finding, named
+from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.obstacles import find_pressures
 from crier.diagnosis.survey import Survey, check
 from crier.ops.remedies import Remedy, shell
@@ -45,4 +45,6 @@ def down(survey: Survey) -> Iterator[Finding]:
             if name in survey.documents
             else "check its power and network"
         )
-        yield Finding("warning", text, Remedy(words), named("Node", name), about=name)
+        yield Finding(
+            "warning", text, Remedy(words), named("Node", name), about=name, symptom=Symptom.SILENCE
+        )

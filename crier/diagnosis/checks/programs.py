@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
@@ -89,11 +90,12 @@ def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
         elif is_lost and tested == {False}:
             text = "answers on no port: it is down, or cut off from the network"
             remedy = Remedy("check its power, network cable and switch port")
-            yield name, Finding("error", text, remedy, explains=Symptom.SPLIT)
+            yield name, Finding("error", text, remedy, symptom=Symptom.SILENCE, explains=Symptom.SPLIT)
         elif is_lost and not tested and not (pod.terminating or pod.phase == "Pending"):
             text = "is down, or its speaker does not run: no other speaker reaches it"
             words = "check its power and network; if it runs, find out why its speaker does not"
-            yield name, Finding("error", text, Remedy(words, describe), explains=Symptom.SPLIT)
+            remedy = Remedy(words, describe)
+            yield name, Finding("error", text, remedy, symptom=Symptom.SILENCE, explains=Symptom.SPLIT)
         elif not pod.ready and not is_starting:
             remedy = Remedy("read in its events why it does not start", describe)
             if pod.restarts:
@@ -103,10 +105,11 @@ def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
         elif node.away:
             yield name, Finding("note", "its speaker is away; the node serves its addresses")
         elif not node.responding and is_starting and survey.documents:
-            yield name, Finding("note", "its speaker is starting or ending")
+            yield name, Finding("note", "its speaker is starting or ending", symptom=Symptom.SILENCE)
         elif not node.responding:
             remedy = Remedy("let the API server reach its port; if it does, read its log", logs)
-            yield name, Finding("warning", f"its speaker did not answer: {node.error}", remedy)
+            text = f"its speaker did not answer: {node.error}"
+            yield name, Finding("warning", text, remedy, symptom=Symptom.SILENCE)
 
 
 @check("versions")
@@ -163,11 +166,13 @@ def _check_feature(
     """Check that a feature works on all nodes, if one has it."""
     if any(state.enabled for state in states.values()):
         remedy = Remedy(f"docs/operating.md, section {texts['section']}, says what a node needs")
-        found = [
-            (node, Finding(severity, f"{texts['fault']}: {why}", remedy))
-            for node, state in states.items()
-            if (why := state.problem if state.enabled else texts["off"])
-        ]
+        found = []
+        for node, state in states.items():
+            if why := state.problem if state.enabled else texts["off"]:
+                fault = Finding(
+                    severity, f"{texts['fault']}: {why}", remedy, suspects=named("Node", *state.silent)
+                )
+                found.append((node, replace(fault, symptom=Symptom.SILENCE) if state.silent else fault))
         yield from join("Node", found)
         if not found:
             yield Finding("ok", f"all {len(states)} nodes {texts['well']}")

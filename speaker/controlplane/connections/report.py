@@ -26,14 +26,17 @@ class Report:
         self._settings, self._dataplane, self._kube_proxy, self._keeper = settings, dataplane, watch, keeper
 
     def describe_keeping(self, connections: dict[str, int] | None = None) -> KeepingStatus:
-        keeps = self._settings.keep_connections
-        return KeepingStatus(keeps, self._find_obstacle() or self._find_gap() if keeps else "", connections)
+        if not self._settings.keep_connections:
+            return KeepingStatus(connections=connections)
+        problem, silent = (obstacle, ()) if (obstacle := self._find_obstacle()) else self._find_gap()
+        return KeepingStatus(True, problem, connections, silent)
 
     def describe_balancing(self) -> BalancingStatus:
-        balances = self._settings.balance
-        return BalancingStatus(
-            balances, self._find_obstacle() or self._find_missing_shares() if balances else ""
-        )
+        if not self._settings.balance:
+            return BalancingStatus()
+        if obstacle := self._find_obstacle():
+            return BalancingStatus(True, obstacle)
+        return BalancingStatus(True, *self._find_missing_shares())
 
     def _find_obstacle(self) -> str:
         """Return why the rules do not work."""
@@ -50,21 +53,24 @@ class Report:
             return f"{_no_kube_proxy()}, and an eBPF data path takes packets before the rules see them"
         return ""
 
-    def _find_gap(self) -> str:
-        """Return why the rules miss some connections."""
+    def _find_gap(self) -> tuple[str, tuple[str, ...]]:
+        """Return why the rules miss some connections, and the nodes that do not answer."""
         keeper = self._keeper
-        if keeper.is_ready and (unreached := keeper.paths.find_unreached()):
-            return f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it"
+        if keeper.is_ready and (unreached := tuple(keeper.paths.find_unreached())):
+            return (
+                f"no test frame returns from {some(unreached)}: another LAN, or a switch drops it",
+                unreached,
+            )
         if keeper.table is not None and keeper.table.read("doubt"):
-            return "the kernel's set of connections is full"
-        return ""
+            return "the kernel's set of connections is full", ()
+        return "", ()
 
-    def _find_missing_shares(self) -> str:
+    def _find_missing_shares(self) -> tuple[str, tuple[str, ...]]:
         if self._kube_proxy.works is False:
-            return _no_kube_proxy()
-        if refusing := self._keeper.paths.find_refusing():
-            return f"a connection that it passes on to {some(refusing)} gets no answer"
-        return self._find_gap() if self._keeper.paths.find_unreached() else ""
+            return _no_kube_proxy(), ()
+        if refusing := tuple(self._keeper.paths.find_refusing()):
+            return f"a connection that it passes on to {some(refusing)} gets no answer", refusing
+        return self._find_gap() if self._keeper.paths.find_unreached() else ("", ())
 
     def metrics(self) -> Iterator[Family]:
         def counted(name: str) -> float:

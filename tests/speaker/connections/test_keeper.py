@@ -120,6 +120,7 @@ async def test_a_node_without_a_path_waits_only_for_a_moment_and_says_so(cluster
             await trio.sleep(keeper.PATH_TIME + 0.1)
             assert speaker.told[-1] == READY
             await until(lambda: "no test frame returns from b:" in speaker.problem)
+            assert speaker.report.describe_keeping().silent == ("b",)
 
 
 @on_node_a
