@@ -116,6 +116,14 @@ class Observations:
         found = (node for node, r in self.reports.items() if r.answering and not r.missing_interfaces)
         return tuple(sorted(found))
 
+    @property
+    def no_route(self) -> str:
+        """Why no BGP peer has a route to the address; "" if one has it, or needs none."""
+        if self.announced_by or not self.unreceived:
+            return ""
+        node, fault = min(self.unreceived.items())
+        return f"no router has its route; {node}: {fault.text}"
+
     def age(self, report: SpeakerVip) -> float | None:
         """Return the seconds since a speaker's last query; None if there was none, or if it is too old.
 
@@ -245,10 +253,11 @@ def _judge_routes(seen: Observations) -> Verdict:
     """Judge an address that is announced by BGP only.  BGP does not say whether a router accepts a route."""
     if seen.announced_by:
         return Verdict("ok", seen=f"its route was sent by {some(seen.announced_by)}")
-    node, (peer, why) = min(seen.unreceived.items())
-    text, remedy = f"no router has its route; {node}: {why}", Remedy("check the sessions", DOCTOR)
-    cause = Finding("error", text, remedy, symptom=Symptom.NO_ROUTE, suspects=named("BGPPeer", peer))
-    return Verdict("unanswered", text, cause)
+    peers = named("BGPPeer", seen.unreceived[min(seen.unreceived)].peer)
+    remedy, text = Remedy("check the sessions", DOCTOR), seen.no_route
+    return Verdict(
+        "unanswered", text, Finding("error", text, remedy, symptom=Symptom.NO_ROUTE, suspects=peers)
+    )
 
 
 def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:

@@ -87,10 +87,10 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
     for place, move in enumerate(history):
         if move.protocol == "layer2" and owners.get(move.service):
             places.setdefault(move.service, []).append(place)
-    for service, found in places.items():
-        owner, nodes = owners[service], [history[place].node for place in found]
+    for service, newest in places.items():
+        owner, nodes = owners[service], [history[place].node for place in newest]
         # without an Event of the owner, several moves are more likely true, and its Event is on the way
-        for place in found[: nodes.index(owner) if owner in nodes else len(found) == 1]:
+        for place in newest[: nodes.index(owner) if owner in nodes else int(len(newest) == 1)]:
             move = history[place]
             why = f"{move.node} was a second owner" + (move.why and f": {move.why}")
             history[place] = replace(move, node=owner, before=owner, why=why, second=move.node)

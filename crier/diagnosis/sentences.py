@@ -1,6 +1,6 @@
 """Finds facts in the sentences of MetalLB and of older pods.  Today's pods pass them in fields.
 
-If a check needs a new fact, add a field to the pod's document.
+Only `bfd_error` is still a sentence of today's speakers.  If a check needs a new fact, add a field.
 """
 
 from __future__ import annotations
@@ -52,11 +52,9 @@ def read_mistake(message: str, cluster: ClusterState) -> Mistake:
     text = message.removeprefix(ERROR)
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
-    name, objects = (
-        find_object(text),
-        {"BGPAdvertisement": cluster.bgp_advertisements, "BGPPeer": cluster.peers},
-    )
-    kinds = [kind for kind, found in objects.items() if any(each.name == name for each in found)]
+    name = find_object(text)
+    kinds = ["BGPAdvertisement" for each in cluster.bgp_advertisements if each.name == name]
+    kinds += ["BGPPeer" for each in cluster.peers if each.name == name]
     return Mistake(text, kinds[0], name) if len(kinds) == 1 else Mistake(text)
 
 

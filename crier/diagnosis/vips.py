@@ -249,19 +249,11 @@ def _vip_line(seen: Observations, layer2: Sequence[str], verdict: Verdict) -> Vi
         candidates=candidates,
         bgp_nodes=tuple(seen.announced_by),
         health=verdict.health,
-        note=verdict.note or _explain_routes(seen),
+        note=verdict.note or seen.no_route,
         shares=seen.reports[owner].shares if owner in seen.reports else {},
         seen=verdict.seen,
         cause=Cause.of(verdict.cause) if verdict.cause else None,
     )
-
-
-def _explain_routes(seen: Observations) -> str:
-    """Return why no BGP peer has a route to the VIP; "" if one has it, or needs none."""
-    if seen.announced_by or not seen.unreceived:
-        return ""
-    node, fault = min(seen.unreceived.items())
-    return f"no router has its route; {node}: {fault.text}"
 
 
 def pool_index(cluster: ClusterState) -> PoolIndex:
