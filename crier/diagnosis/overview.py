@@ -88,7 +88,7 @@ class Overview:
 
     @property
     def limit(self) -> str:
-        """What can be wrong although there is no problem; "" if all addresses are seen on the LAN."""
+        """The limit of the checks if addresses are only routed; otherwise ""."""
         is_routed = any(vip.is_only_routed for vip in self.vips)
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 
