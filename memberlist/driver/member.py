@@ -14,6 +14,7 @@ import random
 import socket
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import anyio
@@ -485,7 +486,7 @@ class Member:
 
         Return False if the address belongs to this member itself.  Raises OSError and MemberlistError.
         """
-        state, timeout = self._core.local_state(join=join), self._config.tcp_timeout
+        state, timeout = partial(self._core.local_state, join=join), self._config.tcp_timeout
         answer = await tcp.exchange(to, state, self._wire, timeout=timeout, connect_timeout=connect_timeout)
         match answer:
             case PushPull():

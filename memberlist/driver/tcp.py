@@ -11,12 +11,11 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from functools import partial
-from typing import Final
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Final, TypeVar
 
 import anyio
-import anyio.to_thread
+import anyio.lowlevel
 
 from memberlist.config import MAX_MEMBERS
 from memberlist.driver.sockets import accept, connect, receive, send_all, tcp_socket
@@ -24,8 +23,9 @@ from memberlist.errors import CannotSendError, DecodeError
 from memberlist.log_limit import LimitedLog
 from memberlist.wire import stream
 from memberlist.wire.keyring import NONCE_SIZE
-from memberlist.wire.messages import Address, Error, Ping, PushPull, StreamMessage, User
+from memberlist.wire.messages import Address, Error, Ping, StreamMessage
 from memberlist.wire.packet import Wire
+from memberlist.wire.steps import Steps
 
 log = logging.getLogger(__name__)
 
@@ -43,15 +43,8 @@ SHORT: Final = 0.1
 """A connection that the peer has not closed after so many seconds will stay open."""
 CHUNK: Final = 65536
 """Octets that are read at once."""
-HEAVY: Final = 32 * 1024
-"""Size in octets from which a message is encoded in a thread.  A large message takes 0.4 s per MiB.  In that
-time this member would answer no pings, and other members would report that it has crashed."""
-LIGHT: Final = 2048
-"""Size in octets up to which a received message is decoded in the event loop.  The limit is low, because
-compressed data can become a thousand times as long."""
-NODE_OCTETS: Final = 100
-"""Approximate size of one member in a push/pull, in octets."""
 
+T = TypeVar("T")
 Serve = Callable[[StreamMessage], StreamMessage | None]
 
 
@@ -64,8 +57,8 @@ class Listener:
         self._kept = 0
         """Number of connections that stay open after a ping."""
         self._buffered = 0
-        # One thread at a time, because each one can delay the event loop by 5 ms.
-        self._heavy = anyio.CapacityLimiter(1)
+        self._heavy = anyio.Lock()
+        """One large message at a time, because each one takes a step in each turn of the event loop."""
         self._log = LimitedLog(log)
 
     async def run(self) -> None:
@@ -134,7 +127,7 @@ class Listener:
                     self._buffered += len(data)
                     if self._buffered > MAX_BUFFERED:
                         raise DecodeError("too much is waiting on all connections together")
-                    if (message := await _feed(reader, data, buffered, self._heavy)) is not None:
+                    if (message := await _take_steps(reader.feed_in_steps(data), self._heavy)) is not None:
                         return message, reader.form
         except stream.Refused as problem:
             await self._answer(connection, Error(str(problem)))
@@ -145,13 +138,13 @@ class Listener:
 
     async def _answer(self, connection: socket.socket, answer: StreamMessage, form: int = 0) -> None:
         with anyio.move_on_after(self._timeout):
-            data = await _encode(answer, self._wire, max(form, 0), dialling=False, limiter=self._heavy)
+            data = await _encode(answer, self._wire, max(form, 0), dialling=False, lock=self._heavy)
             await send_all(connection, data)
 
 
 async def exchange(
     to: Address,
-    message: StreamMessage,
+    message: StreamMessage | Callable[[], StreamMessage],
     wire: Wire,
     *,
     timeout: float,
@@ -160,6 +153,7 @@ async def exchange(
 ) -> StreamMessage | None:
     """Connect to a member, send it a message, and return its answer, or None if `answered` is False.
 
+    `message` can be a function, which is called only if the member accepts the connection.
     Each of these three steps may take `timeout` seconds.  Raises OSError, such as TimeoutError, DecodeError
     for an invalid answer, and CannotSendError for a message that is too large.
     """
@@ -177,7 +171,7 @@ async def exchange(
 
 async def _exchange(
     to: Address,
-    message: StreamMessage,
+    message: StreamMessage | Callable[[], StreamMessage],
     wire: Wire,
     form: int,
     timeout: float,
@@ -190,6 +184,7 @@ async def _exchange(
         connect_timeout = connect_timeout or timeout
         with _deadline(connect_timeout, f"no connection in {connect_timeout:g} s"):
             await connect(connection, to)
+        message = message() if callable(message) else message
         with _deadline(timeout, f"not taken in {timeout:g} s"):
             await send_all(connection, await _encode(message, wire, form, dialling=True))
         return await _read_answer(connection, to, wire, timeout) if answered else None
@@ -238,56 +233,37 @@ async def _wait_for_end(connection: socket.socket) -> None:
 
 async def _read_answer(connection: socket.socket, to: Address, wire: Wire, timeout: float) -> StreamMessage:
     reader = stream.Reader(wire, accepted=False, max_nodes=MAX_MEMBERS)
-    received = 0
     with _deadline(timeout, f"no answer in {timeout:g} s"):
         while data := await receive(connection, CHUNK):
-            received += len(data)
-            if (answer := await _feed(reader, data, received)) is not None:
+            if (answer := await _take_steps(reader.feed_in_steps(data))) is not None:
                 if reader.form >= 0:
                     wire.peer_forms.heard(to, reader.form, anyio.current_time())
                 return answer
     raise DecodeError("closed without an answer")
 
 
-async def _feed(
-    reader: stream.Reader, data: bytes, received: int, limiter: anyio.CapacityLimiter | None = None
-) -> StreamMessage | None:
-    """Pass `data` to the reader, in a thread if the message is large.
-
-    `received` is the size of the message so far, `data` included.
-    """
-    if received <= LIGHT:
-        return reader.feed(data)
-    return await anyio.to_thread.run_sync(reader.feed, data, abandon_on_cancel=True, limiter=limiter)
+async def _take_steps(steps: Steps[T], lock: anyio.Lock | None = None) -> T:
+    """Let other tasks run between the steps.  Work with only one step does not wait for the lock."""
+    try:
+        next(steps)
+        async with lock or nullcontext():
+            while True:
+                await anyio.lowlevel.checkpoint()
+                next(steps)
+    except StopIteration as done:
+        result: T = done.value
+        return result
 
 
 async def _encode(
-    message: StreamMessage,
-    wire: Wire,
-    form: int,
-    *,
-    dialling: bool,
-    limiter: anyio.CapacityLimiter | None = None,
+    message: StreamMessage, wire: Wire, form: int, *, dialling: bool, lock: anyio.Lock | None = None
 ) -> bytes:
-    """Encode a message, in a thread if it is large.  Raises CannotSendError if it is too large to send."""
-    nonce = os.urandom(NONCE_SIZE)
-    encode = partial(stream.encode, message, wire, dialling=dialling, nonce=nonce, form=form)
+    """Encode a message.  Raises CannotSendError if it is too large to send."""
+    steps = stream.encode_in_steps(message, wire, dialling=dialling, nonce=os.urandom(NONCE_SIZE), form=form)
     try:
-        if _weight(message) <= HEAVY:
-            return encode()
-        return await anyio.to_thread.run_sync(encode, abandon_on_cancel=True, limiter=limiter)
+        return await _take_steps(steps, lock)
     except ValueError as problem:
         raise CannotSendError(str(problem)) from None
-
-
-def _weight(message: StreamMessage) -> int:
-    """Return the approximate size of the encoded message in octets."""
-    match message:
-        case PushPull():
-            return len(message.user_state) + NODE_OCTETS * len(message.nodes)
-        case User(payload):
-            return len(payload)
-    return 0
 
 
 @contextmanager

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from memberlist.errors import DecodeError
+from memberlist.wire.steps import Steps, finish
 
 _CLEAR: Final = 256
 _END: Final = 257
@@ -17,11 +18,17 @@ _MIN_WIDTH: Final = 9
 _MAX_WIDTH: Final = 12
 _LAST_CODE: Final = (1 << _MAX_WIDTH) - 1
 _LITERALS: Final = tuple(bytes((octet,)) for octet in range(256))
+_STEP: Final = 4096
+"""Bytes that are read in one step."""
 
 
 def compress(data: bytes) -> bytes:
     """Compress the data.  The result can be up to 50 % longer than the data."""
-    return _pack(_codes(data))
+    return finish(compress_in_steps(data))
+
+
+def compress_in_steps(data: bytes) -> Steps[bytes]:
+    return (yield from _pack((yield from _codes(data))))
 
 
 def compress_below(size: int, data: bytes) -> bytes | None:
@@ -29,33 +36,36 @@ def compress_below(size: int, data: bytes) -> bytes | None:
 
     This is faster than `compress` if the result is None.
     """
-    codes = _codes(data)
+    codes = finish(_codes(data))
     bits = sum((stop - start) * width for start, stop, width in _runs(len(codes)))
-    return _pack(codes) if bits <= 8 * (size - 1) else None
+    return finish(_pack(codes)) if bits <= 8 * (size - 1) else None
 
 
-def _codes(data: bytes) -> list[int]:
+def _codes(data: bytes) -> Steps[list[int]]:
     """Return the LZW codes of the data, the first clear code and the end code included."""
     codes = [_CLEAR]
     if data:
         table: dict[int, int] = {}
         find, emit = table.get, codes.append
         code, highest = data[0], _END
-        for octet in data[1:]:
-            extended = code << 8 | octet
-            known = find(extended)
-            if known is not None:
-                code = known
-                continue
-            emit(code)
-            code = octet
-            highest += 1
-            if highest == _LAST_CODE:
-                emit(_CLEAR)
-                highest = _END
-                table.clear()
-            else:
-                table[extended] = highest
+        for start in range(1, len(data), _STEP):
+            if start > 1:
+                yield True
+            for octet in data[start : start + _STEP]:
+                extended = code << 8 | octet
+                known = find(extended)
+                if known is not None:
+                    code = known
+                    continue
+                emit(code)
+                code = octet
+                highest += 1
+                if highest == _LAST_CODE:
+                    emit(_CLEAR)
+                    highest = _END
+                    table.clear()
+                else:
+                    table[extended] = highest
         emit(code)
         if highest + 1 == _LAST_CODE:
             emit(_CLEAR)
@@ -77,7 +87,7 @@ def _runs(count: int) -> Iterator[tuple[int, int, int]]:
             yield start, stop, width
 
 
-def _pack(codes: list[int]) -> bytes:
+def _pack(codes: list[int]) -> Steps[bytes]:
     """Write the codes one after another into octets, least significant bit first."""
     output = bytearray()
     pending = pending_bits = 0
@@ -99,6 +109,8 @@ def _pack(codes: list[int]) -> bytes:
         output += (pending & (1 << 8 * ready) - 1).to_bytes(ready, "little")
         pending >>= 8 * ready
         pending_bits -= 8 * ready
+        if width == _MAX_WIDTH and stop < len(codes):
+            yield True
     output += pending.to_bytes((pending_bits + 7) // 8, "little")
     return bytes(output)
 
@@ -108,6 +120,10 @@ def decompress(data: bytes, limit: int) -> bytes:
 
     Raises DecodeError if the data is invalid, or if the result is longer than `limit` octets.
     """
+    return finish(decompress_in_steps(data, limit))
+
+
+def decompress_in_steps(data: bytes, limit: int) -> Steps[bytes]:
     output: list[bytes] = []
     size = 0
     table: list[bytes] = [*_LITERALS, b"", b""]  # the empty entries are the clear code and the end code
@@ -115,40 +131,43 @@ def decompress(data: bytes, limit: int) -> bytes:
     mask = overflow - 1
     last: bytes | None = None
     bits = bit_count = 0
-    for octet in data:
-        bits |= octet << bit_count
-        bit_count += 8
-        if bit_count < width:
-            continue
-        code = bits & mask
-        bits >>= width
-        bit_count -= width
-        if code == _CLEAR:
-            width, highest, overflow, last = _MIN_WIDTH, _END, 1 << _MIN_WIDTH, None
-            mask = overflow - 1
-            del table[_END + 1 :]
-            continue
-        if code == _END:
-            return b"".join(output)
-        if code < len(table):
-            entry = table[code]
-        elif code == highest and last is not None:
-            entry = last + last[:1]
-        else:
-            raise DecodeError(f"LZW code {code} is not defined yet")
-        size += len(entry)
-        if size > limit:
-            raise DecodeError(f"inflates to more than {limit} octets")
-        output.append(entry)
-        if last is not None:
-            table.append(last + entry[:1])
-        last = entry
-        highest += 1
-        if highest >= overflow:
-            if width == _MAX_WIDTH:  # the table is full and stays as it is until a clear
-                last, highest = None, highest - 1
-            else:
-                width += 1
-                overflow <<= 1
+    for start in range(0, len(data), _STEP):
+        if start:
+            yield True
+        for octet in data[start : start + _STEP]:
+            bits |= octet << bit_count
+            bit_count += 8
+            if bit_count < width:
+                continue
+            code = bits & mask
+            bits >>= width
+            bit_count -= width
+            if code == _CLEAR:
+                width, highest, overflow, last = _MIN_WIDTH, _END, 1 << _MIN_WIDTH, None
                 mask = overflow - 1
+                del table[_END + 1 :]
+                continue
+            if code == _END:
+                return b"".join(output)
+            if code < len(table):
+                entry = table[code]
+            elif code == highest and last is not None:
+                entry = last + last[:1]
+            else:
+                raise DecodeError(f"LZW code {code} is not defined yet")
+            size += len(entry)
+            if size > limit:
+                raise DecodeError(f"inflates to more than {limit} octets")
+            output.append(entry)
+            if last is not None:
+                table.append(last + entry[:1])
+            last = entry
+            highest += 1
+            if highest >= overflow:
+                if width == _MAX_WIDTH:  # the table is full and stays as it is until a clear
+                    last, highest = None, highest - 1
+                else:
+                    width += 1
+                    overflow <<= 1
+                    mask = overflow - 1
     raise DecodeError("LZW stream ends without its end code")

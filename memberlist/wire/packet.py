@@ -21,6 +21,7 @@ from memberlist.wire import codec, lzw
 from memberlist.wire.keyring import OVERHEAD, Keyring, SuccessorKey
 from memberlist.wire.messages import MAX_LABEL, Address, MessageType, PacketMessage
 from memberlist.wire.peer_forms import ALL, FIRST, PeerForms
+from memberlist.wire.steps import Steps, finish
 
 MAX_PACKET: Final = 65536
 """Limit for the size of a received datagram, in octets."""
@@ -299,7 +300,11 @@ def parts_of(data: bytes) -> tuple[list[bytes], int]:
 
 def deflate(data: bytes) -> bytes:
     """Return a compressed message that contains the data.  It can be longer than the data."""
-    return _framed(lzw.compress(data))
+    return finish(deflate_in_steps(data))
+
+
+def deflate_in_steps(data: bytes) -> Steps[bytes]:
+    return _framed((yield from lzw.compress_in_steps(data)))
 
 
 def _framed(compressed: bytes) -> bytes:
@@ -327,10 +332,14 @@ def inflate(body: bytes, limit: int) -> bytes:
 
     Raises DecodeError if the content is invalid, empty, or longer than `limit` octets.
     """
+    return finish(inflate_in_steps(body, limit))
+
+
+def inflate_in_steps(body: bytes, limit: int) -> Steps[bytes]:
     compressed = codec.COMPRESSED.decode(body, limit=len(body))
     if compressed.algo != 0:
         raise DecodeError(f"compress: algorithm {compressed.algo} is unknown")
-    data = lzw.decompress(compressed.buf or b"", limit)
+    data = yield from lzw.decompress_in_steps(compressed.buf or b"", limit)
     if not data:
         raise DecodeError("compress: holds nothing")
     return data

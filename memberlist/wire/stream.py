@@ -17,7 +17,6 @@ A plain message has no length field.  The reader finds its end while it decodes 
 from __future__ import annotations
 
 import struct
-from collections.abc import Generator
 from typing import Final, TypeVar
 
 from memberlist.errors import DecodeError
@@ -35,7 +34,8 @@ from memberlist.wire.messages import (
     StreamMessage,
     User,
 )
-from memberlist.wire.packet import Wire, deflate, inflate
+from memberlist.wire.packet import Wire, deflate_in_steps, inflate_in_steps
+from memberlist.wire.steps import Steps, finish
 
 MAX_ENCRYPTED: Final = 20 * 1024 * 1024
 """Limit for an encrypted message, in octets.  hashicorp/memberlist has the same limit."""
@@ -47,11 +47,12 @@ larger message is checked with its first octets, so that a hostile sender cannot
 MAX_TEXT: Final = 2 * MAX_USER_STATE
 """Limit for a decompressed message, in octets."""
 
+_NODES_IN_STEP: Final = 64
 _ENCRYPTED: Final = struct.Struct("!BI")
 
 T = TypeVar("T")
-Wait = Generator[None, None, T]
-"""A generator that yields each time it needs more octets.  At the end it returns its result."""
+Wait = Steps[T]
+"""Steps that also yield False, each time they need more octets."""
 
 
 class Refused(DecodeError):
@@ -67,9 +68,15 @@ def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, 
     Set `dialling` on the side that has opened the connection; it sends the label.  Never use a `nonce` twice.
     `form`: see `Keyring.encrypt`.  Raises ValueError if the message is invalid or too large.
     """
-    data = encode_plain(message)
+    return finish(encode_in_steps(message, wire, dialling=dialling, nonce=nonce, form=form))
+
+
+def encode_in_steps(
+    message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, form: int = 0
+) -> Steps[bytes]:
+    data = yield from _encode_plain(message)
     if wire.compress:
-        data = deflate(data)
+        data = yield from deflate_in_steps(data)
     if wire.keyring and wire.verify_outgoing:
         version = wire.keyring.version(wire.encryption_version, form)
         size = len(data) + (wire.encryption_overhead if version else 29 + 16 - len(data) % 16)
@@ -83,6 +90,10 @@ def encode(message: StreamMessage, wire: Wire, *, dialling: bool, nonce: bytes, 
 
 def encode_plain(message: StreamMessage) -> bytes:
     """Encode a message without label, encryption and compression.  Raises ValueError if it is invalid."""
+    return finish(_encode_plain(message))
+
+
+def _encode_plain(message: StreamMessage) -> Steps[bytes]:
     match message:
         case Ping() | Ack():
             return codec.encode(message)
@@ -92,7 +103,11 @@ def encode_plain(message: StreamMessage) -> bytes:
             return b"\x08" + codec.USER_HEADER.encode(codec.UserHeader(len(payload))) + payload
         case PushPull(join, nodes, user_state):
             header = codec.PushPullHeader(len(nodes), len(user_state), join)
-            states = map(codec.NODE_STATE.encode, nodes)
+            states = []
+            for number, node in enumerate(nodes, 1):
+                states.append(codec.NODE_STATE.encode(node))
+                if number % _NODES_IN_STEP == 0:
+                    yield True
             return b"".join((b"\x06", codec.PUSH_PULL_HEADER.encode(header), *states, user_state))
 
 
@@ -123,9 +138,13 @@ class Reader:
         Raises DecodeError or its subclass `Refused` if the message is invalid.  After the message or an
         error, ignore further octets.
         """
+        return finish(self.feed_in_steps(data))
+
+    def feed_in_steps(self, data: bytes) -> Steps[StreamMessage | None]:
         self._octets.append(data)
         try:
-            next(self._steps)
+            while next(self._steps):
+                yield True
         except StopIteration as done:
             message: StreamMessage | None = done.value
             return message
@@ -135,7 +154,7 @@ class Reader:
 def _read(
     source: _Octets, wire: Wire, layers: list[str], accepted: bool, max_nodes: int
 ) -> Wait[StreamMessage]:
-    yield  # the first octets come with the first `feed`
+    yield False  # the first octets come with the first `feed`
     if accepted:
         yield from _read_label(source, wire, layers)
     (kind,) = yield from source.take(1)
@@ -149,7 +168,7 @@ def _read(
         layers.append("compress")
         try:
             wrapper = yield from source.take_object(MAX_USER_STATE)
-            text = inflate(wrapper, MAX_TEXT)
+            text = yield from inflate_in_steps(wrapper, MAX_TEXT)
         except DecodeError as problem:
             raise Refused(str(problem)) from None
         source = _Octets(text, whole=True)
@@ -211,9 +230,11 @@ def _read_push_pull(source: _Octets, max_nodes: int) -> Wait[PushPull]:
     if header.nodes > max_nodes:
         raise DecodeError(f"{header.nodes} nodes; at most {max_nodes} are read")
     nodes: list[PushNodeState] = []
-    for _ in range(header.nodes):
+    for number in range(1, header.nodes + 1):
         body = yield from source.take_object()
         nodes.append(codec.NODE_STATE.decode(body))
+        if number % _NODES_IN_STEP == 0:
+            yield True
     user_state = yield from source.take(header.user_state_len)
     return PushPull(header.join, tuple(nodes), user_state)
 
@@ -240,7 +261,7 @@ class _Octets:
     def _wait(self) -> Wait[None]:
         if self._whole:
             raise DecodeError("cut off")
-        yield
+        yield False
 
     def peek(self) -> Wait[int]:
         while self._at >= len(self._data):

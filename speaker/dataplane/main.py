@@ -30,10 +30,6 @@ log = logs.get(__name__)
 COLLECT_INTERVAL: Final = 30.0
 """Seconds between two garbage collections.  Each takes about a millisecond."""
 
-SWITCH_INTERVAL: Final = 0.0005
-"""Seconds for which a thread keeps the event loop waiting after each system call.  Threads compress the
-member lists of a large cluster, and Python's default is 5 ms."""
-
 _LAST_EVENTS: Final = 1000
 """Largest number of events that are still logged when the speaker stops, so that they do not delay the
 stop."""
@@ -71,7 +67,6 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         program.start_soon(dataplane.bfd.run)
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())
-        sys.setswitchinterval(SWITCH_INTERVAL)
         gc_tuning.disable_collector()
         gc_tuning.freeze_after_slow_collections()
         program.start_soon(gc_tuning.collect_regularly, COLLECT_INTERVAL)

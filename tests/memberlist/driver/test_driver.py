@@ -30,9 +30,8 @@ from memberlist import (
     UserMessage,
 )
 from memberlist.driver.member import MAX_BURST
-from memberlist.wire import stream
+from memberlist.wire import lzw
 from memberlist.wire.codec import MAX_USER_STATE
-from memberlist.wire.messages import StreamMessage, User
 from memberlist.wire.packet import MAX_PAYLOAD
 from tests.memberlist.drivers import open_member, with_drivers
 from tests.memberlist.local_members import DELAYS, at, cluster, config, names, next_event
@@ -357,35 +356,52 @@ async def test_a_member_that_cannot_send_its_state_stays_one() -> None:
 
 
 @with_drivers("trio", "asyncio")
-async def test_large_messages_are_decoded_in_a_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the event loop, a message of one MiB would delay the answers to pings for too long."""
-    threads: list[tuple[int, bool]] = []
-    feed, encode = stream.Reader.feed, stream.encode
+async def test_other_tasks_run_during_a_large_message(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In one piece it would delay the answers to pings, and so would a thread on a busy machine."""
+    turns, seen = 0, {}
 
-    def noted(size: int) -> None:
-        threads.append((size, threading.current_thread() is threading.main_thread()))
+    def noting(work: Callable[..., Any]) -> Callable[..., Any]:
+        def steps(*arguments: Any) -> Any:
+            began, result = turns, (yield from work(*arguments))
+            seen[work.__name__] = turns - began, threading.current_thread() is threading.main_thread()
+            return result
 
-    def noting_feed(reader: stream.Reader, data: bytes) -> StreamMessage | None:
-        message = feed(reader, data)
-        if isinstance(message, User):
-            noted(len(message.payload))
-        return message
+        return steps
 
-    def noting_encode(message: StreamMessage, *args: Any, **settings: Any) -> bytes:
-        if isinstance(message, User):
-            noted(len(message.payload))
-        return encode(message, *args, **settings)
+    async def count_turns() -> None:
+        nonlocal turns
+        while True:
+            turns += 1
+            await anyio.lowlevel.checkpoint()
 
-    monkeypatch.setattr(stream.Reader, "feed", noting_feed)
-    monkeypatch.setattr(stream, "encode", noting_encode)
-    async with cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b):
-        inbox = b.events()
+    for name in ("compress_in_steps", "decompress_in_steps"):
+        monkeypatch.setattr(lzw, name, noting(getattr(lzw, name)))
+    async with cluster("a", "b", keyring=Keyring([bytes(32)])) as (a, b), anyio.create_task_group() as tasks:
+        inbox, payload = b.events(), random.Random(1).randbytes(200_000)
+        tasks.start_soon(count_turns)
         with anyio.fail_after(PATIENCE):
-            for size in (1000, 200_000):
-                payload = random.Random(size).randbytes(size)
-                await a.send_reliable("b", payload)
-                assert await next_event(inbox) == UserMessage(payload)
-    assert threads == [(1000, True), (1000, True), (200_000, False), (200_000, False)]
+            await a.send_reliable("b", payload)
+            assert await next_event(inbox) == UserMessage(payload)
+        tasks.cancel_scope.cancel()
+    assert [(count > 20, in_loop) for count, in_loop in seen.values()] == [(True, True)] * 2
+
+
+@with_drivers("trio")
+async def test_a_join_that_is_refused_makes_no_member_list() -> None:
+    """It takes 10 ms among 1,000 members, and a member dials a missing one five times a second."""
+    asked = []
+
+    class Asked(Delegate):
+        def local_state(self, join: bool) -> bytes:
+            asked.append(join)
+            return b""
+
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        async with open_member(config("a"), delegate=Asked()) as member:
+            with pytest.raises(JoinError):
+                await member.join([closed.getsockname()])
+    assert asked == []
 
 
 # ---------------------------------------------------------------------------------------- the door
