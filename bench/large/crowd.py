@@ -1,7 +1,7 @@
 """Plays many speakers in one process, for real speakers that are members of the same cluster.
 
-All played members have one address.  They answer pings and push/pulls, and have the records of their VIPs.
-They send no votes, so their names are chosen such that the real speakers watch each other.
+All played members have one address.  They answer pings and push/pulls, refute suspicions, and have the
+records of their VIPs.  They send no votes, so their names are such that the real speakers watch each other.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import count, islice
 from pathlib import Path
 from typing import Final
@@ -26,11 +27,15 @@ from memberlist.wire.messages import (
     VSN,
     Ack,
     Address,
+    Alive,
+    Dead,
+    IndirectPing,
     PacketMessage,
     Ping,
     PushNodeState,
     PushPull,
     StreamMessage,
+    Suspect,
     User,
 )
 from memberlist.wire.packet import MAX_PACKET, Wire
@@ -69,12 +74,11 @@ class Crowd:
         for vip in set(range(vips)).difference(REAL_VIPS):
             name = place(vip, names)
             self._records[name][pack(address_vip(vip))] = Record(1, name, name)
-        self._members = tuple(
-            PushNodeState(
-                name=name, addr=packed, port=PORT, incarnation=1, state=0, meta=_describe(at), vsn=VSN
-            )
+        self._members = {
+            name: PushNodeState(name, packed, PORT, _describe(at), incarnation=1, state=0)
             for at, name in enumerate(names)
-        )
+        }
+        self._real: set[Address] = set()
         everything = {vip: record for records in self._records.values() for vip, record in records.items()}
         self._state = handover_messages.encode(Records("", group(everything)))
 
@@ -87,9 +91,25 @@ class Crowd:
             while True:
                 await trio.lowlevel.wait_readable(self._udp)
                 datagram, sender = self._udp.recvfrom(MAX_PACKET)
+                self._real.add(sender)
                 for message in self._wire.open(datagram):
-                    if isinstance(message, Ping):
-                        self._send(Ack(message.seq_no), sender)
+                    self._handle(message, sender)
+
+    def _handle(self, message: PacketMessage, sender: Address) -> None:
+        match message:
+            case Ping(seq_no):
+                self._send(Ack(seq_no), sender)
+            case IndirectPing(seq_no, target, port, name):  # the target answers the one that has asked
+                ping = Ping(seq_no, name, message.source_addr, message.source_port)
+                if name in self._members:
+                    self._send(Ack(seq_no), sender)
+                else:
+                    self._send(ping, (socket.inet_ntoa(target), port))
+            case Suspect(incarnation, name) | Dead(incarnation, name) if name in self._members:
+                if incarnation >= self._members[name].incarnation:
+                    member = self._members[name] = replace(self._members[name], incarnation=incarnation + 1)
+                    for to in self._real:
+                        self._send(Alive(member.incarnation, name, member.addr, PORT, member.meta, VSN), to)
 
     def _send(self, message: PacketMessage, to: Address) -> None:
         self._udp.sendto(
@@ -101,7 +121,7 @@ class Crowd:
             return Ack(message.seq_no) if isinstance(message, Ping) else None
         if message.join:
             self._tasks.start_soon(self._greet, (socket.inet_ntoa(message.nodes[0].addr), PORT))
-        return PushPull(False, self._members, self._state if message.join else b"")
+        return PushPull(False, tuple(self._members.values()), self._state if message.join else b"")
 
     async def _greet(self, to: Address) -> None:
         """Send the records of each member to a speaker that has joined, as real ones do."""

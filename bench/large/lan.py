@@ -6,6 +6,7 @@ A client asks for the VIPs of the real nodes all the time.  A late answer shows 
 from __future__ import annotations
 
 import operator
+import os
 import select
 import sys
 import time
@@ -15,6 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from ipaddress import IPv4Address
 from itertools import cycle
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -29,7 +31,7 @@ from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
 from lab.host import netns, run_directory
 from lab.host.process import descendants
-from lab.host.realtime import Arrivals
+from lab.host.realtime import PRIORITY, Arrivals
 from lab.lan import Host
 from lab.rest import Object, Rest
 from speaker.dataplane.main import COLLECT_INTERVAL
@@ -115,6 +117,8 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
     for count, name in enumerate(crowd.REAL, 1):  # at once, their real-time priority would take all CPUs
         cluster.start_speaker(name)
         await _wait_for_rest(cluster, crowd.REAL[:count])
+        if name != VICTIM:
+            _favour(cluster.speaker(name).pid)
     numbers = [number for number in crowd.REAL_VIPS if number < vips]
     places = {
         IPv4Address(objects.address_vip(each)): cluster.lan.nodes[crowd.place(each, names)].mac
@@ -171,15 +175,18 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         died_at = time.monotonic()
         await trio.to_thread.run_sync(cluster.power_off, VICTIM)
 
-    with trio.move_on_after(PATIENCE) as patience:
-        while (
-            (seen := await watch(trio.lowlevel.checkpoint)).moved
-            or seen.announced
-            or seen.answered != places.keys()
-        ):
-            pass
-    if patience.cancelled_caught:
+    async def settle() -> None:
+        """Wait until each VIP answers on its node, and no node announces one."""
+        with trio.move_on_after(PATIENCE):
+            while True:
+                seen = await watch(trio.lowlevel.checkpoint)
+                if seen.moved:
+                    await give_back()
+                elif seen.answered == places.keys() and not seen.announced:
+                    return
         raise LabError(f"the VIPs did not come to rest:\n{cluster.speaker(VICTIM).tail()}")
+
+    await settle()
     seen = await watch(partial(trio.sleep, COLLECT_INTERVAL))
     figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms", 50)]
     for event, action in (
@@ -195,8 +202,8 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         )
         if action is cut_off:
             moved = (await watch(trio.lowlevel.checkpoint)).moved.keys() - own
-            figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), ""))
-            await give_back()
+            figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), "", 0))
+            await settle()
             continue
         moved = seen.moved.keys() - (own if action is power_off else ())
         figures += [
@@ -212,6 +219,14 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         Figure("data plane, memory", peaks[0], "MiB"),
         Figure("speaker with --balance, memory", sum(peaks), "MiB", objects.MEMORY_LIMIT),
     ]
+
+
+def _favour(pid: int) -> None:
+    """Let a speaker never wait for the CPU that a starting one takes, as if it had a machine of its own."""
+    for thread in os.listdir(f"/proc/{pid}/task"):
+        os.sched_setscheduler(
+            int(thread), os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(PRIORITY + 1)
+        )
 
 
 async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) -> None:
