@@ -223,10 +223,9 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
 
 def _favour(pid: int) -> None:
     """Let a speaker never wait for the CPU that a starting one takes, as if it had a machine of its own."""
-    for thread in os.listdir(f"/proc/{pid}/task"):
-        os.sched_setscheduler(
-            int(thread), os.SCHED_FIFO | os.SCHED_RESET_ON_FORK, os.sched_param(PRIORITY + 1)
-        )
+    policy = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        os.sched_setscheduler(int(thread.name), policy, os.sched_param(PRIORITY + 1))
 
 
 async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces
@@ -370,10 +371,10 @@ class Ownership:
         if not self._undecided:
             self._undecided.put_all(addresses, cause)
             return
+        add = cache(lambda returned: Cause(cause.decide, cause.returned | returned))  # most VIPs share one
         for address in addresses:
             before = self._undecided.get(address)
-            returned = cause.returned | before.returned if before is not None else cause.returned
-            self._undecided.put(address, Cause(cause.decide, returned))
+            self._undecided.put(address, cause if before is None else add(before.returned))
 
     def _work(self, now: float) -> list[Effect]:
         """Decide about at most `SLICE` VIPs.

@@ -224,10 +224,9 @@ class VipDecisions:
         if len(vip.entries) > 1:  # Services share the VIP, but differ in their candidates
             vip.entry = next((each for each in vip.entries if election.find_speaker(each)), vip.entry)
         # After a partition, the speaker's record can come before gossip knows that the speaker is back.
-        vip.is_held = (
-            speaker not in ("", self._me)
-            and (self._do.now < vip.told_at + NEXT_DELAY or election.can_answer(speaker, vip.entry))
-            and not self._older.has_stopped(vip, speaker)
+        vip.is_held = speaker not in ("", self._me) and (
+            self._do.now < vip.told_at + NEXT_DELAY
+            or (election.can_answer(speaker, vip.entry) and not self._older.has_stopped(vip, speaker))
         )
 
     def _find_awaited(self, vip: VipState) -> str:
@@ -293,7 +292,7 @@ class VipDecisions:
             if do.now < vip.told_at + NEXT_DELAY:
                 do.timers.set(vip.address, vip.told_at + NEXT_DELAY, Overdue())
             return
-        if vip.record is None and not self.may_answer:
+        if not self.may_answer and not election.works(record.node, vip.entry):
             return  # the other speakers are not known yet, so the search would pass nearly all candidates
         is_named = record.speaker == self._me  # before this speaker started again, or the VIP vanished
         if election.stays_out(vip.entry) and not is_named:

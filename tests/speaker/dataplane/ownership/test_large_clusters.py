@@ -12,6 +12,7 @@ from memberlist import Node, State
 from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
+from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
 from speaker.dataplane.peers.view import Peers
@@ -78,6 +79,16 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
         return calls
 
     assert cost(1000) < 1.1 * cost(20)
+
+
+@pytest.mark.parametrize("sender", ["n0", ""])
+def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_the_members(sender):
+    def cost(size):
+        starting = Ownership("a", membership=True)
+        apply(starting, desired(*(f"n{number}" for number in range(size)), "a", tiers=(size + 1,)), 0.0)
+        return count_calls(lambda: starting.learn([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
+
+    assert cost(1000) == cost(20)
 
 
 def test_only_a_few_speakers_remind_the_one_that_must_answer():
