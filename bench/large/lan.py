@@ -40,6 +40,7 @@ VICTIM: Final = crowd.REAL[-1]
 ASK_INTERVAL: Final = 0.002
 """Seconds between two queries.  Each node is asked every 6 ms."""
 PATIENCE: Final = 300.0
+CPUS: Final = sorted(os.sched_getaffinity(0))
 
 
 class _Cluster(Cluster):
@@ -142,7 +143,7 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         return asker
 
     async def restart() -> None:
-        cluster.start_speaker(VICTIM)
+        os.sched_setaffinity(cluster.start_speaker(VICTIM).pid, CPUS[:1])
         await _wait_for_rest(cluster)
 
     async def update() -> None:
@@ -222,10 +223,11 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
 
 
 def _favour(pid: int) -> None:
-    """Let a speaker never wait for the CPU that a starting one takes, as if it had a machine of its own."""
+    """Let a speaker not wait for the victim or its system calls, as if it had a machine of its own."""
     policy = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
     for thread in Path(f"/proc/{pid}/task").iterdir():
         os.sched_setscheduler(int(thread.name), policy, os.sched_param(PRIORITY + 1))
+        os.sched_setaffinity(int(thread.name), CPUS[1:] or CPUS)
 
 
 async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) -> None:

@@ -30,7 +30,8 @@ from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
-EVENTS: Final = ("update", "crash", "cut off", "power-off")
+EVENTS: Final = ("update", "crash", "power-off", "cut off")
+"""After a cut, owners defend their VIPs for more than ten seconds, so it comes last."""
 WINDOW: Final = 16.0
 """Seconds for which the packets of an event are counted.  SWIM needs 12 s to declare one of 1,000 dead."""
 RESTART_AFTER: Final = 3.0
@@ -72,9 +73,13 @@ class LargeCluster(SpeakerSimulation):
             speaker.ownership.learn((records | own).items(), self.now)  # the owner writes the second
             super()._configure(speaker)
         self.run(1.5)
+        self.end_announcements()
+        self._is_ready = True
+
+    def end_announcements(self) -> None:
+        """Drop the repetitions that the last event has left."""
         for speaker in self.speakers.values():
             speaker.announcements = AnnouncementSchedule()
-        self._is_ready = True
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
         shuffle = partial(self._chance.sample, self._names, len(self._names))
@@ -248,6 +253,7 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
     for event in EVENTS:
         victim, began, before = cluster.find_victim(used), cluster.now, dict(cluster.places)
         used.add(victim)
+        cluster.end_announcements()
         own = {address for address, node in before.items() if node == victim}
         share = 1 if event == "power-off" else 0.5  # the other events end after a few seconds
         packets = cluster.happen(event, victim, share * WINDOW) - share * idle
@@ -274,5 +280,7 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
             ("VIPs without one owner", sum(answers[address] != 1 for address in before), "", 0),
         )
         figures += [Figure(f"{event}: {name}", value, unit, limit) for name, value, unit, limit in values]
-    last = max(cluster.taken.get(address, float("inf")) for address in own)
-    return [*figures, Figure("power-off: its VIPs answer after", 1e3 * (last - began), "ms", 300)]
+        if event == "power-off":
+            last = max(cluster.taken.get(address, float("inf")) for address in own)
+            figures.append(Figure(f"{event}: its VIPs answer after", 1e3 * (last - began), "ms", 300))
+    return figures
