@@ -243,7 +243,9 @@ def routes_withheld(family: Family, *, negotiated: bool, has_next_hop: bool = Fa
     )
 
 
-def bfd_not_up(router: str, port: int, *, heard: bool, is_off: bool, rejected: bool, low_ttl: int) -> str:
+def bfd_not_up(
+    router: str, port: int, *, heard: bool, is_off: bool, rejected: bool, low_ttl: int
+) -> Explanation:
     """Explain why a BFD session is not up.  `port` is the UDP port of the session.
 
     `heard` is True if the router's packets arrive, and `is_off` if they say that BFD is shut down there.
@@ -268,7 +270,7 @@ def bfd_not_up(router: str, port: int, *, heard: bool, is_off: bool, rejected: b
         cause = "the router has no BFD for this neighbor, only one side has multihop, or a firewall drops UDP"
         cause += f" port {port}"
         remedy = "configure BFD and multihop alike on both sides, and open the port in both directions"
-    return str(_explain(what, cause, remedy))
+    return _explain(what, cause, remedy)
 
 
 def router_awaits_bfd() -> Explanation:
@@ -290,11 +292,11 @@ def bfd_awaited(router: str) -> Explanation:
     )
 
 
-def bfd_of_another_program(router: str) -> str:
+def bfd_of_another_program(router: str) -> Explanation:
     """Explain that this process must not start BFD, because the router has only one session for both."""
     what = f"another program on this host, such as FRR or BIRD, has a BFD session with {router}"
     remedy = "turn off BFD for this peer here or there, or use another source address here"
-    return str(Explanation(what, remedy))
+    return Explanation(what, remedy, is_here=True)
 
 
 def _explain(

@@ -13,7 +13,7 @@ import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import anyio
@@ -23,7 +23,7 @@ from anyio.abc import TaskGroup, TaskStatus
 from bgp_lite.bfd.packet import BadPacket, ControlPacket, State
 from bgp_lite.bfd.session import Changed, Effect, Profile, Send, Session
 from bgp_lite.bfd.sockets import MAX_DATAGRAM, MAX_READ, SO_TIMESTAMPNS, Guard, Peer, Sockets, is_shared
-from bgp_lite.errors import UsageError, check_callback
+from bgp_lite.errors import Explanation, UsageError, check_callback
 from bgp_lite.host.addresses import source_address
 
 if TYPE_CHECKING:
@@ -59,6 +59,8 @@ class Running:
     problem: str = ""
     """Why the session is not up, with the likely cause and the remedy.  Empty while it is up, and for the
     first seconds."""
+    explanation: Explanation = field(default_factory=Explanation)
+    """The parts of `problem`."""
     check_at: float = float("inf")
     taken: int = 0
     """Number of successive checks in which the other program's packets were seen."""
@@ -225,7 +227,7 @@ class Driver:
 
     def _check(self, running: Running, now: float) -> None:
         """Find out why a session is not up, and correct what can be corrected."""
-        problem = ""
+        problem: Explanation | str = ""
         if running.guard is not None:
             seen = running.guard.sees_session()
             running.taken = running.taken + 1 if seen else 0
@@ -272,7 +274,7 @@ class Driver:
         return False
 
     @staticmethod
-    def _explain(running: Running, now: float) -> str:
+    def _explain(running: Running, now: float) -> Explanation:
         from bgp_lite import diagnosis
 
         peer, session = running.peer, running.session
@@ -286,9 +288,9 @@ class Driver:
             low_ttl=running.low_ttl,
         )
 
-    def _set_problem(self, running: Running, problem: str) -> None:
-        if problem != running.problem:
-            running.problem = problem
+    def _set_problem(self, running: Running, problem: Explanation | str) -> None:
+        if str(problem) != running.problem:
+            running.problem, running.explanation = str(problem), Explanation.of(problem)
             self._explained(running)
 
     # ------------------------------------------------------------------------------------------ the packets

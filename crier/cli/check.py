@@ -20,6 +20,7 @@ from allocator.addresses.external import resolve_external
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable, Assignment
 from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
+from allocator.status.document import OTHER_POOL
 from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
 from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete
@@ -244,7 +245,7 @@ class Checker:
         for problem in problems:
             name, _, cause = problem.partition(": ")
             fix = _CORRECT
-            if (other := re.search(r'overlaps .* in pool "(.*)"$', cause)) and other[1] in sources:
+            if (other := OTHER_POOL.search(cause)) and other[1] in sources:
                 fix = f"remove these addresses here or at {sources[other[1]].place}"
             else:
                 self._unread.add(api.IP_ADDRESS_POOLS.kind)

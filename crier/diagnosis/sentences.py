@@ -1,6 +1,6 @@
 """Finds facts in the sentences of MetalLB and of older pods.  Today's pods pass them in fields.
 
-Only `bfd_error` is still a sentence of today's speakers.  If a check needs a new fact, add a field.
+If a check needs a new fact, add a field.
 """
 
 from __future__ import annotations

@@ -144,6 +144,8 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """Up, Down, Init or AdminDown (RFC 5880); "" without BFD."""
     bfd_error: str = ""
     """Why BFD is not up; "" if it is, or if the reason is unknown."""
+    bfd_parts: SessionError | None = None
+    """The parts of `bfd_error`; None if the speaker is older, or runs FRR."""
     held: str = ""
     """Why the session still has its old settings although the BGPPeer was changed."""
     counters: dict[str, int] = {}

@@ -17,6 +17,7 @@ import trio
 from bgp_lite.bfd.driver import Driver, Peer, Running
 from bgp_lite.bfd.packet import Diagnostic, State
 from bgp_lite.bfd.session import Changed, Profile
+from bgp_lite.errors import Explanation
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses, MessageError
@@ -207,5 +208,5 @@ def _state(session: _Session) -> BfdStatus:
         downs=session.downs,
         sent=running.sent if running is not None else 0,
         received=running.received if running is not None else 0,
-        problem=session.problem or (running.problem if running is not None else ""),
+        problem=running.explanation if running is not None else Explanation(session.problem),
     )

@@ -15,6 +15,8 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from bgp_lite.errors import Explanation
+
 PROTOCOL: Final = 15
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
@@ -347,8 +349,8 @@ class BfdStatus(msgspec.Struct, frozen=True):
     can happen between two snapshots."""
     sent: int
     received: int
-    problem: str = ""
-    """Why the session is not up, with cause and remedy; "" while it is up, and in its first seconds."""
+    problem: Explanation = Explanation()
+    """Why the session is not up; empty while it is up, and in its first seconds."""
 
 
 class BfdStatuses(_Message, frozen=True):

@@ -19,6 +19,7 @@ from crier.inspect.speaker_documents import (
     DataPlaneStatus,
     KernelRoute,
     PortCheck,
+    SessionError,
     SpeakerBgpSession,
     SpeakerInterface,
     SpeakerMember,
@@ -54,6 +55,7 @@ def test_a_healthy_cluster_passes_every_check() -> None:
 
 def test_bgp_sessions_are_checked() -> None:
     why = "it has no neighbor. Remedy: configure one"
+    parts = SessionError("it has no neighbor", "configure one")
     sessions = (
         (SpeakerBgpSession("tor", state="Established"), {"bgp": "ok"}),
         (SpeakerBgpSession("tor", state="Active", last_error=why), {"bgp": "fail"}),
@@ -61,6 +63,10 @@ def test_bgp_sessions_are_checked() -> None:
         (SpeakerBgpSession("tor", state="Established", held="it failed on iris1"), {"bgp": "warn"}),
         (
             SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error=why),
+            {"bgp": "ok", "bfd": "warn"},
+        ),
+        (
+            SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error="not read", bfd_parts=parts),
             {"bgp": "ok", "bfd": "warn"},
         ),
     )

@@ -17,11 +17,13 @@ from crier.kube.model.node import Node
 SessionView: TypeAlias = SpeakerBgpSession
 
 
+def divide(why: Explanation) -> SessionError:
+    return SessionError(why.problem, why.remedy, why.is_here, why.local)
+
+
 def with_error(view: SessionView, why: Explanation | str) -> SessionView:
     """Return the session with its error, as text and in parts."""
-    parts = Explanation.of(why)
-    error = SessionError(parts.problem, parts.remedy, parts.is_here, parts.local)
-    return replace(view, last_error=str(why), error=error)
+    return replace(view, last_error=str(why), error=divide(Explanation.of(why)))
 
 
 class BgpBackend(Protocol):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeAlias
 
+from bgp_lite.errors import Explanation
 from bgp_lite.host.addresses import addresses, on_link
 from crier.kube.model.bgppeer import BgpPeer
 from speaker.ipc.messages import REMOTE_ADMIN_DOWN, BfdPeer, BfdStatus, BfdStatuses
@@ -25,8 +26,8 @@ class BfdChange:
     """True if the path to the peer has failed since the data plane's previous report."""
     counters: Mapping[str, int]
     """Counters of the BFD session, by the last part of MetalLB's metric names."""
-    problem: str = ""
-    """Why the session is not up; "" if it is, or if the reason is not known yet."""
+    problem: Explanation = field(default_factory=Explanation)
+    """Why the session is not up; empty if it is, or if the reason is not known yet."""
 
 
 class PeerBfd:

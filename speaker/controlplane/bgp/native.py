@@ -22,7 +22,7 @@ from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import backoff
-from speaker.controlplane.bgp.backend import SessionView, with_error
+from speaker.controlplane.bgp.backend import SessionView, divide, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
 from speaker.controlplane.bgp.routes import differences
@@ -268,6 +268,7 @@ class _PeerSession:
 
     def view(self) -> SessionView:
         peer, session = self.peer, self._session
+        bfd_problem = self.bfd.problem if peer.bfd is not None else Explanation()
         view = SessionView(
             peer=peer.name,
             address=str(peer.address) if peer.address is not None else peer.interface,
@@ -279,7 +280,8 @@ class _PeerSession:
             sent=len(self.sent),
             withheld=tuple(_VERSIONS[family] for family in session.withheld_families()) if session else (),
             bfd=(self.bfd.state or "Down") if peer.bfd is not None else "",
-            bfd_error=self.bfd.problem if peer.bfd is not None else "",
+            bfd_error=str(bfd_problem),
+            bfd_parts=divide(bfd_problem),
             counters={**self._counters(), **self.bfd.counters},
         )
         return with_error(view, (session and session.explain_withheld()) or self.last_error)

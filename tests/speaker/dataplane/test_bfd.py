@@ -100,7 +100,7 @@ async def test_a_session_that_cannot_start_is_reported_and_tried_again(
     assert sessions
     (state,) = (await sessions.snapshot()).peers
     assert (state.state, state.ups) == ("Down", 0)
-    assert "Cannot assign requested address" in state.problem
+    assert "Cannot assign requested address" in str(state.problem)
     sessions.set_peers((BfdPeer("192.0.2.1", local="203.0.113.9"),))
     assert added == ["192.0.2.1"]
     sessions.set_peers(())
