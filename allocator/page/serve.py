@@ -163,7 +163,7 @@ class StatusPage:
         if not (known := dict(self._services())):
             return await reader.read(OPTIONS)
         cluster = await reader.read(replace(OPTIONS, kinds=OPTIONS.kinds - {"services"}))
-        return replace(cluster, services=known)
+        return cluster.with_services(known)
 
 
 async def _in_thread(work: Callable[[], T]) -> T:

@@ -173,6 +173,16 @@ class ClusterState:
         """Return the value of a flag of the speakers; "" if it is not set.  All have the same flags."""
         return self.speakers[0].pod.flag(name) if self.speakers else ""
 
+    def with_services(self, services: Mapping[str, Service]) -> ClusterState:
+        """Add the Services, and drop the Events of deleted ones that had the same names."""
+        uids = {("Service", key): service.uid for key, service in services.items()}
+        events = (
+            event
+            for event in self.events
+            if event.about_uid in ("", uids.get((event.about_kind, event.about), event.about_uid))
+        )
+        return replace(self, services=services, events=tuple(events))
+
     def serves(self, service: Service) -> bool:
         """Return whether a Service has the loadBalancerClass of the speakers."""
         return (service.load_balancer_class or "") == self.speaker_flag("lb-class")
@@ -297,7 +307,6 @@ class ClusterReader:
         return ClusterState(
             namespace=self._namespace,
             at=time.time(),
-            services={service.key: service for service in objects.get("services", ())},
             slices=objects.get("endpointslices", ()),
             nodes={node.name: node for node in objects.get("nodes", ())},
             pools={pool.name: pool for pool in objects.get("ipaddresspools", ())},
@@ -321,7 +330,7 @@ class ClusterReader:
             surroundings=surroundings,
             faults=dict(sorted(self._faults.items())),
             forbidden=self._forbidden,
-        )
+        ).with_services({service.key: service for service in objects.get("services", ())})
 
     async def _list_events(self, source: Source, options: ReadOptions) -> None:
         about = ",involvedObject.kind=Service" if options.summary else ""

@@ -21,6 +21,7 @@ class _AboutWire(msgspec.Struct, frozen=True, gc=False):
     kind: str | None = None
     namespace: str | None = None
     name: str | None = None
+    uid: str | None = None
 
 
 class _SourceWire(msgspec.Struct, frozen=True, gc=False):
@@ -66,6 +67,7 @@ class Event:
     """The resource version, by which Events of the same second are sorted; 0 if it is not a number."""
     facts: Mapping[str, str] = field(default_factory=dict)
     """The annotations of Crier, such as the node that announces a Service."""
+    about_uid: str = ""
 
     @classmethod
     def decode(cls, data: bytes) -> Event:
@@ -89,6 +91,7 @@ class Event:
             host=source.host or "",
             revision=int(version) if (version := meta.resource_version or "").isdecimal() else 0,
             facts=pick_facts(meta.annotations),
+            about_uid=about.uid or "",
         )
 
 

@@ -27,6 +27,7 @@ from crier.inspect.cluster import ClusterReader
 from crier.inspect.pod_client import PodClient, Via
 from crier.kube import resources
 from crier.kube.client import Api
+from crier.kube.model.service import Service
 from crier.ops.http.server import REQUEST_TIMEOUT
 from tests.cli.builders import cluster, taken
 from tests.speaker.controlplane.builders import service
@@ -325,6 +326,19 @@ async def test_the_page_waits_as_long_as_speakers_answer(
     monkeypatch.setattr(page, "_read_cluster", read_many)
     monkeypatch.setattr("allocator.page.serve._in_thread", at_once)
     assert (await page.show()).status == 200
+
+
+async def test_a_new_service_does_not_inherit_the_events_of_a_deleted_one_with_its_name() -> None:
+    async with open_cluster() as cluster:
+        await cluster.make_service("web", "10.20.30.1")
+        own = await cluster.api.get(resources.SERVICES, "web", namespace="default")
+        for name, uid in (("old", "deleted"), ("new", Service.decode(own).uid)):
+            about = {"kind": "Service", "namespace": "default", "name": "web", "uid": uid}
+            source = {"component": "metallb-controller"}
+            await cluster.make(resources.EVENTS, name, "default", involvedObject=about, source=source)
+        pods = PodClient(cluster.api, "metallb-system", Via.NODE, 1.0)
+        found = await ClusterReader(cluster.api, "metallb-system", pods).read(OPTIONS)
+        assert [event.name for event in found.events] == ["new"]
 
 
 async def test_the_events_of_others_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
