@@ -559,9 +559,15 @@ class FailureDetector:
         """Return the members that this one must watch.
 
         It always watches at least one reachable member.  Otherwise it could not notice that it is isolated.
+        It does not begin to watch lost members: it would suspect them, and each would refute that to all.
         """
+        lost = self._lost - self._monitored.keys()
         reachable = [member.name for member in self._table.others() if member.reachable]
-        present = [member.name for member in self._table.others() if not member.gone]
+        present = [
+            member.name
+            for member in self._table.others()
+            if not member.gone and not (member.unreachable and member.name in lost)
+        ]
         names = self._assignment.monitored(present, reachable)
         if not names and reachable:
             names = [max(reachable, key=lambda name: rank(self._config.name, name))]

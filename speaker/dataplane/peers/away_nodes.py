@@ -39,7 +39,8 @@ SHORT_INTERVAL: Final = 0.01
 INTERVAL: Final = 0.03
 """Seconds between two queries to a kernel that answers."""
 MAX_ASKERS: Final = 32
-"""With more speakers, only the stand-ins keep `INTERVAL`.  The others share 1,000 queries a second."""
+"""With more speakers, only the stand-ins keep `INTERVAL`.  The others share 1,000 queries a second.  And
+while a speaker is only suspected, only its watchers and successors send queries."""
 CLAIM_TIME: Final = 1.0
 """Seconds for which another speaker's word counts that a node is away."""
 MAX_CLAIMS: Final = 1024
@@ -228,7 +229,7 @@ class AwayNodes:
                     del self._nodes[name]
             elif not self.vips_can_stay or name in leaving or (peer is not None and peer.has_left):
                 self._lose(name)
-            else:
+            elif name in self._nodes or name not in self._speakers or len(self._speakers) <= MAX_ASKERS:
                 self._check_kernel(name, peer, now)
 
     def forget(self, name: str) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from functools import cache
 
 import pytest
 
 from bench.large.simulation import LargeCluster
 from memberlist import Node, State
+from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.election import WITNESSES
@@ -109,6 +111,19 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
     assert set(view.members) == {"b", "c"}, "a view does not change"
 
 
+@pytest.mark.parametrize(("size", "asks"), [(5, True), (100, False)])
+def test_a_rumour_does_not_make_a_large_cluster_query_a_node(size, asks):
+    members, peers = know(*(f"n{number}" for number in range(size)))
+    members["n0"] = replace(members["n0"], state=State.SUSPECT)
+    peers.notice("n0")
+    peers.refresh(1.0)
+    assert bool(peers.tick(1.0)) is asks
+    members["n0"] = replace(members["n0"], reachable=False)
+    peers.notice("n0")
+    peers.refresh(2.0)
+    assert peers.tick(2.0) or peers.tick(2.01)
+
+
 def test_the_report_names_the_nodes_that_are_not_fit_or_do_not_run():
     members, peers = know("b", "c", "d")
     report = MemberReport("a")
@@ -133,16 +148,25 @@ def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
     assert announcer.vip(VIP).owner == announcer.peers.find_owner("abcd", 0, (4,), "a") == "c"
 
 
-def test_a_node_that_is_cut_off_from_a_large_cluster_takes_few_vips_and_watches_few_members():
+def test_a_node_that_is_cut_off_from_a_large_cluster_takes_few_vips_and_watches_no_more_members():
     cluster = LargeCluster(60, 60)
     victim, before = cluster.find_victim(set()), dict(cluster.places)
     first = {vip.address for vip in cluster.state.vips if victim in vip.candidates[:WITNESSES]}
+    watched = cluster.hosts[victim].core.detector.monitored
     cluster.happen("cut off", victim, 0.9)
     assert cluster.speakers[victim].answering.keys() == first
-    assert len(cluster.hosts[victim].core.detector.monitored) <= MAX_WATCHED
+    assert cluster.hosts[victim].core.detector.monitored == watched
     cluster.happen("nothing", "", 3.0)
     assert all(len(cluster.answering(vip)) == 1 for vip in before)
     assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
+
+
+def test_a_member_that_reaches_few_others_does_not_watch_all():
+    core = Simulation(seed=1, size=60, watch=True).hosts["n0"].core
+    for entry in list(core.table.others())[1:]:
+        entry.unreachable = True
+    core.tick(core.detector.next_deadline())
+    assert len(core.detector.monitored) == MAX_WATCHED
 
 
 @pytest.mark.parametrize(
