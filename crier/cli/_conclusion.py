@@ -17,7 +17,10 @@ HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
 TESTS: Final = (CHECK, "answer", "lan", "port")
 REQUESTS: Final = "requests (the test only opens connections)"
-CLIENTS: Final = "a client's ARP cache, the route back to it, and a firewall that admits only the cluster"
+CLIENTS: Final = (
+    "the client, and all between it and the node in both directions (switches, routes, ARP caches, a "
+    "firewall that admits only the cluster)"
+)
 
 
 def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> tuple[str, Remedy]:

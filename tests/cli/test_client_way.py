@@ -30,7 +30,8 @@ def test_it_works_names_the_limit_of_the_test() -> None:
     found = why(3, 3)
     assert found.conclusion == (
         "It works from other nodes, over the LAN. Not tested: requests (the test only opens connections);"
-        " a client's ARP cache, the route back to it, and a firewall that admits only the cluster."
+        " the client, and all between it and the node in both directions (switches, routes, ARP caches, a"
+        " firewall that admits only the cluster)."
     )
     assert found.command == "crier why default/web --lan eth0"
     assert found.steps[-1].text.endswith(
