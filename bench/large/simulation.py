@@ -24,7 +24,7 @@ from memberlist.testing import Host, secure_wire
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
-from speaker.dataplane.ownership.effects import Effect, StartAnswering
+from speaker.dataplane.ownership.effects import Effect, StartAnswering, StopAnswering
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
@@ -63,6 +63,8 @@ class LargeCluster(SpeakerSimulation):
         self.announced: set[str] = set()
         self.taken: dict[str, float] = {}
         """The time at which each VIP has come to another node."""
+        self.stopped_at = 0.0
+        """The last time at which a speaker has stopped answering for a VIP."""
         self.longest: dict[str, float] = {}
         self.busy: dict[str, float] = {}
         super().__init__(seed=seed, size=nodes, vips=vips, stand_in_time=300.0, equal=True)
@@ -103,6 +105,8 @@ class LargeCluster(SpeakerSimulation):
                 node = effect.stand_in_for or speaker.host.name
                 if node != self.places[effect.address]:
                     self.places[effect.address], self.taken[effect.address] = node, self.now
+            elif isinstance(effect, StopAnswering):
+                self.stopped_at = self.now
         super()._act(speaker, effects)
 
     def _announce(self, speaker: Speaker) -> None:
@@ -255,7 +259,7 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
         used.add(victim)
         cluster.end_announcements()
         own = {address for address, node in before.items() if node == victim}
-        share = 1 if event == "power-off" else 0.5  # the other events end after a few seconds
+        share = 0.5 if event in ("update", "crash") else 1  # these end after a few seconds
         packets = cluster.happen(event, victim, share * WINDOW) - share * idle
         del cluster.busy[victim], cluster.longest[victim]
         running = (each for each in cluster.speakers.values() if each.host.running)
@@ -283,4 +287,7 @@ def _measure(cluster: LargeCluster) -> list[Figure]:
         if event == "power-off":
             last = max(cluster.taken.get(address, float("inf")) for address in own)
             figures.append(Figure(f"{event}: its VIPs answer after", 1e3 * (last - began), "ms", 300))
+        if is_split:
+            seconds = cluster.stopped_at - began - CUT_OFF_FOR
+            figures.append(Figure(f"{event}: some VIPs have two owners afterwards for", seconds, "s"))
     return figures

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from functools import cache
+from itertools import filterfalse
 from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces
@@ -83,7 +84,9 @@ class Ownership:
         self._complete = False
         """True after the first complete desired state has arrived."""
         self._unsettled: dict[str, None] = {}
-        """The VIPs that each change of the members can affect: all but those that another speaker answers."""
+        """The VIPs for which no speaker answers.  Each change of the members can affect them."""
+        self._answered: dict[str, None] = {}
+        """The VIPs for which this speaker answers."""
         self._spare = SpareRecords()
         self._undecided: WorkQueue[Cause] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
@@ -133,10 +136,12 @@ class Ownership:
             self._may_answer_at = now
         # A speaker that starts gets all records in its push/pull.  One packet of each owner would flood it.
         returned = frozenset(change.returned - away if len(peers.abilities) > LARGE else change.returned)
-        concerned = self._unsettled | (self._list_held_by(change.worse) if change.worse else {})
+        if change.worse:
+            concerned = self._unsettled | self._list_held_by(change.worse)
+        else:  # after a partition, hundreds of members return while thousands of VIPs wait already
+            concerned = dict.fromkeys(filterfalse(self._undecided.keys().__contains__, self._unsettled))
         # Its own VIPs come last, because perhaps no node answers for the others.
-        addresses = sorted(concerned, key=lambda address: isinstance(self._vips[address].phase, Owned))
-        self._decide_later(addresses, Cause(Decide(change.why), returned))
+        self._decide_later(concerned | self._answered, Cause(Decide(change.why), returned))
         return self._work(now)
 
     def _list_held_by(self, nodes: AbstractSet[str]) -> dict[str, None]:
@@ -191,7 +196,7 @@ class Ownership:
             return []
         self._decisions.subnets = subnets
         used = [address for address in self._unsettled if self._vips[address].phase is not IDLE]
-        self._decide_later(used, Cause(Decide("subnets changed")))
+        self._decide_later((*used, *self._answered), Cause(Decide("subnets changed")))
         return self._work(now)
 
     def heard(self, address: str, sender: Sender, now: float, *, probing: bool = False) -> list[Effect]:
@@ -401,10 +406,8 @@ class Ownership:
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
         self._actions.now, self._actions.effects = now, effects
         self._decisions.handle(vip, event)
-        if vip.is_held and vip.phase is IDLE:
-            self._unsettled.pop(vip.address, None)
-        else:
-            self._unsettled[vip.address] = None
+        _mark(self._answered, vip.address, vip.answering)
+        _mark(self._unsettled, vip.address, not (vip.answering or (vip.is_held and vip.phase is IDLE)))
 
     def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
         was_owned = isinstance(vip.phase, Owned)
@@ -430,6 +433,7 @@ class Ownership:
                 self._decisions.remove(vip)
                 self._undecided.pop(address)
                 self._unsettled.pop(address, None)
+                self._answered.pop(address, None)
                 del self._vips[address]
                 if vip.record is not None:
                     self._spare.put(address, vip.record.release(), now)
@@ -441,3 +445,10 @@ class Ownership:
                 vip.replace(record)
         vip.entries = entries
         self._handle(vip, Decide("the API has other candidates", is_new), now, effects)
+
+
+def _mark(addresses: dict[str, None], address: str, belongs: bool) -> None:
+    if belongs:
+        addresses[address] = None
+    else:
+        addresses.pop(address, None)

@@ -17,8 +17,9 @@ from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
-from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.dataplane.reports.members import MemberReport
+from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, desired, member, sees, take, told
 
 
@@ -91,6 +92,19 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
         return count_calls(lambda: starting.learn([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
     assert cost(1000) == cost(20)
+
+
+def test_a_member_that_returns_costs_no_work_for_the_vips_that_wait_for_a_decision():
+    def cost(count):
+        names, announcer = [f"n{number}" for number in range(100)], Ownership("a", membership=True)
+        vips = tuple(Vip(f"10.0.{each >> 8}.{each & 255}", (), (*names, "a")) for each in range(count))
+        apply(announcer, DesiredState(1, vips), 0.0)
+        while announcer.busy:
+            announcer.tick(0.0)
+        announcer.update_members(PeerView({"a", "n0"}), 1.0)
+        return count_calls(lambda: announcer.update_members(PeerView({"a", "n0", "n1"}), 1.0))
+
+    assert cost(2000) == cost(200)
 
 
 def test_only_a_few_speakers_remind_the_one_that_must_answer():
