@@ -1,6 +1,7 @@
 """Accidents of a real speaker on a LAN with two other real ones, among members that `crowd` plays.
 
 A client asks for the VIPs of the real nodes all the time.  A late answer shows that a speaker stood still.
+The limit does not count the time in which it waited for a CPU, because all nodes share this machine.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ VICTIM: Final = crowd.REAL[-1]
 ASK_INTERVAL: Final = 0.002
 """Seconds between two queries.  Each node is asked every 6 ms."""
 PATIENCE: Final = 300.0
-CPUS: Final = sorted(os.sched_getaffinity(0))
+REALTIME: Final = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
 
 
 class _Cluster(Cluster):
@@ -58,34 +59,57 @@ class _Client:
     host: Host
     vips: dict[IPv4Address, str]
     """The VIPs to ask for, and the MAC address of each one's node."""
+    pids: dict[str, int]
+    """The data planes of the nodes other than the victim, by MAC address."""
     delay: float = 0.0
-    """The longest time until an answer of a node other than the victim."""
+    """The longest time until an answer of one of these."""
+    stop: float = 0.0
+    """The same, without the time in which it waited for a CPU."""
+    asked: dict[IPv4Address, tuple[float, float]] = field(default_factory=dict)
+    """For their oldest queries without an answer: the time, and the result of `_read_wait`."""
     moved: dict[IPv4Address, float] = field(default_factory=dict)
     """The time of the first answer with another MAC address."""
     answered: set[IPv4Address] = field(default_factory=set)
     announced: set[object] = field(default_factory=set)
     is_running: bool = True
 
-    def ask(self, victim: str) -> None:
-        arrivals, asked, due = Arrivals(), dict[IPv4Address, float](), 0.0
+    def ask(self) -> None:
+        """Ask with the highest priority.  Otherwise it would not ask while the speakers are busy."""
+        os.sched_setscheduler(0, REALTIME, os.sched_param(PRIORITY + 2))
+        try:
+            self._ask()
+        finally:
+            os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+
+    def _ask(self) -> None:
+        arrivals, due = Arrivals(), 0.0
         numbers, vips = cycle(range(frames.ASKERS)), cycle(self.vips)
         with netns.inside(self.host.netns, partial(frames.listen, frames.ETH_ARP, "eth0")) as sock:
             arrivals.enable_timestamps(sock)
             while self.is_running:
                 if time.monotonic() >= due:
                     vip, number, due = next(vips), next(numbers), time.monotonic() + ASK_INTERVAL
+                    waited = self._read_wait(vip) if self.vips[vip] in self.pids else None
                     sock.send(frames.question(vip, number))
-                    asked.setdefault(vip, time.monotonic())
+                    if waited is not None:
+                        self.asked.setdefault(vip, (time.monotonic(), waited))
                 while select.select([sock], [], [], max(due - time.monotonic(), 0))[0]:
                     frame, at, _ = arrivals.receive(sock)
                     with suppress(frames.BadFrame):
-                        self._hear(frames.decode(frame), at, asked, victim)
-        late = [time.monotonic() - at for vip, at in asked.items() if self.vips[vip] != victim]
-        self.delay = max(self.delay, *late, 0.0)
+                        self._hear(frames.decode(frame), at)
+        for vip in tuple(self.asked):
+            self._end_query(vip, time.monotonic())
 
-    def _hear(
-        self, claim: frames.Claim | None, at: float, asked: dict[IPv4Address, float], victim: str
-    ) -> None:
+    def _read_wait(self, vip: IPv4Address) -> float:
+        """Return the seconds for which the event loop of a VIP's node has waited for a CPU until now."""
+        return int(Path(f"/proc/{self.pids[self.vips[vip]]}/schedstat").read_bytes().split()[1]) / 1e9
+
+    def _end_query(self, vip: IPv4Address, at: float) -> None:
+        began, waited = self.asked.pop(vip)
+        self.delay = max(self.delay, at - began)
+        self.stop = max(self.stop, at - began - (self._read_wait(vip) - waited))
+
+    def _hear(self, claim: frames.Claim | None, at: float) -> None:
         if claim is not None and claim.gratuitous:
             self.announced.add(claim.address)
         if claim is None or not isinstance(vip := claim.address, IPv4Address) or vip not in self.vips:
@@ -93,8 +117,14 @@ class _Client:
         self.answered.add(vip)
         if claim.mac != self.vips[vip]:
             self.moved.setdefault(vip, at)
-        if claim.asker is not None and self.vips[vip] != victim:
-            self.delay = max(self.delay, at - asked.pop(vip, at))
+        if claim.asker is not None and vip in self.asked:
+            self._end_query(vip, at)
+
+    def list_figures(self, event: str, limit: float | None = 50) -> list[Figure]:
+        return [
+            Figure(f"{event}: latest ARP answer of another speaker", 1e3 * self.delay, "ms"),
+            Figure(f"{event}: the same without its waits for a CPU", 1e3 * self.stop, "ms", limit),
+        ]
 
 
 def measure(nodes: int, vips: int) -> list[Figure]:
@@ -127,13 +157,14 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
     }
     victim = cluster.lan.nodes[VICTIM].mac
     own = {vip for vip, mac in places.items() if mac == victim}
+    pids = {cluster.lan.nodes[name].mac: cluster.speaker(name).pid for name in crowd.REAL[:-1]}
 
     died_at = 0.0
 
     async def watch(action: Callable[[], Awaitable[object]]) -> _Client:
-        asker = _Client(client, places)
+        asker = _Client(client, places, pids)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(trio.to_thread.run_sync, asker.ask, victim)
+            nursery.start_soon(trio.to_thread.run_sync, asker.ask)
             try:
                 await trio.sleep(0.5)
                 await action()
@@ -143,7 +174,7 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         return asker
 
     async def restart() -> None:
-        os.sched_setaffinity(cluster.start_speaker(VICTIM).pid, CPUS[:1])
+        cluster.start_speaker(VICTIM)
         await _wait_for_rest(cluster)
 
     async def update() -> None:
@@ -189,7 +220,8 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
 
     await settle()
     seen = await watch(partial(trio.sleep, COLLECT_INTERVAL))
-    figures = [Figure("at rest: latest ARP answer", 1e3 * seen.delay, "ms", 50)]
+    figures = seen.list_figures("at rest")
+    taken = set[object]()
     for event, action in (
         ("update", update),
         ("crash", crash),
@@ -197,11 +229,9 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         ("power-off", power_off),
     ):
         seen = await watch(action)
-        limit = None if action is cut_off else 50  # then both sides have owners for a moment
-        figures.append(
-            Figure(f"{event}: latest ARP answer of another speaker", 1e3 * seen.delay, "ms", limit)
-        )
+        figures += seen.list_figures(event, None if action is cut_off else 50)  # then VIPs have two owners
         if action is cut_off:
+            taken = seen.announced - places.keys()  # played members do not take their VIPs back
             moved = (await watch(trio.lowlevel.checkpoint)).moved.keys() - own
             figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), "", 0))
             await settle()
@@ -209,7 +239,9 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         moved = seen.moved.keys() - (own if action is power_off else ())
         figures += [
             Figure(f"{event}: VIPs that move for no reason", len(moved), "", 0),
-            Figure(f"{event}: VIPs of other nodes that are announced", len(seen.announced - own), "", 0),
+            Figure(
+                f"{event}: VIPs of other nodes that are announced", len(seen.announced - own - taken), "", 0
+            ),
         ]
     last = max(seen.moved.get(vip, float("inf")) for vip in own)
     pid = cluster.speaker(crowd.REAL[0]).pid
@@ -223,11 +255,9 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
 
 
 def _favour(pid: int) -> None:
-    """Let a speaker not wait for the victim or its system calls, as if it had a machine of its own."""
-    policy = os.SCHED_FIFO | os.SCHED_RESET_ON_FORK
+    """Give a speaker a higher priority than the victim, whose start takes a whole CPU."""
     for thread in Path(f"/proc/{pid}/task").iterdir():
-        os.sched_setscheduler(int(thread.name), policy, os.sched_param(PRIORITY + 1))
-        os.sched_setaffinity(int(thread.name), CPUS[1:] or CPUS)
+        os.sched_setscheduler(int(thread.name), REALTIME, os.sched_param(PRIORITY + 1))
 
 
 async def _wait_for_rest(cluster: Cluster, names: Sequence[str] = crowd.REAL) -> None:
