@@ -35,9 +35,11 @@ class MembershipChange:
     """Nodes that had kept their VIPs without their speaker, and have lost them now."""
     other_fitness: AbstractSet[str] = frozenset()
     """Nodes for which `Availability.is_fit` may have changed."""
+    forgotten: AbstractSet[str] = frozenset()
+    """Dead members that gossip has removed, if this speaker no longer counts as cut off without them."""
 
     def __bool__(self) -> bool:
-        return bool(self.lost or self.returned or self.other_interfaces or self.silent or self.other_fitness)
+        return bool(self.worse or self.returned or self.other_fitness or self.forgotten)
 
     @property
     def why(self) -> str:
@@ -48,6 +50,7 @@ class MembershipChange:
             ("no answer from the kernel of", self.silent),
             ("other interfaces work at", self.other_interfaces),
             ("kube-proxy or the answers to queries have changed at", self.other_fitness),
+            ("gossip has forgotten", self.forgotten),
         ):
             if names:
                 return f"{text} {some(sorted(names), most=5)}"
@@ -72,6 +75,9 @@ class OwnerElection:
         self.peers = PeerView(frozenset({me}) if membership else None)
         self._since: dict[str, float] = {me: -float("inf")}
         """The time since which each node has worked, with or without its speaker."""
+        self.alone_until = -float("inf")
+        """Infinity while this speaker reaches no other one of a large cluster.  Then they return one by one,
+        and this is a moment after the last.  It takes no VIP before, because all owners would defend them."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store which members are available."""
@@ -85,6 +91,10 @@ class OwnerElection:
                 self._since.setdefault(name, now)
             else:
                 del self._since[name]
+        if len(peers.reachable) == 1 and len(peers.abilities) > LARGE:
+            self.alone_until = float("inf")
+        elif now < self.alone_until and (returned or len(peers.abilities) <= LARGE):
+            self.alone_until = now + SETTLED
         self._set(peers)
         return MembershipChange(
             lost=lost,
@@ -93,6 +103,9 @@ class OwnerElection:
             silent=was_away - away - returned,
             other_fitness=(before.without_kube_proxy ^ peers.without_kube_proxy)
             | {name for name, _ in before.unheard ^ peers.unheard},
+            forgotten=before.abilities.keys() - peers.abilities.keys()
+            if _is_cut_off(before) and not _is_cut_off(peers)
+            else none,
         )
 
     def leave(self, *, staying: bool) -> None:
@@ -144,9 +157,7 @@ class OwnerElection:
         If it reaches less than a tenth, it takes only the VIPs whose first candidates it belongs to.  At its
         return, every owner would otherwise defend all its VIPs, and tell all speakers.
         """
-        speakers = len(self.peers.abilities)
-        is_cut_off = speakers > max(LARGE, 10 * len(self.peers.reachable or ()))
-        return is_cut_off and self.me not in vip.candidates[:WITNESSES]
+        return _is_cut_off(self.peers) and self.me not in vip.candidates[:WITNESSES]
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
@@ -173,3 +184,7 @@ class OwnerElection:
             node == self.me and state.address in self.provisional
         )
         return self.peers.find_owner(vip.candidates, vip.restriction, vip.tiers, node, moves=moves) or ""
+
+
+def _is_cut_off(peers: PeerView) -> bool:
+    return len(peers.abilities) > max(LARGE, 10 * len(peers.reachable or ()))

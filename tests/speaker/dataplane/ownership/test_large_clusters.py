@@ -162,17 +162,43 @@ def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
     assert announcer.vip(VIP).owner == announcer.peers.find_owner("abcd", 0, (4,), "a") == "c"
 
 
-def test_a_node_that_is_cut_off_from_a_large_cluster_takes_few_vips_and_watches_no_more_members():
+def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_no_more_members():
     cluster = LargeCluster(60, 60)
     victim, before = cluster.find_victim(set()), dict(cluster.places)
-    first = {vip.address for vip in cluster.state.vips if victim in vip.candidates[:WITNESSES]}
+    own = {vip for vip, node in before.items() if node == victim}
     watched = cluster.hosts[victim].core.detector.monitored
     cluster.happen("cut off", victim, 0.9)
-    assert cluster.speakers[victim].answering.keys() == first
+    assert cluster.speakers[victim].answering.keys() == own
     assert cluster.hosts[victim].core.detector.monitored == watched
     cluster.happen("nothing", "", 3.0)
     assert all(len(cluster.answering(vip)) == 1 for vip in before)
     assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
+
+
+@pytest.mark.parametrize("returning", [1, 20])
+def test_a_node_that_was_alone_takes_over_when_no_more_members_return(returning):
+    others = {f"n{number}" for number in range(100)}
+    announcer = member("a", "n99", "a", others=others)
+    take(announcer, "n99", 0.0)
+    view = announcer.peers
+    announcer.update_members(replace(view, reachable={"a"}), 1.0)
+    back = {"a", *(f"n{number}" for number in range(returning))}
+    announcer.update_members(replace(view, reachable=back), 5.0)
+    announcer.tick(5.9)
+    assert not announcer.owns(VIP)
+    announcer.tick(6.0)
+    assert announcer.owns(VIP)
+
+
+def test_the_last_node_of_a_large_cluster_takes_over_when_gossip_has_forgotten_the_others():
+    announcer = member("a", "n99", "a", others={f"n{number}" for number in range(100)})
+    take(announcer, "n99", 0.0)
+    announcer.update_members(alone := replace(announcer.peers, reachable={"a"}), 1.0)
+    announcer.tick(60.0)
+    assert not announcer.owns(VIP)
+    announcer.update_members(replace(alone, abilities={}), 60.0)
+    announcer.tick(61.0)
+    assert announcer.owns(VIP)
 
 
 def test_a_member_that_reaches_few_others_does_not_watch_all():
