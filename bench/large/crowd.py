@@ -1,6 +1,6 @@
 """Plays many speakers in one process, for real speakers that are members of the same cluster.
 
-All played members have one address.  They answer pings and push/pulls, refute suspicions, and have the
+All played members have one address.  They answer pings and push/pulls, refute suspicions, and defend the
 records of their VIPs.  They send no votes, so their names are such that the real speakers watch each other.
 """
 
@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import socket
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import count, islice
 from pathlib import Path
@@ -42,7 +43,7 @@ from memberlist.wire.packet import MAX_PACKET, Wire
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.ownership import messages as handover_messages
 from speaker.dataplane.ownership.messages import MAX_TOLD, Records
-from speaker.dataplane.ownership.record import Record, group
+from speaker.dataplane.ownership.record import Record, group, ungroup
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
 
@@ -71,9 +72,11 @@ class Crowd:
         self._udp.setblocking(False)
         names, packed = name_members(members), pack(address)
         self._records: dict[str, dict[bytes, Record]] = {name: {} for name in names}
-        for vip in set(range(vips)).difference(REAL_VIPS):
-            name = place(vip, names)
-            self._records[name][pack(address_vip(vip))] = Record(1, name, name)
+        self._owners = {
+            pack(address_vip(vip)): place(vip, names) for vip in range(vips) if vip not in REAL_VIPS
+        }
+        for vip, name in self._owners.items():
+            self._records[name][vip] = Record(1, name, name)
         self._members = {
             name: PushNodeState(name, packed, PORT, _describe(at), incarnation=1, state=0)
             for at, name in enumerate(names)
@@ -110,6 +113,22 @@ class Crowd:
                     member = self._members[name] = replace(self._members[name], incarnation=incarnation + 1)
                     for to in self._real:
                         self._send(Alive(member.incarnation, name, member.addr, PORT, member.meta, VSN), to)
+            case User(payload) if isinstance(told := handover_messages.decode(payload), Records):
+                self._defend(told, sender)
+
+    def _defend(self, told: Records, sender: Address) -> None:
+        """Outbid a speaker that has taken VIPs while it was cut off, as their real owners would."""
+        for vip, record in ungroup(told.groups, time.time()):
+            if name := self._owners.get(vip):
+                own, receivers = self._records[name][vip], {sender}
+                if record > own:
+                    own = self._records[name][vip] = Record(record.version + 1, name, name)
+                    receivers = self._real
+                for to in receivers if record != own else ():
+                    self._tell(name, {vip: own}, to)
+
+    def _tell(self, name: str, records: Mapping[bytes, Record], to: Address) -> None:
+        self._send(User(handover_messages.encode(Records(name, group(records)))), to)
 
     def _send(self, message: PacketMessage, to: Address) -> None:
         self._udp.sendto(
@@ -126,8 +145,7 @@ class Crowd:
     async def _greet(self, to: Address) -> None:
         """Send the records of each member to a speaker that has joined, as real ones do."""
         for name, records in self._records.items():
-            part = dict(islice(records.items(), MAX_TOLD))
-            self._send(User(handover_messages.encode(Records(name, group(part)))), to)
+            self._tell(name, dict(islice(records.items(), MAX_TOLD)), to)
             await trio.lowlevel.checkpoint()
 
 

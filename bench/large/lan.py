@@ -221,7 +221,6 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
     await settle()
     seen = await watch(partial(trio.sleep, COLLECT_INTERVAL))
     figures = seen.list_figures("at rest")
-    taken = set[object]()
     for event, action in (
         ("update", update),
         ("crash", crash),
@@ -231,7 +230,6 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         seen = await watch(action)
         figures += seen.list_figures(event, None if action is cut_off else 50)  # then VIPs have two owners
         if action is cut_off:
-            taken = seen.announced - places.keys()  # played members do not take their VIPs back
             moved = (await watch(trio.lowlevel.checkpoint)).moved.keys() - own
             figures.append(Figure(f"{event}: VIPs of other nodes that have moved", len(moved), "", 0))
             await settle()
@@ -239,9 +237,7 @@ async def _measure(cluster: Cluster, nodes: int, vips: int) -> list[Figure]:
         moved = seen.moved.keys() - (own if action is power_off else ())
         figures += [
             Figure(f"{event}: VIPs that move for no reason", len(moved), "", 0),
-            Figure(
-                f"{event}: VIPs of other nodes that are announced", len(seen.announced - own - taken), "", 0
-            ),
+            Figure(f"{event}: VIPs of other nodes that are announced", len(seen.announced - own), "", 0),
         ]
     last = max(seen.moved.get(vip, float("inf")) for vip in own)
     pid = cluster.speaker(crowd.REAL[0]).pid
