@@ -75,9 +75,8 @@ class OwnerElection:
         self.peers = PeerView(frozenset({me}) if membership else None)
         self._since: dict[str, float] = {me: -float("inf")}
         """The time since which each node has worked, with or without its speaker."""
-        self.alone_until = -float("inf")
-        """Infinity while this speaker reaches no other one of a large cluster.  Then they return one by one,
-        and this is a moment after the last.  It takes no VIP before, because all owners would defend them."""
+        self._alone_until = -float("inf")
+        """See `stays_out_until`."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
         """Store which members are available."""
@@ -92,9 +91,9 @@ class OwnerElection:
             else:
                 del self._since[name]
         if len(peers.reachable) == 1 and len(peers.abilities) > LARGE:
-            self.alone_until = float("inf")
-        elif now < self.alone_until and (returned or len(peers.abilities) <= LARGE):
-            self.alone_until = now + SETTLED
+            self._alone_until = float("inf")
+        elif now < self._alone_until and (returned or len(peers.abilities) <= LARGE):
+            self._alone_until = now + SETTLED
         self._set(peers)
         return MembershipChange(
             lost=lost,
@@ -151,18 +150,22 @@ class OwnerElection:
         """Yield the candidates whose speaker can answer for the VIP."""
         return (name for name in vip.candidates if name != without and self.can_answer(name, vip))
 
-    def stays_out(self, vip: Vip) -> bool:
-        """Return whether this speaker must leave a VIP alone, because it is cut off from a large cluster.
+    def stays_out_until(self, vip: Vip) -> float:
+        """Return the time before which this speaker must not take a VIP, being cut off from a large cluster.
 
-        If it reaches less than a tenth, it takes only the VIPs whose first candidates it belongs to.  At its
-        return, every owner would otherwise defend all its VIPs, and tell all speakers.
+        At its return, the owner would defend the VIP, and tell all speakers.  While it reaches less than a
+        tenth, it takes only the VIPs whose first candidates it belongs to.  While it reaches no other
+        speaker, it takes none, until a moment after the last one has returned.
         """
-        return _is_cut_off(self.peers) and self.me not in vip.candidates[:WITNESSES]
+        is_left_out = _is_cut_off(self.peers) and self.me not in vip.candidates[:WITNESSES]
+        return float("inf") if is_left_out else self._alone_until
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
         is_small = len(self.peers.reachable or ()) <= WITNESSES
-        return not self.stays_out(vip) and (is_small or self.me in islice(self.list_speakers(vip), WITNESSES))
+        return self.stays_out_until(vip) < float("inf") and (
+            is_small or self.me in islice(self.list_speakers(vip), WITNESSES)
+        )
 
     def find_speaker(self, vip: Vip, without: str = "") -> str:
         """Return the first candidate whose speaker can answer for the VIP, if possible a fit one; or ""."""

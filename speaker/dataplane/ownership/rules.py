@@ -295,11 +295,11 @@ class VipDecisions:
         if not self.may_answer and not election.works(record.node, vip.entry):
             return  # the other speakers are not known yet, so the search would pass nearly all candidates
         is_named = record.speaker == self._me  # before this speaker started again, or the VIP vanished
-        if (do.now < election.alone_until or election.stays_out(vip.entry)) and not is_named:
+        if do.now < (until := election.stays_out_until(vip.entry)) and not is_named:
             vip.owner = None
             do.idle(vip)
-            if do.now < election.alone_until < float("inf"):
-                do.timers.set(vip.address, election.alone_until, Overdue())
+            if until < float("inf"):
+                do.timers.set(vip.address, until, Overdue())
             return
         place = election.find_place(vip)
         vip.owner = place or None
