@@ -1,0 +1,121 @@
+"""One speaker with one VIP, for tests of the rules."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.effects import (
+    AskSuccessor,
+    Effect,
+    ReportEvent,
+    StartAnswering,
+    StopAnnouncing,
+    StopAnswering,
+)
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.state import VipState
+from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from speaker.dataplane.peers.sender import Sender
+from speaker.ipc.messages import Vip
+from tests.speaker.announcers import VIP, acts, reported, sees
+
+METALLB = Ability(0)
+STARTS, STOPS = StartAnswering(VIP, None), StopAnswering(VIP)
+STANDS_IN = StartAnswering(VIP, None, "a")
+
+
+def entry(order: str, **fields: Any) -> Vip:
+    """Return the VIP with these candidates, which are equally good unless `tiers` says otherwise."""
+    return replace(Vip(VIP, ("ns/svc",), tuple(order), tiers=(len(order),)), **fields)
+
+
+class Node:
+    """One of the speakers a to d, long after all have started.  `others`: the abilities of the other ones."""
+
+    def __init__(self, me: str, others: Ability = ABILITIES, *, joined: bool = True, **options: Any) -> None:
+        self.ownership, self.now = Ownership(me, membership=True, **options), 0.0
+        self.speakers = {name: ABILITIES if name == me else others for name in "abcd"}
+        self.sees("abcd")
+        self.ownership.apply_changes({}, 0.0)
+        if joined:
+            self.ownership.joined(0.0)
+        self.now = 10.0
+
+    def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
+        kept = {name: {"eth0"} for name in away}
+        return sees(self.ownership, set(names), self.now, away=kept, speakers=self.speakers, **more)
+
+    def wants(self, order: str, **fields: Any) -> list[Effect]:
+        return self.ownership.apply_changes({VIP: (entry(order, **fields),)}, self.now)
+
+    def learns(self, node: str, speaker: str, sender: str = "") -> list[Effect]:
+        return self.ownership.learn([(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender)
+
+    def asked(self, speaker: str, *, takes_over: bool = False) -> tuple[bool, list[Effect]]:
+        answered, effects = self.ownership.asked([VIP], speaker, self.now, takes_over=takes_over)
+        return bool(answered), effects
+
+    def replied(self, speaker: str, *, answers: bool) -> list[Effect]:
+        return self.ownership.replied([VIP], speaker, self.now, answers=answers)
+
+    def heard(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
+        return self.ownership.heard(VIP, sender, self.now, probing=probing)
+
+    def wait(self, seconds: float) -> list[Effect]:
+        """Let time pass, and a microsecond more against rounding errors."""
+        end, effects = self.now + seconds + 1e-6, []
+        while self.ownership.next_deadline() <= end:
+            self.now = max(self.now, self.ownership.next_deadline())
+            effects += self.ownership.tick(self.now)
+        self.now = end
+        return effects
+
+    @property
+    def vip(self) -> VipState:
+        vip = self.ownership.vip(VIP)
+        assert vip is not None
+        return vip
+
+    @property
+    def record(self) -> Record:
+        return self.ownership.record(VIP)
+
+    @property
+    def holders(self) -> tuple[str, str]:
+        return self.record.node, self.record.speaker
+
+
+def settled(me: str, order: str = "abcd", others: Ability = ABILITIES, **options: Any) -> Node:
+    """Return a speaker that has known for some time that node a has the VIP."""
+    node = Node(me, others, **options)
+    node.learns("a", "a")
+    node.wants(order)
+    node.wait(2)
+    return node
+
+
+def stand_in(order: str = "abcd") -> Node:
+    """Return speaker b, which answers for node a."""
+    node = settled("b", order)
+    effects = node.sees("bd", away="a")
+    assert (acts(effects), reported(effects)) == ([STANDS_IN], [("stands_in", "")])
+    node.wait(2)
+    return node
+
+
+def handing_over(others: Ability = ABILITIES) -> Node:
+    """Return speaker a, which has just asked b to take the VIP."""
+    node = settled("a", others=others)
+    assert acts(node.wants("bacd")) == asks("b")
+    return node
+
+
+def asks(successor: str) -> list[Effect]:
+    return [StopAnnouncing(VIP), AskSuccessor(VIP, successor)]
+
+
+def reasons(effects: list[Effect]) -> str:
+    return "; ".join(effect.why for effect in effects if isinstance(effect, ReportEvent))
