@@ -96,10 +96,8 @@ class Session:
         self.peer_open: Open | None = None
         self.hold_time = 0
         """The negotiated hold time in seconds.  0 means that there is no hold timer."""
-        self.last_error = ""
-        """The reason why the last connection ended.  Empty while the session is up."""
         self.explanation = Explanation()
-        """The parts of `last_error`."""
+        """The reason why the last connection ended.  Empty while the session is up."""
         self._rng = rng
         self._framer = Framer()
         self._out = bytearray()
@@ -340,6 +338,11 @@ class Session:
         return data
 
     @property
+    def last_error(self) -> str:
+        """The whole text of `explanation`."""
+        return str(self.explanation)
+
+    @property
     def synced(self) -> bool:
         """True if the session is up and `next_octets` has returned all messages."""
         return self.state is State.ESTABLISHED and self._batches is None and not self.rib.pending
@@ -460,7 +463,7 @@ class Session:
     def _leave(self, new: State, why: Explanation | str, last: bytes, now: float) -> list[Effect]:
         """Close the connection and change to state IDLE, or to ACTIVE with a running retry timer."""
         effects = self._drop(last, now)
-        self.last_error, self.explanation = str(why), Explanation.of(why)
+        self.explanation = Explanation.of(why)
         if new is State.IDLE:
             self._retry_at, self._failures, self._trying_since = math.inf, 0, None
         else:
@@ -517,7 +520,7 @@ class Session:
         self._restart_hold(now)
         self._keepalive_at = now + self._keepalive_interval() if self.hold_time else math.inf
         self.rib.session_up(self._encoding.families)
-        self.last_error, self.explanation = "", Explanation()
+        self.explanation = Explanation()
         return self._enter(State.ESTABLISHED, "session up")
 
     def _restart_hold(self, now: float) -> None:

@@ -56,16 +56,20 @@ class Running:
     """Watches for the other program's packets; None while `sockets` are open."""
     sent: int = 0
     received: int = 0
-    problem: str = ""
+    explanation: Explanation = field(default_factory=Explanation)
     """Why the session is not up, with the likely cause and the remedy.  Empty while it is up, and for the
     first seconds."""
-    explanation: Explanation = field(default_factory=Explanation)
-    """The parts of `problem`."""
     check_at: float = float("inf")
     taken: int = 0
     """Number of successive checks in which the other program's packets were seen."""
     heard_at: float = float("-inf")
     """Time at which the last valid packet arrived."""
+
+    @property
+    def problem(self) -> str:
+        """The whole text of `explanation`."""
+        return str(self.explanation)
+
     low_ttl: int = 0
     """TTL of the last packet that was dropped because it came from too far away; 0 if there was none."""
     rejected: bool = False
@@ -290,7 +294,7 @@ class Driver:
 
     def _set_problem(self, running: Running, problem: Explanation | str) -> None:
         if str(problem) != running.problem:
-            running.problem, running.explanation = str(problem), Explanation.of(problem)
+            running.explanation = Explanation.of(problem)
             self._explained(running)
 
     # ------------------------------------------------------------------------------------------ the packets

@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from bgp_lite.errors import Explanation
 from crier.diagnosis.health import RouteFault
 from crier.diagnosis.sentences import read_session_error
 from crier.inspect.cluster import Speaker
-from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
+from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus
 from crier.ops.text import some
 
@@ -49,7 +50,7 @@ def session_problem(session: SpeakerBgpSession) -> str:
     return ""
 
 
-def describe(problem: str, error: SessionError, *addresses: str) -> str:
+def describe(problem: str, error: Explanation, *addresses: str) -> str:
     """Add the speaker's reason to a session's problem.  `addresses`: those of all nodes that have it."""
     return ": ".join(filter(None, (problem, error.problem))).replace("{local}", some(addresses))
 

@@ -9,10 +9,11 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from bgp_lite.errors import Explanation
 from crier.diagnosis.obstacles import Fix
 from crier.inspect.cluster import ClusterState
 from crier.inspect.objects import Event
-from crier.inspect.speaker_documents import HinderedServices, Mistake, SessionError
+from crier.inspect.speaker_documents import HinderedServices, Mistake
 from crier.kube.model.announcement import LENGTHS, NODE, PROTOCOL, WHY, Announcement
 from crier.kube.model.errors import find_object
 from crier.kube.model.states import ERROR
@@ -35,7 +36,7 @@ def read_fix(group: HinderedServices) -> Fix | None:
     return next((fix for fix in Fix if group.fix == fix.name or group.remedy == fix.value), None)
 
 
-def read_session_error(error: str, addresses: Iterable[str] = ()) -> SessionError:
+def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation:
     """Divide a text of `bgp_lite` into its parts.  `addresses`: those of the speaker's node."""
     local = ""
     for address in filter(None, addresses):
@@ -44,7 +45,7 @@ def read_session_error(error: str, addresses: Iterable[str] = ()) -> SessionErro
             local = address
             break
     problem, _, remedy = error.partition(". Remedy: ")
-    return SessionError(problem, remedy, bool(re.search(r"\b(here|address)\b", remedy)), local)
+    return Explanation(problem, remedy, bool(re.search(r"\b(here|address)\b", remedy)), local)
 
 
 def read_mistake(message: str, cluster: ClusterState) -> Mistake:

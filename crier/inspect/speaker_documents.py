@@ -13,6 +13,8 @@ from typing import Final, Literal, TypeVar
 
 import msgspec
 
+from bgp_lite.errors import Explanation
+
 MAX_DOCUMENT: Final = 16 * 1024 * 1024
 
 
@@ -108,15 +110,6 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """In a view, instead of `shares`: all candidates except these have equal shares."""
 
 
-class SessionError(msgspec.Struct, frozen=True):
-    """The parts of a session's error; see `bgp_lite.errors.Explanation`."""
-
-    problem: str = ""
-    remedy: str = ""
-    is_here: bool = False
-    local: str = ""
-
-
 class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """A BGP session."""
 
@@ -132,7 +125,7 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """Unix time of the last change of state."""
     last_error: str = ""
     """Why the session last failed, or why some routes are not sent to the router; "" if neither applies."""
-    error: SessionError | None = None
+    error: Explanation | None = None
     """The parts of `last_error`; None if the speaker is older."""
     wanted: int = 0
     """Number of prefixes that the speaker should announce to the peer."""
@@ -144,7 +137,7 @@ class SpeakerBgpSession(msgspec.Struct, frozen=True):
     """Up, Down, Init or AdminDown (RFC 5880); "" without BFD."""
     bfd_error: str = ""
     """Why BFD is not up; "" if it is, or if the reason is unknown."""
-    bfd_parts: SessionError | None = None
+    bfd_parts: Explanation | None = None
     """The parts of `bfd_error`; None if the speaker is older, or runs FRR."""
     held: str = ""
     """Why the session still has its old settings although the BGPPeer was changed."""

@@ -17,7 +17,7 @@ import msgspec
 
 from bgp_lite.errors import Explanation
 
-PROTOCOL: Final = 15
+PROTOCOL: Final = 16
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024

@@ -6,18 +6,17 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-import msgspec
-
+from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, describe, session_problem
 from crier.diagnosis.finding import Finding, Severity, Symptom, named
 from crier.diagnosis.sentences import read_session_error
 from crier.diagnosis.survey import Survey, check
-from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
+from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, edit
 from crier.ops.text import some
 
 UNKNOWN: Final = "the cause is unknown: read the router's log, and compare its settings with the BGPPeer"
-Fault: TypeAlias = tuple[str, str, str, SessionError]
+Fault: TypeAlias = tuple[str, str, str, Explanation]
 """The node, the BGPPeer, what is wrong, and the speaker's reason."""
 
 
@@ -33,7 +32,7 @@ def sessions(survey: Survey) -> Iterator[Finding]:
     for finding in _join(survey, sorted(failed, key=lambda fault: not fault[3].remedy)):
         severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, symptom=Symptom.SILENCE, explains=Symptom.NO_ROUTE)
-    fix = SessionError(remedy="repair the session of the node that got the new settings")
+    fix = Explanation(remedy="repair the session of the node that got the new settings")
     held = [
         (node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix)
         for node, each, _ in found
@@ -69,9 +68,9 @@ def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tup
 
 def _join(survey: Survey, faults: Iterable[Fault]) -> Iterator[Finding]:
     """Yield a warning for each error, with all nodes that have it.  It names the addresses of all of them."""
-    found: dict[tuple[str, str, SessionError], dict[str, str]] = {}
+    found: dict[tuple[str, str, Explanation], dict[str, str]] = {}
     for node, peer, problem, error in faults:
-        found.setdefault((peer, problem, msgspec.structs.replace(error, local="")), {})[node] = error.local
+        found.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
     for (peer, problem, error), nodes in found.items():
         command = edit("bgppeers", survey.namespace, peer) if error.is_here or not error.remedy else ""
         remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())) or UNKNOWN, command)

@@ -10,20 +10,16 @@ from msgspec.structs import replace
 from bgp_lite.errors import Explanation
 from bgp_lite.prefix import Prefix
 from bgp_lite.wire.attributes import Path
-from crier.inspect.speaker_documents import SessionError, SpeakerBgpSession
+from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 
 SessionView: TypeAlias = SpeakerBgpSession
 
 
-def divide(why: Explanation) -> SessionError:
-    return SessionError(why.problem, why.remedy, why.is_here, why.local)
-
-
 def with_error(view: SessionView, why: Explanation | str) -> SessionView:
     """Return the session with its error, as text and in parts."""
-    return replace(view, last_error=str(why), error=divide(Explanation.of(why)))
+    return replace(view, last_error=str(why), error=Explanation.of(why))
 
 
 class BgpBackend(Protocol):

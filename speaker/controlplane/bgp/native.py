@@ -22,7 +22,7 @@ from crier.kube.model.node import Node
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from crier.ops.pacing import backoff
-from speaker.controlplane.bgp.backend import SessionView, divide, with_error
+from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.router_id import router_id
 from speaker.controlplane.bgp.routes import differences
@@ -281,7 +281,7 @@ class _PeerSession:
             withheld=tuple(_VERSIONS[family] for family in session.withheld_families()) if session else (),
             bfd=(self.bfd.state or "Down") if peer.bfd is not None else "",
             bfd_error=str(bfd_problem),
-            bfd_parts=divide(bfd_problem),
+            bfd_parts=bfd_problem,
             counters={**self._counters(), **self.bfd.counters},
         )
         return with_error(view, (session and session.explain_withheld()) or self.last_error)
