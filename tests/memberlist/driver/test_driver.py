@@ -363,7 +363,8 @@ async def test_other_tasks_run_during_a_large_message(monkeypatch: pytest.Monkey
     def noting(work: Callable[..., Any]) -> Callable[..., Any]:
         def steps(*arguments: Any) -> Any:
             began, result = turns, (yield from work(*arguments))
-            seen[work.__name__] = turns - began, threading.current_thread() is threading.main_thread()
+            if len(arguments[0]) > 100_000:  # a small push/pull can come at any time
+                seen[work.__name__] = turns - began, threading.current_thread() is threading.main_thread()
             return result
 
         return steps
