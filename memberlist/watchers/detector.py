@@ -51,6 +51,9 @@ LOST_PING_INTERVAL: Final = 4.0
 ISOLATED_AFTER: Final = 2.9
 """Watch intervals without any packet, after the first indirect pings, until this member considers itself
 isolated."""
+VOTE_AFTER_ISOLATION: Final = 6.0
+"""Watch intervals after the end of the isolation in which watched members can answer, before this one votes
+against them.  They get at least two pings."""
 STREAM_INTERVAL: Final = 1.0
 """Seconds between the checks of a member that answers only over TCP, because its UDP port is blocked."""
 UDP_BLOCKED_AFTER: Final = 3
@@ -192,6 +195,8 @@ class FailureDetector:
         if not self.isolated:
             return []
         self.isolated = False
+        for monitored in self._monitored.values():
+            monitored.vote_at = min(monitored.vote_at, now + VOTE_AFTER_ISOLATION * self._interval)
         return self._ping_lost(now)
 
     def _ping_lost(self, now: float) -> list[Effect]:
@@ -386,7 +391,7 @@ class FailureDetector:
         return self._send_ping(ping, member, suspected=monitored.suspected)
 
     def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
-        if suspected or member.state is State.SUSPECT:
+        if (suspected and member.name not in self._lost) or member.state is State.SUSPECT:
             # Send the suspicion too, so that the member can refute it at once.
             return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
         return SendPacket(member.to, (ping,))
@@ -495,6 +500,9 @@ class FailureDetector:
 
     def _suspect(self, monitored: MonitoredMember, now: float) -> list[Effect]:
         monitored.suspected, monitored.suspected_at = True, now
+        if self.isolated:  # no vote yet: at our return, the member would have to refute it to all
+            monitored.votes_sent, monitored.vote_at = 0, NEVER
+            return []
         effects = self._vote_sender.start(monitored, now)
         return effects + self._suspect_in_swim(self._vote_sender.vote(monitored.member), now)
 

@@ -317,6 +317,24 @@ def test_an_isolated_member_suspects_no_other(seed: int, size: int) -> None:
 
 
 @seeds
+@pytest.mark.parametrize("ping_hosts", [False, True])
+@pytest.mark.parametrize("dead", [set(), {"n1"}])
+def test_after_a_silence_of_the_switch_watchers_vote_only_against_the_dead(seed, ping_hosts, dead) -> None:
+    simulation = cluster(
+        seed, 12, ping_hosts=ping_hosts, probe_interval=0
+    )  # SWIM's probes would suspect, too
+    simulation.partition(*({name} for name in simulation.running))
+    simulation.run(1.0)
+    for name in dead:
+        simulation.crash(name)
+    simulation.heal()
+    simulation.run(2.0)
+    assert set(seen(simulation, Suspected)) == {(who, name) for who in simulation.running for name in dead}
+    for who in simulation.running:
+        assert {name for name, node in simulation.view(who).items() if not node.reachable} == dead
+
+
+@seeds
 def test_a_member_notices_that_the_last_other_one_on_its_side_has_failed(seed: int) -> None:
     """It has suspected one beyond the partition before, and the other watchers of that one cannot agree."""
     simulation = cluster(seed, 5, ping_hosts=True)
