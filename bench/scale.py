@@ -2,7 +2,7 @@
 
     bench/scale.py --nodes 1000 --vips 5000
 
-The parts are in `bench/large`.  With 1,000 nodes they take 20 minutes and 6 GB of memory.
+The parts are in `bench/large`.  With 1,000 nodes they take 12 minutes and 6 GB of memory.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from bench.large.figure import Figure
 
 MOST_GROWTH: Final = 15.0
 """Limit for the packets of an event, compared with a cluster of a tenth of the size."""
+CUT: Final = "cut off: packets"
+"""They may grow twice as much: one of 1,000 nodes is so busy at its return that it is suspected again."""
 SMALLEST_COMPARED: Final = 100
 
 
@@ -28,12 +30,10 @@ def simulate(nodes: int, vips: int) -> list[Figure]:
     figures = simulation.measure(nodes, vips)
     if nodes >= SMALLEST_COMPARED:
         small = {each.name: each.value for each in simulation.measure(nodes // 10, vips // 10)}
-        packets = [each for each in figures if each.name.endswith("packets")]
-        compared = f"compared with {nodes // 10} nodes"
-        figures += [
-            Figure(f"{each.name}, {compared}", each.value / small[each.name], "x", MOST_GROWTH)
-            for each in packets
-        ]
+        for each in [each for each in figures if each.name.endswith("packets")]:
+            name = f"{each.name}, compared with {nodes // 10} nodes"
+            limit = MOST_GROWTH * (2 if each.name == CUT else 1)
+            figures.append(Figure(name, each.value / small[each.name], "x", limit))
     return figures
 
 

@@ -17,7 +17,7 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from bench.large.figure import Figure
-from memberlist.driver.member import MAX_BURST
+from memberlist.driver.member import MAX_BURST, MAX_DRAIN
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import SendPacket
 from memberlist.testing import Host, secure_wire
@@ -166,10 +166,16 @@ class LargeCluster(SpeakerSimulation):
             self._read(host.name)
 
     def _read(self, name: str) -> None:
-        """Handle the oldest datagram as soon as the speaker has time."""
-        host, waiting = self.hosts[name], self._waiting[name]
+        """Handle the waiting datagrams together when the speaker has time, as the real driver does."""
+        host, waiting, deliver = self.hosts[name], self._waiting[name], super()._deliver
+
+        def drain(count: int) -> None:
+            for _ in range(count):
+                deliver(waiting.popleft())
+
         if self.now >= host.frozen_until:
-            self.charge(host, partial(super()._deliver, waiting.popleft()), packets=1)
+            count = min(len(waiting), MAX_DRAIN)
+            self.charge(host, partial(drain, count), packets=count)
         if waiting:
             self._at(max(host.frozen_until, self.now), partial(self._read, name))
 

@@ -326,7 +326,7 @@ class SpeakerSimulation(Simulation):
         for event in events:
             if effects := speaker.dialogue.handle(event, self.now, self.now):
                 self._act(speaker, effects)
-        self._act(speaker, speaker.dialogue.catch_up(self.now))
+        self._arm(speaker)  # changes of members wait for the next turn, as in `DataPlane`
         if not speaker.reached and len(speaker.peers.view.reachable) > 1:
             self._at(self.now + LIST_TIMEOUT, partial(self._reach, speaker))  # as in `Gossip`
 
@@ -356,6 +356,7 @@ class SpeakerSimulation(Simulation):
     def _reach(self, speaker: Speaker) -> None:
         if not speaker.reached and speaker.host.running:
             speaker.reached = True
+            self._view(speaker)
             self._act(speaker, speaker.ownership.joined(self.now))
             self._look()
 
@@ -408,7 +409,7 @@ class SpeakerSimulation(Simulation):
             speaker.peers.kernels.next_deadline(),
             speaker.ownership.count_at,
         )
-        if speaker.frames:
+        if speaker.frames or speaker.peers.is_outdated:
             due_at = self.now
         at = max(due_at, self.now, speaker.host.frozen_until)
         if at < speaker.wake_at:
@@ -426,6 +427,8 @@ class SpeakerSimulation(Simulation):
             if self.now >= speaker.ownership.count_at:
                 speaker.received += speaker.host.name not in self.unplugged
                 speaker.ownership.count_frames(speaker.received, self.now)
+            if speaker.peers.is_outdated:
+                self._view(speaker)
             if self.now >= speaker.peers.kernels.next_deadline():
                 self._query_nodes(speaker)
             if self.now >= min(speaker.ownership.next_deadline(), speaker.announcements.next_deadline()):
