@@ -64,16 +64,15 @@ class Running:
     """Number of successive checks in which the other program's packets were seen."""
     heard_at: float = float("-inf")
     """Time at which the last valid packet arrived."""
+    low_ttl: int = 0
+    """TTL of the last packet that was dropped because it came from too far away; 0 if there was none."""
+    rejected: bool = False
+    """True if the peer has answered with an ICMP message that its port is closed."""
 
     @property
     def problem(self) -> str:
         """The whole text of `explanation`."""
         return str(self.explanation)
-
-    low_ttl: int = 0
-    """TTL of the last packet that was dropped because it came from too far away; 0 if there was none."""
-    rejected: bool = False
-    """True if the peer has answered with an ICMP message that its port is closed."""
 
 
 _Key = tuple[str, int, bool, str | None]

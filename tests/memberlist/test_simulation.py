@@ -320,9 +320,7 @@ def test_an_isolated_member_suspects_no_other(seed: int, size: int) -> None:
 @pytest.mark.parametrize("ping_hosts", [False, True])
 @pytest.mark.parametrize("dead", [set(), {"n1"}])
 def test_after_a_silence_of_the_switch_watchers_vote_only_against_the_dead(seed, ping_hosts, dead) -> None:
-    simulation = cluster(
-        seed, 12, ping_hosts=ping_hosts, probe_interval=0
-    )  # SWIM's probes would suspect, too
+    simulation = cluster(seed, 12, ping_hosts=ping_hosts, probe_interval=0)  # probes would suspect, too
     simulation.partition(*({name} for name in simulation.running))
     simulation.run(1.0)
     for name in dead:
