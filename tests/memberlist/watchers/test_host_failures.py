@@ -7,8 +7,10 @@ import pytest
 
 from memberlist import Delegate, Reachable, Suspected, Unreachable
 from memberlist.effects import Effect, SendPacket
-from memberlist.failover_time import DEFAULT_HOST_TIMING
+from memberlist.failover_time import DEFAULT_HOST_TIMING, VOTING_TIME
 from memberlist.testing import Simulation
+from memberlist.watchers.detector import COALESCING
+from memberlist.watchers.watched import MARGIN
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 from tests.memberlist.churn import agree
@@ -197,7 +199,9 @@ def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size:
     at = simulation.now
     simulation.crash("n1")
     simulation.run(1.0)
-    assert max(seen(simulation, Unreachable).values()) - at < 0.3
+    # The silence of a host that pauses so often proves nothing.  The next ping to the member counts.
+    next_ping = (1 + COALESCING) * simulation.hosts["n0"].core.config.watch_interval
+    assert max(seen(simulation, Unreachable).values()) - at < next_ping + MARGIN * 0.15 + 2 * VOTING_TIME
 
 
 @seeds
