@@ -47,6 +47,18 @@ class OwnTest:
     def closed_ports(self) -> set[int]:
         return {each.port for each in self.connections if each.sent and not each.accepted}
 
+    @property
+    def is_open(self) -> bool:
+        """True if none of its connections has failed."""
+        return all(each.sent == each.accepted for each in self.connections)
+
+    @property
+    def other_hosts(self) -> list[str]:
+        """The MAC addresses that have answered its queries, but are those of no node."""
+        if self.answer is None:
+            return []
+        return [mac for mac, node in zip(self.answer.macs, self.answer.nodes, strict=True) if not node]
+
 
 def find_serving(vip: VipLine) -> set[str]:
     """Return the nodes that serve new connections to an address."""
@@ -158,7 +170,7 @@ class ClientWay:
         if own.place.obstacle:
             yield step("here", "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
         if own.answer is not None:
-            yield self._judge_answer(own.answer, own.place)
+            yield self._judge_answer(own.answer, own.other_hosts, own.place)
         if own.open_ports:
             yield step(
                 CHECK, "ok", f"{address}: port {some(map(str, sorted(own.open_ports)))} answers {HERE}"
@@ -178,10 +190,9 @@ class ClientWay:
             return replace(fault, evidence="other nodes get answers", causes=causes)
         return fault
 
-    def _judge_answer(self, answer: Answer, place: Place) -> Finding:
-        """Say which node or other host answers this machine's ARP or NDP queries."""
+    def _judge_answer(self, answer: Answer, others: Sequence[str], place: Place) -> Finding:
+        """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""
         address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
-        others = [mac for mac, node in zip(answer.macs, answer.nodes, strict=True) if not node]
         if answer.problem:
             return step("lan", "skipped", f"{address}: {answer.problem}")
         if nodes and others:

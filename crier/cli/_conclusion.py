@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal
 
-from crier.cli._client_way import CHECK
+from crier.cli._client_way import CHECK, OwnTest
 from crier.cli._way import Way
 from crier.diagnosis.checks.links import loss
 from crier.diagnosis.finding import Finding, Grade, Symptom, named
@@ -20,6 +20,14 @@ TESTS: Final = (CHECK, "answer", "lan", "port")
 REQUESTS: Final = "requests (the test only opens connections)"
 CLIENTS: Final = "the way between a client and the node"
 
+# The first words of a conclusion that names a fault.
+BROKEN: Final = "It does not work"
+IN_PART: Final = "It works only in part"
+CONNECTS: Final = "This machine connects to it, but a check fails"
+NODES_CONNECT: Final = "Other nodes connect to it, but a check fails"
+NOT_SERVED: Final = "Crier does not serve it"
+NOT_ANNOUNCED: Final = "Crier does not announce it"
+
 
 @dataclass(frozen=True, slots=True)
 class Conclusion:
@@ -31,22 +39,46 @@ class Conclusion:
     """The parts of a client's way that no test has covered."""
 
 
-def conclude(way: Way, steps: Sequence[Finding], *, from_here: bool = False) -> Conclusion:
-    """`from_here`: this machine has connected to the Service."""
+def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) -> Conclusion:
+    """`own`: the tests from this machine."""
+    from_here = any(each.open_ports for each in own)
     return (
-        _find_failure(way, steps)
+        _find_failure(way, steps, own)
         or _find_doubt(way, steps, from_here=from_here)
         or _describe_success(way, steps, from_here=from_here)
     )
 
 
-def _find_failure(way: Way, steps: Sequence[Finding]) -> Conclusion | None:
+def _find_failure(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion | None:
     if failed := [step for step in steps if step.severity == "error"]:
         first = next((step for step in failed if step.remedy.words), failed[0])
         alike = [step for step in failed if step.check == CHECK] if first.check == CHECK else [first]
-        return _blame("It does not work", way, alike)
+        return _blame(_name_effect(way, steps, own), way, alike)
     unsteady = [step for step in steps if (step.check, step.severity) == (CHECK, "warning")]
-    return _blame("It works only in part", way, unsteady) if unsteady else None
+    return _blame(IN_PART, way, unsteady) if unsteady else None
+
+
+def _name_effect(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> str:
+    """Say what a fault does to clients.  The tests decide that, and the one nearest to a client counts.
+
+    A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
+    the address itself can bring their packets.
+    """
+    failed = {step.check for step in steps if step.severity == "error"}
+    if way.has_other_host or any(each.other_hosts for each in own):
+        return BROKEN  # this host may be the one that has accepted the connections
+    if any(each.open_ports for each in own):
+        return CONNECTS if all(each.is_open for each in own) else IN_PART
+    if any(each.closed_ports and not each.place.doubt for each in own) and failed & {CHECK, "lan"}:
+        return BROKEN
+    if any((step.check, step.severity) == (CHECK, "ok") for step in steps):
+        return IN_PART if failed & {CHECK, "port"} else NODES_CONNECT
+    if "service" in failed:
+        return NOT_SERVED
+    is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)
+    if way.addresses and not is_announced and not failed & {"endpoints", "lan"}:
+        return NOT_ANNOUNCED
+    return BROKEN
 
 
 def _find_doubt(way: Way, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:

@@ -84,6 +84,12 @@ class Way:
         self.silences = _select_silences(self._found)
         """The faults because of which a node can miss the answers to its tests."""
 
+    @property
+    def has_other_host(self) -> bool:
+        """True if a speaker has seen a host that is no node answer for one of the addresses."""
+        causes = (verdict.cause for _, verdict in self.verdicts)
+        return any(cause and cause.symptom & Symptom.OTHER_HOST for cause in causes)
+
     def _find_owner(self) -> str:
         return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
 

@@ -154,7 +154,7 @@ def explain(
     if tests is not None:
         for vip in way.vips:
             steps += ClientWay(cluster, service, vip).judge(tests, own_tests.get(vip.address))
-    conclusion = conclude(way, steps, from_here=any(each.open_ports for each in own))
+    conclusion = conclude(way, steps, own)
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,

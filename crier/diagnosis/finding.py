@@ -45,6 +45,8 @@ class Symptom(Flag):
     """A node does not answer other nodes, the API server or a router."""
     SECOND_NODE = auto()
     """A node answers for an address although its speaker does not."""
+    OTHER_HOST = auto()
+    """A host that is no node answers for an address."""
     NO_ANSWER = auto()
     """ARP or NDP queries get no answer."""
     NO_ROUTE = auto()

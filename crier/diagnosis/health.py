@@ -281,7 +281,9 @@ def other_host(mac: str, address: str, routers: Mapping[str, str], namespace: st
             "if the router uses them itself, remove them from the pool; otherwise turn off proxy ARP on its "
             "interface to the nodes (Linux: net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
         )
-    return Finding("error", text, remedy, grade="seen", about=about, check=DUPLICATES)
+    return Finding(
+        "error", text, remedy, grade="seen", about=about, check=DUPLICATES, symptom=Symptom.OTHER_HOST
+    )
 
 
 def _judge_routes(seen: Observations) -> Verdict:

@@ -35,6 +35,7 @@ from crier.ops.remedies import Remedy
 from tests.cli.builders import NODES, change_documents, cluster, event, examine
 from tests.diagnosis.builders import TWO_NETWORKS, WEB, policy, with_host, with_ports
 from tests.diagnosis.findings import only, states
+from tests.speaker.controlplane.bgp.builders import ad
 from tests.speaker.controlplane.builders import ad_object, node, pool_object
 
 
@@ -117,6 +118,11 @@ def test_a_speaker_that_reports_its_node_too_late() -> None:
     check = only(examine(replace(state, speakers=(late, *others))), "nodes")
     assert first.node in check.text
     assert "--timeout" in check.advice
+
+
+def test_only_layer_2_needs_strict_arp() -> None:
+    routed = cluster(l2_advertisements=(), bgp_advertisements=(ad(),))
+    assert states(examine(with_host(routed, "iris1", **IPVS)))["kube-proxy"] == "ok"
 
 
 def test_strict_arp_that_is_configured_without_effect() -> None:

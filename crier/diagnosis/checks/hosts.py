@@ -55,14 +55,14 @@ def unreported(survey: Survey) -> Iterator[Finding]:
 @check("kube-proxy", "", "hosts")
 def strict_arp(survey: Survey) -> Iterator[Finding]:
     modes = {node: mode for node, host in survey.hosts.items() if (mode := _find_proxy_mode(survey, host))}
-    loose = sorted(
-        node for node, mode in modes.items() if mode == "ipvs" and not _is_strict(survey.hosts[node])
-    )
+    loose = _find_answering_for_all(survey)
     subjects, explains = named("Node", *loose), Symptom.SECOND_NODE
     if not modes:
         yield Finding("ok", "no speaker has found kube-proxy on its node; a network plugin may do its work")
     elif not loose:
         yield Finding("ok", f"mode {some(sorted(modes.values()))}")
+    elif survey.cluster.bgp_advertisements and not survey.cluster.l2_advertisements:
+        yield Finding("ok", "mode ipvs without strictARP, which only layer 2 needs")
     elif survey.cluster.surroundings.strict_arp:
         text = f"strictARP is configured but has no effect yet on {some(loose)}"
         remedy = Remedy("restart kube-proxy", RESTART_PROXIES)
@@ -71,6 +71,15 @@ def strict_arp(survey: Survey) -> Iterator[Finding]:
         text = f"mode ipvs without strictARP: each of these nodes answers for every VIP: {some(loose)}"
         remedy = Remedy("set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart it", SET_STRICT_ARP)
         yield Finding("error", text, remedy, subjects, grade="seen", explains=explains)
+
+
+def _find_answering_for_all(survey: Survey) -> list[str]:
+    """Return the nodes whose kernel answers for every VIP, because IPVS gives it all these addresses."""
+    return sorted(
+        node
+        for node, host in survey.hosts.items()
+        if _find_proxy_mode(survey, host) == "ipvs" and not _is_strict(host)
+    )
 
 
 def _find_proxy_mode(survey: Survey, host: HostDocument) -> str:
@@ -94,7 +103,10 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
             (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
     what = "packets that arrive on one interface and are answered on another"
     if dropping:
-        words = f"if these are packets of clients, let it check only addresses; on {some(dropping)}"
+        words = (
+            "if these are packets of clients, make the filter loose (an interface without an address needs "
+            f"rp_filter=0); on {some(dropping)}"
+        )
         yield Finding(
             "warning",
             f"the kernel drops {what}: {some(dropping.values())}",
@@ -265,6 +277,8 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
 @check("routed-subnet", "", "hosts")
 def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
     """Find addresses that only BGP announces, although they are in a subnet of the nodes."""
+    if _find_answering_for_all(survey):
+        return
     for best, vips in _group_by_routes(survey, [vip for vip in survey.vips if vip.protocols == ("bgp",)]):
         subnets = [
             route.network

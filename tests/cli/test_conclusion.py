@@ -1,0 +1,71 @@
+"""Tests that the tests of `crier why`, and not its faults alone, say whether a Service works."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from crier.cli._address_query import Answer
+from crier.cli._client_way import OwnTest
+from crier.cli._own_place import Place
+from crier.cli.why import explain
+from crier.inspect.lan_document import LanConnection
+from tests.cli.builders import cluster
+
+VIP = "10.20.30.1"
+HEALTHY = cluster(placed={"web": "iris1"})
+WEB = HEALTHY.services["default/web"]
+ON_A_NODE = replace(HEALTHY.nodes["iris1"], internal_ips=(VIP,))
+FAULTS = {
+    "no advertisement": (cluster(l2_advertisements=()), "Crier does not announce it"),
+    "a node's own address": (
+        cluster(answering={VIP: ()}, nodes={**HEALTHY.nodes, "iris1": ON_A_NODE}),
+        "Crier does not announce it",
+    ),
+    "another class": (
+        replace(HEALTHY, services={WEB.key: replace(WEB, load_balancer_class="example.org/other")}),
+        "Crier does not serve it",
+    ),
+}
+
+
+def from_here(*accepted: int, answer: Answer | None = None) -> list[OwnTest]:
+    """Return a test in which the ports 80, 81 and so on have each accepted so many of 3 connections."""
+    connections = (LanConnection("", VIP, port, 3, count) for port, count in enumerate(accepted, 80))
+    return [OwnTest(VIP, Place("10.20.31.9", "eth0"), answer, tuple(connections))]
+
+
+def verdict(state, own=(), tests=None) -> str:
+    found = explain(state, state.services["default/web"], tests or {}, own)
+    assert not found.healthy
+    return found.conclusion.partition(":")[0]
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_fault_alone_does_not_prove_that_clients_fail(fault: str) -> None:
+    state, untested = FAULTS[fault]
+    assert verdict(state) == untested
+    assert verdict(state, from_here(3)) == "This machine connects to it, but a check fails"
+
+
+def test_a_failed_connection_does() -> None:
+    assert verdict(cluster(l2_advertisements=()), from_here(0)) == "It does not work"
+
+
+def test_a_connection_proves_nothing_if_another_host_answers() -> None:
+    stranger = Answer(VIP, ("02:00:00:00:00:99",), nodes=("",))
+    assert verdict(cluster(l2_advertisements=()), from_here(3, answer=stranger)) == "It does not work"
+
+
+def test_one_closed_port_of_two_is_a_part() -> None:
+    assert verdict(HEALTHY, from_here(3, 0)) == "It works only in part"
+    ports = [LanConnection("iris1", VIP, 80, 3, 3), LanConnection("iris1", VIP, 81, 3, refused=3)]
+    assert verdict(HEALTHY, tests={"iris2": ports}) == "It works only in part"
+
+
+def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
+    split = cluster(answering={VIP: ("iris1", "iris2")})
+    tests = {"iris3": [LanConnection("iris1", VIP, 80, 3, 3)]}
+    assert verdict(split, tests=tests) == "Other nodes connect to it, but a check fails"
+    assert verdict(split, from_here(0), tests) == "It does not work"
