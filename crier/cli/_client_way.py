@@ -17,6 +17,7 @@ from crier.diagnosis.health import other_host
 from crier.diagnosis.vips import VipLine, find_addresses
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
+from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
 from crier.ops.text import some
@@ -183,12 +184,35 @@ class ClientWay:
         text = f"it {_describe([result])} from {HERE}"
         fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
         bar = "" if result.accepted else self._admission.find_bar([place.source], result.address)
+        is_far = place.doubt and not result.accepted and not bar
+        if is_far and (nodes := self._find_without_route(place.source)):
+            return self._explain_no_route_back(fault, nodes, place.source)
         if doubt := f"{bar} may keep it away" if bar else place.doubt:
             return step("here", "skipped", f"{fault.about}: {text}, but {doubt}")
         if nodes_connect and not result.accepted:
             causes = "a firewall that admits only the cluster", "the node's route back to this machine"
             return replace(fault, evidence="other nodes get answers", causes=causes)
         return fault
+
+    def _find_without_route(self, client: str) -> list[str]:
+        """Return the nodes that serve the address, but have no route to a client in their main table."""
+        tables = {node: host.routes for node, host in self._cluster.hosts.items() if host.routes}
+        return [
+            node
+            for node in sorted(find_serving(self._vip) & tables.keys())
+            if client and not is_within(client, [route.network for route in tables[node]])
+        ]
+
+    def _explain_no_route_back(self, fault: Finding, nodes: Sequence[str], client: str) -> Finding:
+        """Return a guess, because a router may translate the address, and a node may have more tables."""
+        return replace(
+            fault,
+            severity="warning",
+            evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
+            remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
+            check="lan",
+            explains=Symptom.CLIENTS,
+        )
 
     def _judge_answer(self, answer: Answer, others: Sequence[str], place: Place) -> Finding:
         """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""

@@ -6,6 +6,8 @@ and `verify`, and the status page use it.  A plan is no observation, and an old 
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
@@ -35,6 +37,7 @@ EXPLANATIONS: Final[Mapping[Health, str]] = {
 DUPLICATES: Final = "duplicates"
 DOCTOR: Final = shell("crier", "doctor")
 PROXY_HEALTH: Final = "http://localhost:10256/healthz"
+REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 FRESH: Final = 180.0
 """Seconds for which the answer to a query counts.  Speakers ask once a minute for each VIP."""
 QUERIES: Final = 5.0
@@ -509,13 +512,18 @@ def _explain_pods(seen: Observations, node: str, pods: Sequence[Connection]) -> 
     silent = [pod for pod in pods if pod.error]
     where = some(sorted(pod.node for pod in silent))
     text = f"the address reaches {node}, but pods on {where} do not answer there: {silent[0].error}"
-    namespace, _, name = seen.service.rpartition("/")
-    if len(silent) == len(pods):
+    network = f"the network or a network policy between {node} and {where}"
+    look = watch_packets("see whether the packets arrive", silent[0].node, "host", silent[0].address)
+    # A refusal has crossed the network, and a pod on the node itself needs none.
+    has_arrived = any(pod.node == node or pod.error == REFUSED for pod in silent)
+    if len(silent) < len(pods):
+        causes = network, "the pods there"
+    elif has_arrived:
+        namespace, _, name = seen.service.rpartition("/")
         words = "compare its targetPort with the port of its pods"
         look = Remedy(words, kubectl(namespace, "describe", "service", name))
         causes = "a wrong targetPort", "a network policy"
     else:
-        look = watch_packets("see whether the packets arrive", silent[0].node, "host", silent[0].address)
-        causes = f"the network or a network policy between {node} and {where}", "the pods there"
+        causes = network, "a wrong targetPort"
     cause = _symptom(text, look, Symptom.NO_POD, node, *(pod.node for pod in silent))
     return replace(cause, causes=causes)

@@ -17,6 +17,7 @@ from crier.election.subnets import OutsideSubnet
 from crier.inspect.speaker_documents import HinderedServices
 from crier.kube.model.endpoints import SERVICE_LABEL, Endpoint, EndpointSlice
 from crier.kube.model.node import EXCLUDE_LABEL, Node
+from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
@@ -55,12 +56,13 @@ BGP_FIXES: Final = frozenset(
 )
 
 OWN_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
+_ANOTHER_ADDRESS: Final = "remove it from the IPAddressPool, and give the Service another address"
 _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
     NotAnnounceable.OTHER_CLASS: Remedy("set its loadBalancerClass to that of the speakers' --lb-class"),
     NotAnnounceable.NO_CONFIGURATION: Remedy("find the object with a mistake", shell("crier", "doctor")),
     NotAnnounceable.INVALID_ADDRESS: Remedy("find the program that writes its status"),
     NotAnnounceable.NOT_IN_POOL: Fix.ADD_TO_POOL,
-    UsedByNode: Remedy("remove it from the IPAddressPool, and give the Service another address"),
+    UsedByNode: Remedy(_ANOTHER_ADDRESS),
     Limit.TOO_MANY_VIPS: Remedy("delete some of the Services of this namespace"),
     L2Objection.NO_ADVERTISEMENT: Fix.ADVERTISE,
     L2Objection.NO_ENDPOINT: Fix.START_PODS,
@@ -75,6 +77,8 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     match reason:
         case Fix():
             return reason
+        case UsedByNode(user=NodeAddress(node=holder)):
+            return Remedy(f"{_ANOTHER_ADDRESS}; or, if {holder} does not need it, remove it there")
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")
         case NodeExclusion.EXCLUDED:

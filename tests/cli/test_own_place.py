@@ -72,6 +72,15 @@ def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     assert why(FAR, 3, asks=False).conclusion == "It works from this machine."
 
 
+@pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
+def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -> None:
+    state = with_host(STATE, "iris1", routes=routes)
+    own = OwnTest(VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, 3),))
+    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert found.healthy, "this machine may have no way there"
+    assert (found.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
+
+
 def test_a_machine_outside_the_source_ranges_finds_no_fault() -> None:
     state = limited(has_source_ranges=True, source_ranges=(CLIENTS,))
     own = OwnTest(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3),))

@@ -213,9 +213,23 @@ def test_pods_that_do_not_answer_the_owner_are_named() -> None:
     assert verdict.note.startswith("the address reaches n1, but pods on n3 do not answer there")
     assert verdict.cause
     assert verdict.cause.causes == ("the network or a network policy between n1 and n3", "the pods there")
-    verdict = seen(connections={"n1": (Connection(VIP, 80, error="refused"), pods[1])})
-    assert verdict.cause
-    assert "kubectl -n default describe service web" in str(verdict.cause.remedy)
+
+
+@pytest.mark.parametrize(
+    ("node", "error", "command", "first_cause"),
+    [
+        ("n3", "Connection refused", "kubectl", "a wrong targetPort"),
+        ("n1", "no answer within 1 s", "kubectl", "a wrong targetPort"),
+        ("n3", "no answer within 1 s", "tcpdump", "the network or a network policy between n1 and n3"),
+    ],
+)
+def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
+    node: str, error: str, command: str, first_cause: str
+) -> None:
+    tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node, error)
+    cause = seen(connections={"n1": tried}).cause
+    assert cause
+    assert (cause.remedy.command.split()[0], cause.causes[0]) == (command, first_cause)
 
 
 def test_several_nodes_and_other_hosts() -> None:
