@@ -17,7 +17,7 @@ CHANGING: Final = re.compile(
 )
 READING: Final = re.compile(
     r"crier (doctor|events|why)|kubectl (-n \S+ )?(describe|get|logs) |tcpdump |tracepath |nstat |cat /proc/"
-    r"|curl -m 5 http://localhost:|ip (-s link$|(address|route) show )|bpftool net show$"
+    r"|curl -m 5 http://localhost:|ip (-s link$|(address|route) (show|get) )|bpftool net show$"
 )
 
 

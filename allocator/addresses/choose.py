@@ -6,8 +6,9 @@ Does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
+from typing import Final
 
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable
@@ -16,6 +17,11 @@ from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
 from crier.ops.remedies import Remedy, edit, edit_service
 from crier.ops.text import printable
+
+SHARE_OR_ADD: Final = (
+    "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
+    "Local with equal selectors); otherwise add addresses to the pool"
+)
 
 
 class RefusalReason(Enum):
@@ -189,7 +195,14 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return Refusal(RefusalReason.UNKNOWN_POOL, f'unknown pool "{shown}"', others)
     if refusal := _check_pool(pool, request):
         return refusal
-    return _choose_among([pool], request, table) or exhausted(pool, request.family)
+    if choice := _choose_among([pool], request, table):
+        return choice
+    return replace(exhausted(pool, request.family), hint=_advise_on_full_pool(request))
+
+
+def _advise_on_full_pool(request: AddressRequest) -> str:
+    """Return the remedy if it is another one than to add addresses.  A sharing key shows another intent."""
+    return SHARE_OR_ADD if request.key.sharing else ""
 
 
 def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
@@ -223,7 +236,7 @@ def _find_change(pools: Sequence[Pool], usable: Sequence[Pool], request: Address
     `usable`: the pools that may serve it.
     """
     if full := next((pool for pool in usable if _has_versions(pool, request.family)), None):
-        return "", full.name
+        return _advise_on_full_pool(request), full.name
     if usable:
         what = "IPv4 and IPv6" if request.family is Family.DUAL else request.family.value
         return f"add {what} addresses to the pool, or change the Service's ipFamilyPolicy", usable[0].name

@@ -39,6 +39,8 @@ class OwnTest:
     answer: Answer | None = None
     """None if it sent no ARP or NDP query."""
     connections: tuple[LanConnection, ...] = ()
+    only_frames_pass: frozenset[int] = frozenset()
+    """The ports that have accepted the SYNs in its own frames, but not the connections of its kernel."""
 
     @property
     def open_ports(self) -> set[int]:
@@ -178,9 +180,10 @@ class ClientWay:
             )
         for each in own.connections:
             if each.accepted < each.sent:
-                yield self._judge_own_failure(each, own.place, nodes_connect=nodes_connect)
+                yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
 
-    def _judge_own_failure(self, result: LanConnection, place: Place, *, nodes_connect: bool) -> Finding:
+    def _judge_own_failure(self, result: LanConnection, own: OwnTest, *, nodes_connect: bool) -> Finding:
+        place = own.place
         text = f"it {_describe([result])} from {HERE}"
         fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
         bar = "" if result.accepted else self._admission.find_bar([place.source], result.address)
@@ -189,8 +192,17 @@ class ClientWay:
             return self._explain_no_route_back(fault, nodes, place.source)
         if doubt := f"{bar} may keep it away" if bar else place.doubt:
             return step("here", "skipped", f"{fault.about}: {text}, but {doubt}")
+        own_faults = (
+            f"an old MAC address, a route or a firewall on {HERE}",
+            f"the node's route back to {HERE}",
+        )
+        if result.port in own.only_frames_pass:
+            words = "see to which MAC address, and from which address, its packets go"
+            look = watch_packets(words, HERE, "host", result.address)
+            evidence = "it answers frames that bypass the kernel of this machine"
+            return replace(fault, remedy=look, evidence=evidence, causes=own_faults)
         if nodes_connect and not result.accepted:
-            causes = "a firewall that admits only the cluster", "the node's route back to this machine"
+            causes = "a firewall that admits only the cluster", *own_faults
             return replace(fault, evidence="other nodes get answers", causes=causes)
         return fault
 

@@ -12,7 +12,7 @@ from crier.election.cluster_state import ClusterView, Configuration, group_by_se
 from crier.election.own_addresses import with_own_addresses
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
-from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
+from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
 from crier.kube.model.other_hosts import find_confirmed_hosts, without_own_api_servers
@@ -75,10 +75,11 @@ def elect(cluster: ClusterState) -> Election:
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
     hosts = find_confirmed_hosts(cluster.node_records, cluster.peers)
     own = find_confirmed_addresses(cluster.nodes.values(), cluster.node_records)
+    speakers = read_availability(cluster)
     view = ClusterView(
         services,
         group_by_service(cluster.slices),
-        cluster.nodes,
+        _mark_nodes_without_speaker(cluster, speakers),
         configuration,
         without_own_api_servers(hosts | own, services.values()),
         has_metallb_election(cluster),
@@ -89,7 +90,19 @@ def elect(cluster: ClusterState) -> Election:
     planned = plan(view, ANY_NODE, options)
     votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
     owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
-    return Election(view, options, planned, read_availability(cluster), faults, owners)
+    return Election(view, options, planned, speakers, faults, owners)
+
+
+def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:
+    """Return the nodes.  One that has no speaker pod, and that gossip does not reach, is no candidate."""
+    with_pod = {speaker.node for speaker in cluster.speakers}
+    if not with_pod:
+        return cluster.nodes
+    working = with_pod | speakers.working
+    return {
+        name: node if name in working else replace(node, without_speaker=True)
+        for name, node in cluster.nodes.items()
+    }
 
 
 def without(election: Election, node: str) -> Election:

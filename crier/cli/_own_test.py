@@ -89,7 +89,8 @@ async def confirm_with_kernel(test: OwnTest) -> OwnTest:
         return test
     targets = [LanConnection("", test.address, port) for port in test.open_ports]
     failed = {each.port: each for each in await _connect_all(targets) if each.accepted < each.sent}
-    return replace(test, connections=tuple(failed.get(each.port, each) for each in test.connections))
+    connections = tuple(failed.get(each.port, each) for each in test.connections)
+    return replace(test, connections=connections, only_frames_pass=frozenset(failed))
 
 
 def _name_nodes(cluster: ClusterState, answer: Answer) -> Answer:

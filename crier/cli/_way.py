@@ -184,7 +184,8 @@ class Way:
     def _explain_layer2(self, slices: Sequence[EndpointSlice]) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
-        if candidates := decision.candidates:
+        is_hindered = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
+        if (candidates := decision.candidates) and not is_hindered:
             yield step("layer 2", "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
             first = candidates[0]
             if election.owner(decision) != first and not election.obstacle(decision, first):
@@ -283,10 +284,16 @@ class Way:
                 bgp_peers=bgp_peers,
                 bgp_objection=bgp_objection,
                 share=shares.get(name, 0.0),
-                agrees=report is None
-                or report.candidates == decision.candidates
-                or self._can_have_another_version(),
+                agrees=report is None or self._has_same_candidates(report),
             )
+
+    def _has_same_candidates(self, report: ServicePlacement) -> bool:
+        """Nodes without a speaker do not count.  Speakers exclude them only if they know the reason."""
+        nodes = self._election.view.nodes
+        theirs = tuple(
+            name for name in report.candidates if name not in nodes or not nodes[name].without_speaker
+        )
+        return theirs == self._decision.candidates or self._can_have_another_version()
 
     def _find_receivers(
         self, receivers: RouteReceivers, node: str, report: ServicePlacement | None

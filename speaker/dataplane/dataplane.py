@@ -445,9 +445,7 @@ class DataPlane:
 
     def _tell_program_of_failures(self) -> None:
         if self._lost_nodes is not None:
-            before, view = self._seen, self._peers.view
-            working = (view.reachable or frozenset()) | view.away
-            self._lost_nodes.add(((before.reachable or frozenset()) | before.away) - working)
+            self._lost_nodes.add(self._seen.working - self._peers.view.working)
 
     def _follow_peers(self) -> None:
         """Adapt layer 2 to a new view of the peers.  This takes 0.3 ms, so it comes after a take-over."""

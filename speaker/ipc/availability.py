@@ -62,6 +62,11 @@ class Availability:
     missing: AbstractSet[tuple[str, int]] = frozenset()
     """Pairs of a node and a network whose L2Advertisements name only interfaces that the node never had."""
 
+    @property
+    def working(self) -> AbstractSet[str]:
+        """The nodes that gossip knows to work, with or without their speaker."""
+        return (self.reachable or frozenset()) | self.away
+
     # ------------------------------------------------------------------------------ can a node serve?
 
     def judge(self, node: str, restriction: int | None = None) -> Serving:

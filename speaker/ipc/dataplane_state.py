@@ -118,7 +118,7 @@ class DataPlaneState:
         """
         if not self.hello.membership or not self.joined or not speakers:
             return False
-        working = (self.availability.reachable or frozenset()) | self.availability.away | {self.hello.node}
+        working = self.availability.working | {self.hello.node}
         return Connectivity.count(speakers, working).side is not Side.MAJORITY
 
     @property

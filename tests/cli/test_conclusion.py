@@ -69,3 +69,21 @@ def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
     tests = {"iris3": [LanConnection("iris1", VIP, 80, 3, 3)]}
     assert verdict(split, tests=tests) == "Other nodes connect to it, but a check fails"
     assert verdict(split, from_here(0), tests) == "It does not work"
+
+
+def with_master(state):
+    return replace(state, nodes={**state.nodes, "master": replace(state.nodes["iris1"], name="master")})
+
+
+def test_a_node_without_a_speaker_is_no_fault() -> None:
+    state = with_master(HEALTHY)
+    found = explain(state, WEB)
+    assert {step.state for step in found.steps} == {"ok"}
+    assert (found.nodes[-1].node, found.nodes[-1].objection) == ("master", "no speaker is meant to run there")
+
+
+def test_a_service_whose_only_pod_is_on_such_a_node_is_not_announced() -> None:
+    state = with_master(cluster(local={"web": "master"}))
+    found = explain(state, state.services["default/web"])
+    assert found.conclusion.startswith("Crier does not announce it")
+    assert "master: no speaker is meant to run there" in found.conclusion

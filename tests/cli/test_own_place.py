@@ -111,6 +111,8 @@ async def test_it_works_from_here_only_if_programs_can_connect(
     found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
     assert found.healthy == (error is None)
     assert ("route back to this machine" in found.conclusion) == (error is not None)
+    assert ("old MAC address" in found.conclusion) == (error is not None)
+    assert "admits only the cluster" not in found.conclusion, "its frames have passed"
 
 
 @pytest.mark.parametrize(("node", "has_moved"), [("iris1", False), ("iris3", True), ("", False)])

@@ -157,7 +157,7 @@ class Peers:
     def _find_stale(self) -> bool:
         """Let away nodes lose their VIPs if another node fails.  Return True if that happens now."""
         away, before = self.kernels.nodes.keys(), self._stale
-        failed = ((self.view.reachable or frozenset()) | self.view.away) - self.kernels.present - away
+        failed = self.view.working - self.kernels.present - away
         self._stale = frozenset(away if failed else away & before)
         return not self._stale <= before
 

@@ -442,6 +442,14 @@ def test_the_remedy_names_the_change_and_the_pool(
     assert name in remedy.rpartition("ipaddresspool")[2].split()
 
 
+@pytest.mark.parametrize("named", [{}, {"metallb.io/address-pool": "main"}])
+def test_a_service_with_a_sharing_key_learns_what_sharing_needs(named: dict[str, str]) -> None:
+    second = service("b", annotations=SHARES | named, ports=ports(80))
+    cluster = simulate([pool("main", f"{FIRST}/32")], sharer("a", 80, FIRST), second).settle()
+    (remedy,) = {str(event.remedy) for event in cluster.events if event.service == "default/b"}
+    assert remedy.startswith("to share an address, Services need the same key, different ports")
+
+
 def test_without_pools_the_remedy_is_to_create_one() -> None:
     refusal = choose(read_request(service("a"), {}), AllocationTable())
     assert isinstance(refusal, Refusal)
