@@ -22,6 +22,7 @@ from typing import Final
 from crier.ops.settings import flags
 from crier.ops.settings.common import CommonSettings
 from crier.ops.settings.flags import SettingsError
+from speaker import failover_flag
 
 PROGRAM: Final = "crier-speaker"
 DEFAULT_GOSSIP_PORT: Final = 7946
@@ -167,9 +168,9 @@ class Settings(CommonSettings):
     failover_time: float = flags.duration(
         "--failover-time",
         env="CRIER_FAILOVER_TIME",
-        default="100ms",
-        minimum="20ms",
-        maximum="10s",
+        default=failover_flag.DEFAULT,
+        minimum=failover_flag.MINIMUM,
+        maximum=failover_flag.MAXIMUM,
         help="longest time from a node's failure until others take its VIPs; a shorter time than the default"
         " applies only while all speakers keep connections",
     )

@@ -197,7 +197,16 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
         return refusal
     if choice := _choose_among([pool], request, table):
         return choice
-    return replace(exhausted(pool, request.family), hint=_advise_on_full_pool(request))
+    refusal = replace(exhausted(pool, request.family), hint=_advise_on_full_pool(request))
+    obstacle = _find_sole_obstacle(pool, request, table)
+    return replace(refusal, pools=((pool.name, obstacle),)) if obstacle else refusal
+
+
+def _find_sole_obstacle(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
+    """Return why a pool's only address is not free although no Service has it, such as a node's address."""
+    if len(pool.networks) != 1 or pool.networks[0].num_addresses != 1:
+        return ""
+    return table.find_obstacle(pool.networks[0].network_address, request.service)
 
 
 def _advise_on_full_pool(request: AddressRequest) -> str:
@@ -225,7 +234,9 @@ def _choose_any(request: AddressRequest, table: AllocationTable) -> Choice | Ref
     for stage in ([pool for _, pool in matching], common):
         if choice := _choose_among(stage, request, table):
             return choice
-        considered.extend((pool.name, _explain_shortage(pool, request.family)) for pool in stage)
+        for pool in stage:
+            shortage = _find_sole_obstacle(pool, request, table) or _explain_shortage(pool, request.family)
+            considered.append((pool.name, shortage))
     hint, faulty = _find_change(pools, [*(pool for _, pool in matching), *common], request)
     return Refusal(RefusalReason.EXHAUSTED, "no available IPs", tuple(sorted(considered)), hint, faulty)
 

@@ -536,8 +536,15 @@ class Allocator:
         if isinstance(case.decision, _Keep):
             case.events.append(events.additional_failed(key, why))
         else:
-            remedy = case.refusal.find_remedy(key, self._namespace)
+            remedy = self._blame_faulty_pool(case, case.refusal).find_remedy(key, self._namespace)
             case.events.append(events.allocation_failed(key, why, remedy))
+
+    def _blame_faulty_pool(self, case: _Case, refusal: Refusal) -> Refusal:
+        """Return the refusal with another remedy if the Service names a pool that exists, but is invalid."""
+        wanted = case.request.pool if isinstance(case.request, AddressRequest) else ""
+        if refusal.reason is RefusalReason.UNKNOWN_POOL and wanted in self._faulty_pools:
+            return replace(refusal, hint="correct the pool", faulty_pool=wanted)
+        return refusal
 
     def _write(self, case: _Case) -> StatusWrite | None:
         """Return the write that the Service needs, or None if its status is correct."""

@@ -126,7 +126,7 @@ class LeaseCandidate:
         if self._ended:
             return []
         if self.leading and now >= self.valid_until:
-            return self._stop("the lease could not be renewed in time")
+            return self._stop("the Lease could not be renewed in time")
         if self._request_under_way or now < self._next_at:
             return []
         if self.leading and self._lease is not None and not self._stale:
@@ -206,7 +206,7 @@ class LeaseCandidate:
             return self._request(self._creation(), now)
         self._lease = lease
         if lease.holder != self.identity:
-            return self._stop(f"{lease.holder} has the lease" if lease.holder else "the lease was released")
+            return self._stop(f"{lease.holder} has the Lease" if lease.holder else "the Lease was released")
         return self._request(self._renewal(lease), now)
 
     def _creation(self) -> WriteLease:

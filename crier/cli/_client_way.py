@@ -24,6 +24,7 @@ from crier.ops.text import some
 
 CHECK: Final = "client"
 HERE: Final = "this machine"
+SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
 Tests: TypeAlias = Mapping[str, Sequence[LanConnection]]
 """The connections by the node that sent them."""
 Results: TypeAlias = Mapping[str, LanConnection]
@@ -158,7 +159,7 @@ class ClientWay:
         barrier = "a firewall or policy that admits clients, but no nodes"
         if own and port in own.closed_ports:
             barrier = "a firewall or policy"  # it keeps this machine out, too
-        return replace(fault, causes=("the node does not pass them on", barrier))
+        return replace(fault, causes=("the node does not pass them on", barrier, SOURCE_GUARD))
 
     def _find_untested(self, tried: set[str]) -> Iterator[Finding]:
         if untested := sorted(find_serving(self._vip) - tried):

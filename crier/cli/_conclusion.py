@@ -45,7 +45,7 @@ def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) ->
     return (
         _find_failure(way, steps, own)
         or _find_doubt(way, steps, from_here=from_here)
-        or _describe_success(way, steps, from_here=from_here)
+        or _describe_success(way, steps, own)
     )
 
 
@@ -100,19 +100,21 @@ def _find_doubt(way: Way, steps: Sequence[Finding], *, from_here: bool) -> Concl
     return None
 
 
-def _describe_success(way: Way, steps: Sequence[Finding], *, from_here: bool) -> Conclusion:
+def _describe_success(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion:
     untested = [REQUESTS]
     if ranges := some(way.service.source_ranges):
         untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
-    if from_here:
+    if any(each.open_ports for each in own):
         return Conclusion("It works from this machine.", untested=tuple(untested))
     untested.append(CLIENTS)
+    has_failed_here = any(each.closed_ports for each in own)
+    here = " This machine gets no connection, but it may be no client." if has_failed_here else ""
     if any(vip.is_only_routed for vip in way.vips):
         text = "It works as far as the nodes see: its routes were sent, but a router can refuse them."
         look = Remedy("look for the route on the router; if it is missing, check the import policy")
-        return Conclusion(text, look, untested=tuple(untested))
+        return Conclusion(text + here, look, untested=tuple(untested))
     look = Remedy("test it as a client, on a host of its LAN", shell("crier", "why", way.service.key))
-    return Conclusion(_name_reach(steps), look, untested=tuple(untested))
+    return Conclusion(_name_reach(steps) + here, look, untested=tuple(untested))
 
 
 def _name_reach(steps: Sequence[Finding]) -> str:

@@ -210,7 +210,7 @@ def kube_proxy_fault(node: str, problem: str, *, has_kube_proxy: bool) -> Findin
 
 def free_address(address: str, holder: NodeAddress, namespace: str) -> Remedy:
     """Return the remedy for an address that a pool and a node have."""
-    if not holder.interface:
+    if holder.is_main or not holder.interface:
         return Remedy("remove it from the pool", edit("ipaddresspools", namespace))
     words = f"remove it from the pool or, if {holder.node} does not need it, on {holder.node}"
     return Remedy(words, shell("ip", "address", "del", address, "dev", holder.interface))

@@ -77,7 +77,7 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     match reason:
         case Fix():
             return reason
-        case UsedByNode(user=NodeAddress(node=holder)):
+        case UsedByNode(user=NodeAddress(node=holder, is_main=False)):
             return Remedy(f"{_ANOTHER_ADDRESS}; or, if {holder} does not need it, remove it there")
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")

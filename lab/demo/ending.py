@@ -44,7 +44,7 @@ def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime)
     idle = (after.idle - before.idle) / max(1, after.total - before.total)
     if not phases or (not late and idle >= MIN_IDLE):
         return []
-    why = f"probes were up to {duration(late)} late" if late else f"its CPUs were {1 - idle:.0%} busy"
+    why = f"test packets were up to {duration(late)} late" if late else f"its CPUs were {1 - idle:.0%} busy"
     return [Text(f"This machine was too busy to measure: {why}.", "bold yellow")]
 
 

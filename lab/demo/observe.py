@@ -112,7 +112,7 @@ def find_client_problem(
         elif vip.owners[0] not in live | without_speaker:
             return f"{vip.owners[0]} still answers for {address}"
         if vip.good_since is None or snapshot.begun_at - vip.good_since < GREEN:
-            return f"probes to {address} are lost"
+            return f"test packets to {address} are lost"
     return None
 
 

@@ -312,7 +312,7 @@ def describe(result: VipResult) -> str:
         if result.before != result.after and len(result.before) == 1
         else f"stays on {result.after[0]}"
     )
-    lost = f"{result.probes_lost} of {result.probes_sent} probes lost"
+    lost = f"{result.probes_lost} of {result.probes_sent} test packets lost"
     if result.requests_failed_ms:
         lost += f", the last new connection failed after {result.requests_failed_ms:.0f} ms"
     if result.connections_open:

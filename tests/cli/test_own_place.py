@@ -67,7 +67,7 @@ def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> N
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     for found in (why(FAR, 0, asks=False), why(replace(BESIDE, doubt="it may be another LAN"), 0)):
         assert found.healthy
-        assert found.conclusion == "It works from other nodes, over the LAN."
+        assert found.conclusion.startswith("It works from other nodes, over the LAN. This machine gets no")
     assert not why(BESIDE, 0).healthy
     assert why(FAR, 3, asks=False).conclusion == "It works from this machine."
 

@@ -52,6 +52,15 @@ def test_an_address_that_a_node_has_on_an_interface() -> None:
     assert (vip.health, vip.note) == ("conflict", "it is also an address of node iris2 (interface eth1)")
 
 
+def test_no_command_removes_the_address_at_which_the_cluster_reaches_a_node() -> None:
+    state = ConfigurationState(
+        namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=eth0"
+    )
+    found = cluster(states=(state,))
+    nodes = {**found.nodes, "iris2": replace(found.nodes["iris2"], internal_ips=(WEB,))}
+    assert "edit ipaddresspools" in only(examine(replace(found, nodes=nodes)), "duplicates").command
+
+
 def test_the_name_of_an_interface_is_no_command() -> None:
     state = ConfigurationState(
         namespace="x", name="speaker-iris2", node="iris2", node_addresses=f"{WEB}=x;id"

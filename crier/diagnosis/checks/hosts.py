@@ -210,8 +210,8 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
         where, found = _find_affected(vips, [node for node, route in best.items() if route.gateway])
         if found:
             text = (
-                f"{some(found)} is in no subnet of {some(where)}: replies to clients in the VIP's "
-                "subnet go through a router, where a firewall may drop them"
+                f"{some(found)} is in no subnet of {some(where)}: a router must ask for it on their LAN, "
+                "and replies to clients in its subnet go through a router, where a firewall may drop them"
             )
             yield Finding("hint", text, Remedy(OWN_SUBNET), named("Address", *found), grade="follows")
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from crier.kube.model.addresses import Address, parse_address, valid_addresses
@@ -35,6 +35,8 @@ class NodeAddress:
     """Name of the interface.  Empty if it is unknown, because only the kubelet reports the address."""
     is_former: bool = False
     """True if the node had the address until recently, and may get it back."""
+    is_main: bool = field(default=False, compare=False)
+    """True if the kubelet reports it.  Then the cluster reaches the node at this address."""
 
     def __str__(self) -> str:
         return f"node {self.node} (interface {self.interface})" if self.interface else f"node {self.node}"
@@ -73,7 +75,7 @@ def find_node_addresses(
             for address, interface in parse_annotation(claim.node_addresses).items():
                 owners.setdefault(address, NodeAddress(claim.node, interface))
     for address, owner in _find_kubelet_addresses(nodes).items():
-        owners.setdefault(address, owner)
+        owners[address] = replace(owners.get(address, owner), is_main=True)
     return owners
 
 

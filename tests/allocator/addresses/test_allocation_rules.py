@@ -450,6 +450,13 @@ def test_a_service_with_a_sharing_key_learns_what_sharing_needs(named: dict[str,
     assert remedy.startswith("to share an address, Services need the same key, different ports")
 
 
+@pytest.mark.parametrize("named", [{}, {"metallb.io/address-pool": "main"}])
+def test_a_pool_of_only_a_nodes_address_says_so(named: dict[str, str]) -> None:
+    table = AllocationTable(pools(pool("main", f"{FIRST}/32")))
+    table.set_node_addresses({ip_address(FIRST): NodeAddress("n1")})
+    assert "is an address of node n1" in str(choose(read_request(service("a", annotations=named), {}), table))
+
+
 def test_without_pools_the_remedy_is_to_create_one() -> None:
     refusal = choose(read_request(service("a"), {}), AllocationTable())
     assert isinstance(refusal, Refusal)

@@ -53,6 +53,8 @@ def test_waiting_services_learn_that_new_pools_are_invalid() -> None:
         f'Failed to allocate IP for "default/c": no available IPs{not_in_use} (small: {full})',
         f'Failed to allocate IP for "default/d": unknown pool "new"{not_in_use} (small: not requested)',
     ]
+    remedy = next(event.remedy for event in cluster.events if event.service == "default/d")
+    assert (remedy.words, remedy.command.split()[-2:]) == ("correct the pool", ["ipaddresspool", "new"])
     cluster.events.clear()
     cluster.allocator.reject(["new", "worse"])
     cluster.settle()
