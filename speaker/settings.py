@@ -22,7 +22,6 @@ from typing import Final
 from crier.ops.settings import flags
 from crier.ops.settings.common import CommonSettings
 from crier.ops.settings.flags import SettingsError
-from speaker import failover_flag
 
 PROGRAM: Final = "crier-speaker"
 DEFAULT_GOSSIP_PORT: Final = 7946
@@ -168,9 +167,9 @@ class Settings(CommonSettings):
     failover_time: float = flags.duration(
         "--failover-time",
         env="CRIER_FAILOVER_TIME",
-        default=failover_flag.DEFAULT,
-        minimum=failover_flag.MINIMUM,
-        maximum=failover_flag.MAXIMUM,
+        default="100ms",
+        minimum="20ms",
+        maximum="10s",
         help="longest time from a node's failure until others take its VIPs; a shorter time than the default"
         " applies only while all speakers keep connections",
     )

@@ -21,7 +21,6 @@ from lab.errors import LabError, NotPossible
 from lab.kube import KubePrograms, programs
 from lab.lan import MAX_NODES, MIN_NODES
 from lab.services import CATALOGUE, DEFAULT, parse_services
-from speaker import failover_flag
 
 SUMMARY = "the failover demo, on a LAN of network namespaces on this machine (root)"
 
@@ -106,8 +105,7 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
         "--failover-time",
         type=_failover_time,
         metavar="TIME",
-        help=f"the speakers' --failover-time, {failover_flag.MINIMUM} to {failover_flag.MAXIMUM}"
-        f" ({failover_flag.DEFAULT})",
+        help="the speakers' --failover-time, 20ms to 10s (100ms)",
     )
     flags.add_argument(
         "--api",
@@ -134,7 +132,7 @@ def _add_lab_flags(flags: argparse.ArgumentParser) -> None:
 
 def _failover_time(text: str) -> str:
     try:
-        parse_seconds(text, minimum=failover_flag.MINIMUM, maximum=failover_flag.MAXIMUM)
+        parse_seconds(text, minimum="20ms", maximum="10s")
     except ValueError as problem:
         raise argparse.ArgumentTypeError(str(problem)) from None
     return text

@@ -15,7 +15,6 @@ from bgp_lite.host.health_checks import Check, CommandCheck, parse_check
 from crier.ops import logs
 from crier.ops.settings import flags
 from crier.ops.settings.flags import SettingsError
-from speaker import failover_flag
 from speaker.settings import PROGRAM
 from speaker.standalone.kernel import Address
 
@@ -115,9 +114,9 @@ class Settings:
     )
     failover_time: float = flags.duration(
         "--failover-time",
-        default=failover_flag.DEFAULT,
-        minimum=failover_flag.MINIMUM,
-        maximum=failover_flag.MAXIMUM,
+        default="100ms",
+        minimum="20ms",
+        maximum="10s",
         help="longest time from a machine's failure until another one takes its VIPs; a shorter time than the"
         " default has no effect, because each move ends the open connections",
     )

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from crier.ops.settings import common as common_settings
 from crier.ops.settings.flags import SettingsError
+from memberlist.failover_time import MAX_FAILOVER_TIME, MIN_FAILOVER_TIME
 from speaker.settings import BgpType, parse
 from tests.waiting import PATIENCE
 
@@ -152,7 +153,7 @@ BAD = [
     ([], {"CRIER_DATAPLANE_FD": "x"}, "CRIER_DATAPLANE_FD"),
     ([], {"CRIER_CONTROLPLANE_COMMAND": "'"}, "CRIER_CONTROLPLANE_COMMAND"),
     (["--failover-time=20"], {}, "with a unit"),
-    (["--failover-time=19ms"], {}, "20ms..10s"),
+    (["--failover-time=19ms"], {}, f"{1000 * MIN_FAILOVER_TIME:g}ms..{MAX_FAILOVER_TIME:g}s"),
     ([], {"CRIER_FAILOVER_TIME": "1m"}, "CRIER_FAILOVER_TIME"),
     (["--no-such-flag"], {}, "--no-such-flag"),
     (["--por=1"], {}, "--por"),
@@ -189,7 +190,8 @@ def test_the_error_is_one_line_whatever_was_typed(text: str) -> None:
 
 
 def test_the_program_says_so_and_ends_with_status_2() -> None:
-    code = "from speaker.settings import parse_or_exit; parse_or_exit()"
+    code = "from memberlist.failover_time import MAX_FAILOVER_TIME, MIN_FAILOVER_TIME
+from speaker.settings import parse_or_exit; parse_or_exit()"
     environ = {
         name: value for name, value in os.environ.items() if not name.startswith(("METALLB_", "CRIER_"))
     }
