@@ -3,7 +3,7 @@
 Each node reports its subnets.  These reports can differ, so two rules protect VIPs that work:
 
 - Subnets on the same interface are on one LAN.  If one node gets an address of another subnet, the other
-  nodes on its LAN may still announce VIPs of this subnet.
+  nodes on its LAN may still announce VIPs of this subnet, also those with another netmask.
 - A subnet that a single node reports is weak evidence.  It may be a network of containers that covers the
   addresses of a pool.  So it decides about new VIPs and those on this node, but it moves no VIP from another
   node.
@@ -12,7 +12,7 @@ Each node reports its subnets.  These reports can differ, so two rules protect V
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeAlias
 
@@ -179,12 +179,26 @@ def combine_reports(
     }
     nodes: dict[Network, frozenset[str]] = {}
     lans: dict[Network, tuple[Network, ...]] = {}
+    overlapping = _find_overlapping(members.keys())
     for subnet, lan in found.lans.items():
-        on_same_lan = (members[other] for other in lan if other != subnet)
+        beside = (other for other in lan if other != subnet)
+        on_same_lan = (members[each] for other in beside for each in overlapping[other])
         nodes[subnet] = frozenset(found.nodes[subnet].union(*on_same_lan))
         lans[subnet] = _sort_lan(subnet, lan, members)
     failed = {subnet: frozenset(names) for subnet, names in found.lost.items()}
     return SubnetNodes(nodes, unknown, lans, selected, failed)
+
+
+def _find_overlapping(subnets: Collection[Network]) -> dict[Network, list[Network]]:
+    """Return for each subnet itself, those around it, and those inside it."""
+    found = {subnet: [subnet] for subnet in subnets}
+    lengths = {subnet.prefixlen for subnet in subnets}
+    for inner in subnets:
+        around = (inner.supernet(new_prefix=length) for length in lengths if length < inner.prefixlen)
+        for outer in filter(found.__contains__, around):
+            found[inner].append(outer)
+            found[outer].append(inner)
+    return found
 
 
 def _sort_lan(

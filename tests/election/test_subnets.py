@@ -178,6 +178,13 @@ def test_nodes_on_the_same_lan_stay_candidates() -> None:
         ]
 
 
+@pytest.mark.parametrize("subnet", ["192.0.2.0/23", "192.0.2.0/25"])
+def test_so_do_those_with_another_netmask(subnet: str) -> None:
+    """Otherwise no node would answer after a and b have failed."""
+    known = {"a": "192.0.2.0/24=eth0", "b": f"{IN_V4},192.0.2.0/24=eth0", "c": f"{subnet}=eth0", "d": ""}
+    assert candidates(placed(known, "b", V4)) == set("abc")
+
+
 def test_the_subnet_with_the_most_nodes_comes_first() -> None:
     known = dict.fromkeys("abcd", "10.20.0.0/16=eth0") | {"b": "10.20.0.0/16=eth0,10.20.30.0/24=vpn"}
     (vip,) = placed(known, "c", V4).vips
