@@ -77,7 +77,7 @@ NOTIFICATIONS: Final = {
         "raise the prefix limit on the router, or announce fewer prefixes",
     ),
     (6, 2): ("an administrator shut this neighbor down", "enable it on the router"),
-    (6, 3): ("the neighbor was removed from the router's configuration", _CONFIGURE),
+    (6, 3): ("the neighbor was removed from the router's configuration, or BGP was stopped", _CONFIGURE),
     (6, 5): ("it has no neighbor {local}, or refuses it at present" + _SECOND_SESSION, _CONFIGURE),
     (6, 7): (
         "it has another connection with {local}; if this repeats, another BGP program on this host has it",
@@ -92,7 +92,7 @@ NOTIFICATIONS: Final = {
 """Likely cause and remedy for a NOTIFICATION, by its code and subcode."""
 _HERE: Final = {(2, 1), (2, 2), (2, 6), (3, 8), (6, 3), (6, 5), (6, 7)}
 """The NOTIFICATIONs that a setting of this end can cause."""
-_AMBIGUOUS: Final = {(2, 1), (4, 0), (6, 5), (6, 7), (6, 10)}
+_AMBIGUOUS: Final = {(2, 1), (4, 0), (6, 3), (6, 5), (6, 7), (6, 10)}
 """The NOTIFICATIONs that routers send for several causes."""
 
 

@@ -54,8 +54,7 @@ RETRY_EARLY_CAP: Final = 5.0
 """Longest pause between two attempts during the first `RETRY_EARLY` seconds, in seconds."""
 RETRY_EARLY: Final = 60.0
 RETRY_REJECTED: Final = 30.0
-"""Shortest pause in seconds after the peer has rejected the session with NOTIFICATION 6/1, 6/2, 6/3 or
-6/5."""
+"""Shortest pause in seconds after the peer has rejected the session (RFC 4486 §4)."""
 REFUSAL_LASTS: Final = 60.0
 """Seconds after which a refusal of the router is called old, if it has closed all later connections without a
 reason."""
@@ -384,7 +383,7 @@ class Session:
                 return self._fire(Event.KEEPALIVE, now, "session up")
             case Notification() as message:
                 self.counters.notifications_received += 1
-                if message.code == Code.CEASE and message.subcode in (1, 2, 3, 5):
+                if self._is_rejection(message):
                     self._failures = max(self._failures, 1)
                     self._retry_at = now + RETRY_REJECTED
                 why = diagnosis.notification_received(
@@ -402,6 +401,15 @@ class Session:
                 return effects
             case _:
                 raise AssertionError(kind)
+
+    def _is_rejection(self, message: Notification) -> bool:
+        """Return whether a NOTIFICATION says that the next connections will fail, too."""
+        if message.code != Code.CEASE:
+            return False
+        if message.subcode == Cease.DECONFIGURED:
+            # FRR also ends its sessions like this when it restarts.  A long pause would prolong that outage.
+            return self.state is not State.ESTABLISHED
+        return message.subcode in (Cease.MAX_PREFIXES, Cease.ADMIN_SHUTDOWN, Cease.REJECTED)
 
     def check(self, message: Open) -> None:
         """Check the peer's OPEN (RFC 4271 §6.2).  Raises PeerError if it must be refused."""

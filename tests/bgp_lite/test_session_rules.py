@@ -133,7 +133,17 @@ def test_an_old_outage_does_not_slow_down_the_attempts_in_the_next_one(reason: s
 def test_only_a_rejection_causes_a_long_pause(code: int, subcode: int) -> None:
     router = established()
     router.send(Notification(code, subcode))
-    assert (pause(router) >= 30) == ((code, subcode) in {(6, 1), (6, 2), (6, 3), (6, 5)})
+    assert (pause(router) >= 30) == ((code, subcode) in {(6, 1), (6, 2), (6, 5)})
+
+
+def test_a_removed_neighbor_is_a_rejection_only_if_the_router_repeats_it() -> None:
+    """FRR sends this NOTIFICATION when it restarts, too."""
+    router = established()
+    router.send(Notification(6, 3))
+    assert pause(router) <= 2 * FIRST_RETRY
+    router.connect()
+    router.send(Notification(6, 3))
+    assert pause(router) >= 30
 
 
 def test_a_rejection_does_not_shorten_long_pauses() -> None:

@@ -246,11 +246,11 @@ def test_the_parts_of_an_error_count_and_not_its_text() -> None:
     down = SpeakerBgpSession("tor", state="Active", wanted=2)
     sessions = {}
     for number, name in enumerate(NODES, 1):
-        why = notification_received(Notification(6, 3), asn=65001, local=f"10.9.9.{number}")
+        why = notification_received(Notification(2, 2), asn=65001, local=f"10.9.9.{number}")
         sessions[name] = msgspec.structs.replace(with_error(down, why), last_error="other words")
     (problem,) = overview(with_sessions(cluster(), **sessions)).problems
-    assert "the neighbor was removed" in problem.text
-    assert problem.remedy.startswith("configure the neighbor 10.9.9.1, 10.9.9.2, 10.9.9.3 with AS 65001")
+    assert "another AS number than 65001 from 10.9.9.1, 10.9.9.2, 10.9.9.3" in problem.text
+    assert problem.remedy.startswith("set the remote AS of this neighbor to 65001")
     assert problem.command == "kubectl -n metallb-system edit bgppeers tor"
 
 

@@ -54,7 +54,9 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
     simulation.run(failover_time + 0.015)  # all members get the votes 10 ms after those that must act
     unreachable = seen(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
-    assert min(unreachable.values()) - began > failover_time / 2
+    # The first ping without an answer may be on its way already.
+    timeout = Timing.derive(failover_time, Config("n0").watch_interval).silent_host.timeout
+    assert min(unreachable.values()) - began > timeout - max(simulation.network.latency)
 
 
 @seeds
