@@ -190,8 +190,7 @@ def test_the_error_is_one_line_whatever_was_typed(text: str) -> None:
 
 
 def test_the_program_says_so_and_ends_with_status_2() -> None:
-    code = "from memberlist.failover_time import MAX_FAILOVER_TIME, MIN_FAILOVER_TIME
-from speaker.settings import parse_or_exit; parse_or_exit()"
+    code = "from speaker.settings import parse_or_exit; parse_or_exit()"
     environ = {
         name: value for name, value in os.environ.items() if not name.startswith(("METALLB_", "CRIER_"))
     }

@@ -6,6 +6,8 @@ only their frames and timeouts show what they do.
 
 from __future__ import annotations
 
+from typing import Final
+
 from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.effects import QueryVip
 from speaker.dataplane.ownership.election import OwnerElection
@@ -20,6 +22,13 @@ from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import Answering, HandingOver, NextQuestion, Replied, VipState, Waiting
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.sender import Sender
+
+YIELD_TIME: Final = 2.0
+"""Seconds in which an older speaker stops for an owner that comes first by name.  It asks after a second."""
+
+
+class LastQuestions(Questions):
+    """The questions to an older speaker that should have stopped.  If it answers, this one stops."""
 
 
 def is_older(election: OwnerElection, speaker: str) -> bool:
@@ -82,7 +91,9 @@ class WithoutRecords:
 
     def ask_announcer(self, vip: VipState, phase: Answering, speaker: str) -> None:
         """Ask a speaker that has announced a VIP of this node whether it answers for it."""
-        if self._answers_questions(speaker) and not isinstance(phase, HandingOver):
+        if isinstance(phase, HandingOver) or isinstance(phase.questions, LastQuestions):
+            return
+        if self._answers_questions(speaker):
             phase.replied_at = self._do.now
             phase.questions = Questions(frozenset({speaker}), self._do.now + HANDOVER_TIMEOUT / 2)
             self._do.ask(vip, phase.questions)
@@ -94,15 +105,27 @@ class WithoutRecords:
             if reply.answers:
                 self.leave_to(vip, speaker, f"{speaker} answers")
             return None
+        if isinstance(questions, LastQuestions) and not questions.sent:
+            return None  # it replies to one of the earlier questions
         questions.speakers -= {speaker}
         if isinstance(vip.phase, Waiting):
             if reply.answers:
                 vip.replace(Record(1, speaker, speaker))
                 return f"{speaker} answers"
             return None if questions.speakers else "no other speaker has it"
-        if reply.answers and speaker < self._election.me:  # of two owners, the first by name remains
-            self.leave_to(vip, speaker, f"{speaker} answers, too")
+        if reply.answers and isinstance(vip.phase, Answering):
+            self._meet_second_owner(vip, vip.phase, speaker)
         return None
+
+    def _meet_second_owner(self, vip: VipState, phase: Answering, speaker: str) -> None:
+        """Of two owners, the first by name remains, unless the other one does not stop."""
+        if speaker < self._election.me or isinstance(phase.questions, LastQuestions):
+            self.leave_to(vip, speaker, f"{speaker} answers, too")
+            return
+        # It never stops for a node from which it has taken VIPs over.  Then both would answer for ever.
+        ask_at = self._do.now + YIELD_TIME
+        phase.questions = LastQuestions(frozenset({speaker}), ask_at + HANDOVER_TIMEOUT / 2)
+        self._do.timers.set(vip.address, ask_at, NextQuestion())
 
     def leave_to(self, vip: VipState, speaker: str | None, why: str) -> None:
         """Stop answering, and write the record for the speaker that answers now."""

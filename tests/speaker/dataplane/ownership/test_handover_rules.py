@@ -24,6 +24,7 @@ from speaker.dataplane.ownership.handover import (
     MIN_ASK_INTERVAL,
 )
 from speaker.dataplane.ownership.rules import OFFER_TIME
+from speaker.dataplane.ownership.without_records import YIELD_TIME
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts
@@ -225,6 +226,19 @@ def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Abilit
     effects = node.ownership.joined(node.now)
     assert acts(effects) == ([] if seconds else [STARTS])
     assert acts(effects + node.wait(seconds)) == [STARTS]
+
+
+@pytest.mark.parametrize("insists", [True, False])
+def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(insists: bool) -> None:
+    node = settled("a", others=OLDER)
+    assert node.heard(Sender(MAC, "c")) == [AskPredecessor(VIP, "c")]
+    for _ in range(2):  # a question may be repeated before its reply arrives
+        assert node.replied("c", answers=True) == []
+    node.wait(YIELD_TIME * 0.75)
+    assert node.heard(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
+    assert AskPredecessor(VIP, "c") in node.wait(YIELD_TIME * 0.25)
+    assert acts(node.replied("c", answers=insists)) == ([STOPS] if insists else [])
+    assert node.holders == (("c", "c") if insists else ("a", "a"))
 
 
 def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_answers() -> None:
