@@ -91,7 +91,7 @@ def find_confirmed_addresses(
     for address, owner in find_node_addresses((), claims).items():
         witnesses = (other.node for other in claims if address in other.confirmed)
         if address in found or any(witness != owner.node for witness in witnesses):
-            found[address] = owner
+            found[address] = replace(owner, is_main=address in found)
     return found
 
 
@@ -99,5 +99,5 @@ def _find_kubelet_addresses(nodes: Iterable[Node]) -> dict[Address, NodeAddress]
     owners: dict[Address, NodeAddress] = {}
     for node in sorted(nodes, key=lambda node: node.name):
         for address in valid_addresses((*node.internal_ips, *node.external_ips)):
-            owners.setdefault(address, NodeAddress(node.name))
+            owners.setdefault(address, NodeAddress(node.name, is_main=True))
     return owners
