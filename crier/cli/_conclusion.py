@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from typing import Final, Literal, TypeAlias
 
 from crier.cli._client_way import CHECK, OwnTest
 from crier.cli._way import Way
@@ -14,6 +15,8 @@ from crier.diagnosis.health import DOCTOR
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
 
+Checks: TypeAlias = AbstractSet[str]
+"""The names of steps."""
 HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
 TESTS: Final = (CHECK, "answer", "lan", "port")
@@ -64,15 +67,33 @@ def _name_effect(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> 
     A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
     the address itself can bring their packets.
     """
-    failed = {step.check for step in steps if step.severity == "error"}
     if way.has_other_host or any(each.other_hosts for each in own):
         return BROKEN  # this host may be the one that has accepted the connections
+    failed = {step.check for step in steps if step.severity == "error"}
+    return (
+        _judge_from_here(own, failed)
+        or _judge_from_nodes(steps, failed)
+        or _judge_without_connection(way, failed)
+    )
+
+
+def _judge_from_here(own: Sequence[OwnTest], failed: Checks) -> str | None:
+    """Return what the connections of this machine show; None if they prove nothing."""
     if any(each.open_ports for each in own):
         return CONNECTS if all(each.is_open for each in own) else IN_PART
-    if any(each.closed_ports and not each.place.doubt for each in own) and failed & {CHECK, "lan"}:
-        return BROKEN
-    if any((step.check, step.severity) == (CHECK, "ok") for step in steps):
-        return IN_PART if failed & {CHECK, "port"} else NODES_CONNECT
+    is_refused = any(each.closed_ports and not each.place.doubt for each in own)
+    return BROKEN if is_refused and failed & {CHECK, "lan"} else None
+
+
+def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
+    """Return what the connections of other nodes show; None if none has worked."""
+    if not any((step.check, step.severity) == (CHECK, "ok") for step in steps):
+        return None
+    return IN_PART if failed & {CHECK, "port"} else NODES_CONNECT
+
+
+def _judge_without_connection(way: Way, failed: Checks) -> str:
+    """Return what follows if no connection has worked."""
     if "service" in failed:
         return NOT_SERVED
     is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)

@@ -41,6 +41,7 @@ class Speakers:
         self.state = replace(
             state,
             nodes={name: node(name) for name in self.names},
+            speakers=(),
             leases=tuple(NodeFacts(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
             slices=(slice_of("s0", *map(endpoint, self.names[-2:])), *state.slices[1:]),
         )

@@ -118,11 +118,11 @@ class WithoutRecords:
         return None
 
     def _meet_second_owner(self, vip: VipState, phase: Answering, speaker: str) -> None:
-        """Of two owners, the first by name remains, unless the other one does not stop."""
+        """Let the first of two owners by name remain, unless the other one does not stop."""
         if speaker < self._election.me or isinstance(phase.questions, LastQuestions):
             self.leave_to(vip, speaker, f"{speaker} answers, too")
             return
-        # It never stops for a node from which it has taken VIPs over.  Then both would answer for ever.
+        # It never stops for a node from which it has taken VIPs over.  Then both would go on answering.
         ask_at = self._do.now + YIELD_TIME
         phase.questions = LastQuestions(frozenset({speaker}), ask_at + HANDOVER_TIMEOUT / 2)
         self._do.timers.set(vip.address, ask_at, NextQuestion())

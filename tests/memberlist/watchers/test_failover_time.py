@@ -55,7 +55,9 @@ def test_all_members_know_of_a_failure_after_the_failover_time(
     unreachable = seen(simulation, Unreachable)
     assert set(unreachable) == {(who, "n1") for who in simulation.running}
     # The first ping without an answer may be on its way already.
-    timeout = Timing.derive(failover_time, Config("n0").watch_interval).silent_host.timeout
+    timeout = Timing.derive(
+        failover_time, simulation.hosts["n0"].core.config.watch_interval
+    ).silent_host.timeout
     assert min(unreachable.values()) - began > timeout - max(simulation.network.latency)
 
 
