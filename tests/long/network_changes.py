@@ -164,6 +164,8 @@ class Soak:
     late: list[float] = field(default_factory=list)
     slowest: float = 0.0
     changes: int = 0
+    settled_at: float = 0.0
+    """When the interface that has returned last counts again.  The next change may leave no other one."""
 
     async def run(self, seconds: float) -> None:
         """Start the cluster, and change its network for `seconds`.  Raises LabError if it does not start."""
@@ -231,8 +233,9 @@ class Soak:
             what += change.name
             self._apply(place, change.do)
         self.changes += 1
-        returned = change.breaks and place not in self.active
-        self._wait(what, self.patience + (SETTLE_TIME if returned else 0.0))
+        if change.breaks and place not in self.active:
+            self.settled_at = time.monotonic() + SETTLE_TIME
+        self._wait(what, self.patience + max(0.0, self.settled_at - time.monotonic()))
 
     def _apply(self, place: tuple[str, str], commands: Iterable[str]) -> None:
         host, network = self.cluster.lan.nodes[place[0]], SECOND if place[1] == SECOND.interface else LAN
