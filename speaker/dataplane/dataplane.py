@@ -482,7 +482,7 @@ class DataPlane:
     async def run_timers(self) -> None:
         """Call `Ownership` at each of its deadlines.  Never returns."""
         while True:
-            links_at = self.l2.carrier.next_deadline(trio.current_time())
+            links_at = self.l2.carrier.next_deadline()
             deadline = min(self.ownership.next_deadline(), self._peers.kernels.next_deadline(), links_at)
             await self._wakeup.wait(min(deadline, self.ownership.count_at))
             now = trio.current_time()

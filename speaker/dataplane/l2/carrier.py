@@ -30,6 +30,7 @@ class CarrierMonitor:
         while it does not work."""
         self._reaches: dict[str, Reach] = {}
         """Where each interface leads, by its name."""
+        self._updated_at = 0.0
 
     def update(self, links: Iterable[Link], now: float) -> None:
         """Apply the newest state.  `links`: the interfaces that exist and can be used for VIPs."""
@@ -43,6 +44,7 @@ class CarrierMonitor:
         for key, works in usable.items():
             self._note(key, now, works=works)
         self._forget_removed(usable.keys())
+        self._updated_at = now
 
     def _note(self, key: tuple[str, int], now: float, *, works: bool) -> None:
         """Note whether an interface that exists works for one IP version."""
@@ -82,7 +84,11 @@ class CarrierMonitor:
             known = cables or [name for name in known if self._reaches[name] == Reach.TUNNEL]
         return bool(known) and not any(self.works(name, now, size) for name in known)
 
-    def next_deadline(self, now: float) -> float:
-        """Return the time at which the result of `lost` can change without an update, or infinity."""
+    def next_deadline(self) -> float:
+        """Return the time at which the next interface has worked long enough, or infinity.
+
+        The deadline stays until the next `update`, also if it has passed.  Otherwise a busy caller would miss
+        it, and the interface would stay out of use.
+        """
         waiting = (since + SETTLE_TIME for since in self._works_since.values() if since is not None)
-        return min((at for at in waiting if at > now), default=float("inf"))
+        return min((at for at in waiting if at > self._updated_at), default=float("inf"))

@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import ip_address
 
+import pytest
+import trio
+import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crier.net.rtnetlink import AddressSeen, LinkGone, LinkSeen
+from memberlist import Config
+from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.carrier import IPV6, MAX_KNOWN, SETTLE_TIME, CarrierMonitor
-from speaker.dataplane.l2.links import Link
+from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.topology import Reach
+from speaker.settings import ConflictPolicy
+from tests.speaker.dataplane.l2.link_tables import PERMANENT, seen
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)
@@ -49,10 +58,11 @@ def test_an_interface_that_returns_counts_only_after_it_has_worked_for_a_while()
     assert carrier.lost(None, 2.5)
     carrier.update([DARK0], 2.6)
     carrier.update([ETH0], 2.8)
-    assert carrier.next_deadline(2.8) == 2.8 + SETTLE_TIME
+    assert carrier.next_deadline() == 2.8 + SETTLE_TIME
     assert carrier.lost(None, 3.5)
     assert not carrier.lost(None, 2.8 + SETTLE_TIME)
-    assert carrier.next_deadline(2.8 + SETTLE_TIME) == float("inf")
+    carrier.update([ETH0], 2.8 + SETTLE_TIME)
+    assert carrier.next_deadline() == float("inf")
 
 
 def test_the_number_of_remembered_interfaces_is_bounded() -> None:
@@ -74,7 +84,7 @@ def test_the_deadline_is_the_time_at_which_the_result_changes(
         now += wait
         carrier.update(links, now)
         before = carrier.lost(None, now)
-        at = carrier.next_deadline(now)
+        at = carrier.next_deadline()
         if at < float("inf"):
             assert carrier.lost(None, (now + at) / 2) == before or (now + at) / 2 == at
             assert before or not carrier.lost(None, at)
@@ -88,7 +98,7 @@ def test_without_a_link_local_address_an_interface_is_lost_for_ipv6_only() -> No
     assert not carrier.lost(None, 0.0)
     assert carrier.lost(None, 0.0, IPV6)
     carrier.update([ETH0], 5.0)
-    assert carrier.next_deadline(5.0) == 5.0 + SETTLE_TIME
+    assert carrier.next_deadline() == 5.0 + SETTLE_TIME
     assert not carrier.lost(None, 5.0 + SETTLE_TIME, IPV6)
 
 
@@ -113,3 +123,37 @@ def test_a_tunnel_counts_on_a_node_that_has_nothing_else() -> None:
     assert not carrier.lost(None, 0.0)
     carrier.update([], 1.0)
     assert carrier.lost(None, 1.0)
+
+
+async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After `ip link set up`, the link-local address comes a moment later than the carrier."""
+    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    monkeypatch.setattr(plane.l2, "_open", lambda link: False)
+
+    def read_routes_slowly():
+        autojump_clock.jump(0.002)
+        return {}, frozenset()
+
+    def report(*messages: LinkSeen | LinkGone | AddressSeen) -> None:
+        for message in messages:
+            plane.l2._table.handle(message)
+        plane.l2.update_links()
+
+    vip = ip_address("fd00::200").packed
+    in_subnet = AddressSeen(2, ip_address("fd00::1").packed, PERMANENT, 64)
+    link_local = AddressSeen(2, ip_address("fe80::1").packed, PERMANENT, 64)
+    monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(plane.run_timers)
+        report(seen(), in_subnet, link_local)
+        report(LinkGone(2))
+        report(seen(), in_subnet)
+        await trio.sleep(0.001)
+        report(link_local)
+        monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", read_routes_slowly)
+        assert not plane.l2.subnets.works(vip, None)
+        await trio.sleep(2 * SETTLE_TIME)
+        assert plane.l2.subnets.works(vip, None)
+        nursery.cancel_scope.cancel()
