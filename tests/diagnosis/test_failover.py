@@ -51,3 +51,10 @@ def test_learned_pauses_get_one_hint_with_the_longest_delay() -> None:
     (hint,) = hints(with_speakers(times_for_pauses={NODES[0]: 0.01, NODES[1]: 0.39}), "failover")
     assert hint.startswith(NODES[1])
     assert "390 ms" in hint
+
+
+def test_the_hint_names_the_watcher_because_it_may_have_been_cut_off_itself() -> None:
+    seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
+    state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
+    (hint,) = hints(state, "failover")
+    assert f"answers reached {NODES[0]} late; one of these nodes or the network" in hint

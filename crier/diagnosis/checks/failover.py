@@ -43,17 +43,23 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
 
 @check("pauses")
 def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
-    """Report nodes for which their watchers wait longer, because they have paused in the last ten minutes."""
+    """Report nodes whose watchers wait longer, because answers were late in the last ten minutes.
+
+    A watcher cannot tell who has paused.  If it was cut off itself, all nodes that it watches were late.
+    """
     delays: dict[str, float] = {}
-    for document in survey.documents.values():
+    watchers: set[str] = set()
+    for watcher, document in survey.documents.items():
         for node, seconds in document.dataplane.times_for_pauses.items():
             delays[node] = max(seconds, delays.get(node, 0.0))
+            watchers.add(watcher)
     if delays:
         nodes = sorted(delays, key=lambda node: (-delays[node], node))
         longest = _ms(delays[nodes[0]])
         yield Finding(
             "hint",
-            f"a failover takes up to {longest} longer, because the node or its network has paused",
+            f"a failover takes up to {longest} longer, because answers reached {some(sorted(watchers))} late;"
+            " one of these nodes or the network has paused",
             Remedy("this ends ten minutes after the last pause; if it returns often, raise --failover-time"),
             named("Node", *nodes),
             grade="seen",
