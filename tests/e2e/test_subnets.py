@@ -149,18 +149,23 @@ class Lab:
         path = f"/apis/{api}/namespaces/{SYSTEM}/{kind.lower()}s"
         self.cluster.kubelet.api.create(path, {"apiVersion": api, "kind": kind, **manifest})
 
-    def subnets(self) -> dict[str, set[tuple[str, str]]]:
-        """Return the nodes and interfaces in each subnet, as the speakers have published them."""
+    def published(self) -> dict[str, str]:
+        """Return the subnets of each node, as its speaker has written them into its Lease."""
         path = f"/apis/coordination.k8s.io/v1/namespaces/{SYSTEM}/leases"
-        found: dict[str, set[tuple[str, str]]] = {name: set() for name in NETWORKS}
+        found = {}
         for item in self.cluster.kubelet.api.request("GET", path)["items"]:
-            text = item["metadata"].get("annotations", {}).get("crier.dev/node-subnets", "")
+            node = item["metadata"]["name"].removeprefix("speaker-")
+            found[node] = item["metadata"].get("annotations", {}).get("crier.dev/node-subnets", "")
+        return found
+
+    def subnets(self) -> dict[str, set[tuple[str, str]]]:
+        """Return the nodes and interfaces in each subnet, also those without a carrier."""
+        found: dict[str, set[tuple[str, str]]] = {name: set() for name in NETWORKS}
+        for node, text in self.published().items():
             for entry in filter(None, text.split(",")):
                 network, _, interface = entry.partition("=")
-                if interface == "-":  # it does not work
-                    continue
-                place = item["metadata"]["name"].removeprefix("speaker-"), interface
-                found[subnet_of(network.partition("/")[0])].add(place)
+                if interface != "-":  # this entry only says that no interface in the subnet works
+                    found[subnet_of(network.partition("/")[0])].add((node, interface))
         return found
 
     async def places(self) -> dict[str, set[tuple[str, str]]] | None:
@@ -289,9 +294,9 @@ async def test_each_vip_is_announced_in_its_subnet_and_reached_from_both() -> No
             ("another subnet", lambda: lan.renumber("node-1"), "node-1"),
         )
         for what, change, loser in changes:
-            before, published = lab.moves(), lab.subnets()
+            before, published = lab.moves(), lab.published()
             change()
-            await lab.until(lambda: lab.subnets() != published or lab.moves() != before, what)  # noqa: B023
+            await lab.until(lambda: lab.published() != published, what)  # noqa: B023
             after = await lab.until_placed()
             moved = lab.moves() - before
             assert moved == dict.fromkeys((vip for vip, (node, _) in placed.items() if node == loser), 1), (
