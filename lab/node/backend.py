@@ -26,8 +26,9 @@ from lab.host.realtime import Arrivals, use_realtime_priority
 
 MAX_ECHO: Final = 64
 """Longest `echo` in bytes.  The rest of the datagram is left out."""
-REQUEST_PATIENCE: Final = 20.0
-"""Seconds without a request after which a connection is closed.  On a busy machine, clients pause."""
+REQUEST_PATIENCE: Final = 600.0
+"""Seconds without a request after which a connection is closed.  Between two requests, a test may wait for
+several things, and for each a minute.  It would blame Crier for a connection that this server has closed."""
 READ_SIZE: Final = 4096
 """Bytes of a POST that must arrive before a thread reads them.  A high number saves processor time."""
 KEEPALIVE: Final = 1
