@@ -111,12 +111,15 @@ static __always_inline const void *find_bytes(struct __sk_buff *skb, __u64 offse
     return start + length <= (const void *)(long)skb->data_end ? start : NULL;
 }
 
-/* Copies a header, and is false if the frame is too short.  The helper is slower, but finds the bytes anywhere. */
+/* Copies a header, and is false if the frame is too short.  The helper is slower, but finds the bytes anywhere.
+ * From Linux 6.12 on, the verifier fails if a helper is the first to write to a part of the stack. */
 #define READ(skb, offset, into)                                                  \
     ({                                                                           \
         const typeof(*(into)) *found = find_bytes(skb, offset, sizeof(*(into))); \
         if (found)                                                               \
             *(into) = *found;                                                    \
+        else                                                                     \
+            __builtin_memset(into, 0, sizeof(*(into)));                          \
         found || bpf_skb_load_bytes(skb, offset, into, sizeof(*(into))) == 0;    \
     })
 
@@ -308,15 +311,22 @@ static __always_inline enum kind read_transport(struct __sk_buff *skb, struct pa
                                                                                     : KIND_OTHER;
 }
 
-/* Reads a packet as one from a client to a VIP.  Returns false if it has no valid IP header.
+/* Does nothing, but the verifier must assume that it changes the whole packet.
  *
- * The verifier checks a function without `static` once, and not again for each way that leads to it.  Such a function
- * must expect NULL for each pointer.
+ * Each way through the headers leaves other constants in `packet`, and the verifier would check the rest of the
+ * program again for each.  It does not look into a function without `static`.  Such a function cannot have `skb` as an
+ * argument, because only a kernel with BTF knows that type.
  */
-__noinline int read_packet(struct __sk_buff *skb, struct packet *packet)
+__noinline int hide_from_verifier(struct packet *packet)
 {
-    if (!packet)
-        return false;
+    int is_valid = true;
+    asm volatile("" : "+r"(is_valid) : "r"(packet) : "memory"); /* or the compiler would remove the call */
+    return is_valid;
+}
+
+/* Reads a packet as one from a client to a VIP.  Returns false if it has no valid IP header. */
+static __noinline bool read_packet(struct __sk_buff *skb, struct packet *packet)
+{
     packet->is_ipv6 = skb->protocol == bpf_htons(ETH_P_IPV6);
     if (!read_ip(skb, ETH_HLEN, packet->is_ipv6, &packet->ip))
         return false;
@@ -324,7 +334,7 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *packet)
     packet->key.vip = packet->ip.target;
     packet->key.protocol = packet->ip.protocol;
     packet->kind = read_transport(skb, packet);
-    return true;
+    return hide_from_verifier(packet);
 }
 
 /* Makes the key of a packet that a VIP sends equal to that of the client's packets. */
