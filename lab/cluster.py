@@ -29,7 +29,7 @@ from lab.host.run_directory import Run
 from lab.kube import KubePrograms
 from lab.kube.control_plane import Plane, proxy_command, start_plane
 from lab.kubeconfig import write_kubeconfig
-from lab.lan import Host, Lan
+from lab.lan import Host, Lan, Wiring
 from lab.node.datapath import Backend, Front, render
 from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.kubelet import CONTROLLER_POD, SECRET, SYSTEM, Kubelet, speaker_pod
@@ -100,6 +100,8 @@ class ClusterSettings:
     plugin: PluginSettings | None = None
     """If set, an imitation of an eBPF network plugin runs on every node instead of a kube-proxy.  Then each
     node has a BPF file system."""
+    wiring: Wiring | None = None
+    """MTUs and flooding.  If None, the defaults of Linux."""
 
     def __post_init__(self) -> None:
         if self.plugin is not None and self.kube_proxy:
@@ -114,7 +116,7 @@ class Cluster:
         self.settings = settings
         self.programs = settings.programs or our_programs()
         self.runs_crier = settings.programs is None
-        self.lan = Lan(run, settings.nodes, fabric=settings.fabric)
+        self.lan = Lan(run, settings.nodes, fabric=settings.fabric, wiring=settings.wiring)
         self.processes = Processes(run, outlive_us=settings.keep)
         self.server = f"http://{self.lan.control_plane.internal4}:{API_PORT}"
         self.kubeconfig = run.directory / "kubeconfig"
@@ -376,12 +378,15 @@ class Cluster:
             f"speaker-{name}",
             [
                 *(*self._seeing_bpffs(name), *hiding(HOST_SETTINGS)),
-                *(*self.programs.speaker, *self._program_flags),
+                *(*self._speaker_command(name), *self._program_flags),
                 *(("--balance",) if self.settings.balance else ()),
             ],
             namespace=host.netns,
             environment=environment,
         )
+
+    def _speaker_command(self, node: str) -> tuple[str, ...]:  # noqa: ARG002  (a subclass mixes versions)
+        return self.programs.speaker
 
     def host_files(self, node: str) -> HostFiles:
         return HostFiles(self.run.directory / "hosts" / node)

@@ -26,7 +26,7 @@ import time
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 from typing import Final
@@ -81,6 +81,8 @@ _STOPPED: Final = "rate 80bit burst 1600"
 _UNLIMITED: Final = "rate 10gbit burst 1m"
 _FILLER: Final = bytes(12) + b"\x88\xb5" + bytes(1500)
 """A frame that no host accepts, with an EtherType for experiments (IEEE 802)."""
+_AGEING_TIME: Final = 30000
+"""Hundredths of a second for which a bridge remembers a MAC address by default."""
 _BRIDGE_SYSCTLS: Final = {
     f"bridge/bridge-nf-call-{kind}": 0 for kind in ("iptables", "ip6tables", "arptables")
 }
@@ -104,6 +106,20 @@ class Host:
     @property
     def on_fabric(self) -> bool:
         return self.internal4 != self.ipv4
+
+
+@dataclass(frozen=True, slots=True)
+class Wiring:
+    """The settings of the switch and of the hosts' interfaces.  Only `mtu` concerns the fabric, too."""
+
+    mtu: int = 1500
+    odd_mtus: Mapping[str, int] = field(default_factory=dict)
+    """The hosts whose interface has a smaller MTU than the LAN."""
+    floods: bool = True
+    """If True, the switch sends a frame for an unknown MAC address to all ports.  If False, it drops it."""
+
+    def mtu_of(self, host: str) -> int:
+        return self.odd_mtus.get(host, self.mtu)
 
 
 def plan_hosts(run: Run, nodes: int, *, fabric: bool = False) -> tuple[Host, ...]:
@@ -200,8 +216,9 @@ def _fabric_mac(host: Host) -> str:
 class Lan:
     """The LAN of one run.  All methods block while a few `ip` commands run."""
 
-    def __init__(self, run: Run, nodes: int, *, fabric: bool = False) -> None:
+    def __init__(self, run: Run, nodes: int, *, fabric: bool = False, wiring: Wiring | None = None) -> None:
         self._run = run
+        self._wiring = wiring or Wiring()
         hosts = plan_hosts(run, nodes, fabric=fabric)
         self.client, self.control_plane = hosts[:2]
         self.nodes: dict[str, Host] = {host.name: host for host in hosts[2:]}
@@ -262,7 +279,8 @@ class Lan:
         netns.ip(
             self.switch,
             f"link add {host.name} type veth peer name eth0 address {host.mac} netns {host.netns}",
-            f"link set {host.name} master lan",
+            f"link set {host.name} mtu {self._wiring.mtu} master lan",
+            f"link set {host.name} type bridge_slave flood {'on' if self._wiring.floods else 'off'}",
             f"link set {host.name} up",
         )
         netns.ip(
@@ -270,7 +288,7 @@ class Lan:
             "link set lo up",
             f"addr add {host.ipv4}/{NETWORK4.prefixlen} brd + dev eth0",
             f"addr add {host.ipv6}/{NETWORK6.prefixlen} dev eth0 nodad",
-            "link set eth0 up",
+            f"link set eth0 mtu {self._wiring.mtu_of(host.name)} up",
         )
         if host.routes:
             neighbours = (
@@ -282,14 +300,14 @@ class Lan:
             netns.ip(
                 self.switch,
                 f"link add {port} type veth peer name eth1 address {_fabric_mac(host)} netns {host.netns}",
-                f"link set {port} master fabric",
+                f"link set {port} mtu {self._wiring.mtu} master fabric",
                 f"link set {port} up",
             )
             netns.ip(
                 host.netns,
                 f"addr add {host.internal4}/{FABRIC4.prefixlen} brd + dev eth1",
                 f"addr add {host.internal6}/{FABRIC6.prefixlen} dev eth1 nodad",
-                "link set eth1 up",
+                f"link set eth1 mtu {self._wiring.mtu} up",
             )
         netns.set_sysctls(host.netns, _NEIGHBOUR_SYSCTLS)
 
@@ -322,6 +340,10 @@ class Lan:
             raise LabError(f"share: {share} is not between 0 and 1")
         self._lossy[name] = share
         self._apply_faults()
+
+    def flood(self, floods: bool) -> None:
+        """Let the switch forget each MAC address at once, as when its table is full, or end that."""
+        netns.ip(self.switch, f"link set lan type bridge ageing_time {0 if floods else _AGEING_TIME}")
 
     def _apply_faults(self) -> None:
         netns.nft(self.switch, render_faults(self._silent, self._lossy))

@@ -34,6 +34,8 @@ class LabService:
     policy: str
     """The externalTrafficPolicy."""
     summary: str
+    any_pod: bool = False
+    """If True, no node prefers its own pods, also without `ClusterSettings.pod_failover`."""
 
     @property
     def key(self) -> str:

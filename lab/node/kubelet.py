@@ -203,7 +203,7 @@ class Kubelet:
             path = f"/apis/{item['apiVersion']}/namespaces/{SYSTEM}/{item['kind'].lower()}s"
             self._ensure(path, item)
         for service in self._services:
-            prefer_same_node = not self._pod_failover
+            prefer_same_node = not (self._pod_failover or service.any_pod)
             manifest = service.manifest(prefer_same_node=prefer_same_node)
             self._ensure(f"/api/v1/namespaces/{NAMESPACE}/services", manifest)
             for family in service.families:

@@ -38,7 +38,15 @@ def run(*arguments: str) -> int:
 @pytest.mark.timeout(LIMIT)
 @pytest.mark.usefixtures("kube_programs")
 @pytest.mark.parametrize(
-    "command", ["soak --minutes 10", "network_changes", "tenants --minutes 3", "faults", "faults --routed"]
+    "command",
+    [
+        "soak --minutes 10",
+        "network_changes",
+        "tenants --minutes 3",
+        "faults",
+        "faults --routed",
+        "nemesis --seeds 5",
+    ],
 )
 def test_crier_survives(command: str) -> None:
     assert run("-m", *f"tests.long.{command}".split()) == 0

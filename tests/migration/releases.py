@@ -36,6 +36,11 @@ def unpack(version: str, directory: Path) -> None:
 def programs(version: str, directory: Path) -> Programs:
     """Write the source of a version to `directory`, and return the commands that run its programs."""
     unpack(version, directory)
+    return programs_in(directory)
+
+
+def programs_in(directory: Path) -> Programs:
+    """Return the commands that run the programs of the source in `directory`."""
     setup = ConfigParser()
     setup.read(directory / "setup.cfg")
     scripts = dict(

@@ -1,0 +1,13 @@
+"""Hunts for harm to connections: causes random faults in a cluster of the lab, and checks what clients saw.
+
+    network.py   draws a network from a seed          events.py    draws the events from the same seed
+    stage.py     runs that cluster                    actions.py   causes the events
+    clients.py   keeps flows open, opens new ones     tap.py       records their frames at the switch
+    hunt.py      runs one seed, and returns its history (history.py)
+    checker.py   finds the broken promises in a history, with health.py and flows.py
+    limits.py    the exceptions that docs/connections.md allows
+    report.py    prints a violation
+
+Drawing and checking are pure.  The same seed gives the same network and events, but real programs never have
+the same timing twice.  So the checker reads only measured times.  `tests/long/nemesis.py` is the command.
+"""

@@ -1,0 +1,151 @@
+"""Finds the broken promises in a history.  Does no I/O.
+
+1. A connection ends only if a node that it needs was dead, or silent for longer than --connection-wait.
+   A UDP flow changes its pod only if such a node was not healthy.
+2. A flow whose owner and serving node are healthy loses nothing.  The owner of a packet is the node to which
+   the client or its router has sent it.
+3. At rest, each VIP has one owner that can serve it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from lab.nemesis.events import Kind
+from lab.nemesis.flows import PASSING_TIME, TAKE, Flow, gather_flows
+from lab.nemesis.harm import Breach, Harm
+from lab.nemesis.health import Health
+from lab.nemesis.history import Ended, Frame, History, Rest
+from lab.nemesis.limits import find_limit
+from lab.nemesis.network import Network
+
+RESOLUTION: Final = 0.2
+"""Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
+LETTING_GO: Final = 3.0
+"""Seconds after --connection-wait within which a UDP flow must have left a node that does not answer."""
+
+
+@dataclass(slots=True)
+class Verdict:
+    violations: list[Harm] = field(default_factory=list)
+    allowed: Counter[str] = field(default_factory=Counter)
+    """For the name of each limit, how often it has allowed a harm."""
+
+
+def check(history: History) -> Verdict:
+    health, verdict = Health(history), Verdict()
+    for harm in sorted(_Checker(history, health).find_harm(), key=lambda harm: harm.at):
+        if name := find_limit(harm, history, health):
+            verdict.allowed[name] += 1
+        else:
+            verdict.violations.append(harm)
+    return verdict
+
+
+def is_settled(rest: Rest, network: Network) -> bool:
+    """Behind a router, all nodes that announce a VIP share it."""
+    return rest.serves and (bool(rest.owners) if network.bgp else len(rest.owners) == 1)
+
+
+class _Checker:
+    def __init__(self, history: History, health: Health) -> None:
+        self._history, self._network, self._health = history, history.network, health
+
+    def find_harm(self) -> Iterator[Harm]:
+        history, flows = self._history, gather_flows(self._history)
+        for ended in history.ended:
+            yield from self._judge_end(flows[ended.port], ended)
+        for lost in history.lost:
+            # Without a frame, the client or its router knew no owner.  The third promise is about that.
+            requests = [each for each in flows[lost.port].list_requests() if each.number == lost.number]
+            for request in requests[:1]:
+                yield from self._judge_loss(flows[lost.port], request, f"datagram {lost.number}")
+        for flow in flows.values():
+            if flow.is_udp:
+                yield from self._judge_moves(flow)
+            else:
+                for request in flow.find_repeated():
+                    yield from self._judge_loss(flow, request, f"segment {request.number}")
+        for rest in history.rests:
+            if not is_settled(rest, self._network):
+                owners = ", ".join(rest.owners) or "no node"
+                detail = f"{rest.vip} is on {owners}, and {'serves' if rest.serves else 'does not serve'}"
+                yield Harm(rest.at, Breach.UNSETTLED, detail)
+        for death in history.deaths:
+            yield Harm(death.at, Breach.DIED, f"{death.program}:\n{death.last_lines}")
+
+    def _find_needs(self, flow: Flow, at: float) -> set[str]:
+        """Return the nodes that serve a flow.  If no pod has answered yet, it may be on any node."""
+        pod = flow.find_pod(at)
+        pods = {pod} if pod else set(self._network.nodes if flow.any_pod else ())
+        return flow.find_servers(at) | pods
+
+    def _judge_end(self, flow: Flow, ended: Ended) -> Iterator[Harm]:
+        requests = [each for each in flow.list_requests() if each.at <= ended.at]
+        answers = flow.list_answers(ended.at)
+        if not answers:  # it was never open
+            for request in requests[-1:]:
+                yield from self._judge_loss(flow, request, f"the SYN ({ended.reason})")
+            return
+        needs = self._find_needs(flow, ended.at)
+        # An answer in the switch may not have arrived.  Only the client's next request shows that.
+        since = min((each.at for each in requests if each.number == requests[-1].number), default=ended.at)
+        since = min(since, answers[-1].at)
+        for node in needs:
+            if self._health.has_act(node, Kind.POWER, flow.opened.at, ended.at):
+                return
+            if self._health.measure_silence(node, since, ended.at) > self._network.wait - RESOLUTION:
+                return
+        yield Harm(
+            ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), requests[-1] if requests else None
+        )
+
+    def _judge_moves(self, flow: Flow) -> Iterator[Harm]:
+        for former, served in zip(flow.served, flow.served[1:], strict=False):
+            needs = flow.find_servers(served.before + PASSING_TIME) | {former.pod}
+            if all(self._health.is_healthy(node, served.before, served.at) for node in needs):
+                request = next(
+                    (each for each in reversed(flow.list_requests()) if each.at <= served.at), None
+                )
+                detail = f"from {former.pod} to {served.pod}"
+                yield Harm(served.at, Breach.MOVED, detail, flow, frozenset(needs), request)
+
+    def _judge_loss(self, flow: Flow, request: Frame, detail: str) -> Iterator[Harm]:
+        until = request.at + PASSING_TIME
+        servers = self._find_needs(flow, until)
+        hops = flow.list_hops(request)
+        if flow.is_udp and flow.any_pod and self._may_have_moved(flow, request):
+            servers = set(self._network.nodes)  # another node has chosen another pod
+        elif flow.is_udp and not flow.any_pod:
+            servers = {node for node in servers if not self._must_have_let_go(node, request.at)}
+        servers |= {hop.receiver for hop in hops if hop.ttl == TAKE}
+        if self._network.balance and not servers:  # the first guess is the node of its share
+            servers = {hop.receiver for hop in hops[:1]}
+        needs = frozenset({request.receiver, *servers})
+        if all(
+            self._health.is_healthy(node, request.at, until) and request.size <= self._network.mtu_of(node)
+            for node in needs
+        ):
+            yield Harm(request.at, Breach.LOST, detail, flow, needs, request)
+
+    def _may_have_moved(self, flow: Flow, request: Frame) -> bool:
+        """Return True if a node that served a UDP flow has been unhealthy since its last answer."""
+        since = max((each.at for each in flow.list_answers(request.at)), default=flow.opened.at)
+        return not all(
+            self._health.is_healthy(node, since, request.at)
+            for node in self._find_needs(flow, since + PASSING_TIME)
+        )
+
+    def _must_have_let_go(self, node: str, at: float) -> bool:
+        """Return True if a node has not answered for so long that a UDP flow no longer needs it.
+
+        If only its pods fail, nobody knows that until a user drains it.
+        """
+        longest = self._network.wait + LETTING_GO
+        drains = self._health.list_acts(node, Kind.DRAIN)
+        is_drained = any(span.begin + longest < at < span.end for span in drains)
+        is_known = is_drained or not self._health.has_act(node, Kind.PODS, at - longest, at)
+        return is_known and self._health.measure_silence(node, at, at) > longest

@@ -1,0 +1,82 @@
+"""Tells from a history when a node was healthy, silent or dead."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from lab.nemesis.events import Kind
+from lab.nemesis.history import History
+
+SILENCE: Final = 0.2
+"""Seconds without an answer to the heartbeat from which a node counts as silent: it has missed one."""
+RECOVERY: Final = 0.5
+"""Seconds for which a node must answer again before it counts as healthy.  The others test it every 0.2 s."""
+TAKE_OVER: Final = 15.0
+"""Seconds in which a new speaker replaces the program of its predecessor, also on a busy machine."""
+FAULTS: Final = frozenset([Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS])
+"""The events that make a node unhealthy.  During all others, it must lose nothing."""
+
+
+class Span(NamedTuple):
+    begin: float
+    end: float
+
+    def meets(self, begin: float, end: float) -> bool:
+        return self.begin <= end and begin <= self.end
+
+
+def _join(spans: Iterable[Span]) -> list[Span]:
+    """Return the spans in order.  Those with less than `RECOVERY` between them become one."""
+    joined: list[Span] = []
+    for span in sorted(spans):
+        if joined and span.begin < joined[-1].end + RECOVERY:
+            joined[-1] = Span(joined[-1].begin, max(joined[-1].end, span.end))
+        else:
+            joined.append(span)
+    return joined
+
+
+class Health:
+    """The heartbeat also shows a silence that no event has caused, as on a machine that is too busy."""
+
+    def __init__(self, history: History) -> None:
+        self._history = history
+        answers: dict[tuple[str, int], list[float]] = defaultdict(list)
+        for heard in history.heard:
+            answers[heard.node, heard.version].append(heard.at)
+        gaps: dict[str, list[Span]] = defaultdict(list)
+        for (node, _), times in answers.items():
+            pairs = pairwise((history.begin, *times, history.end))
+            gaps[node] += [Span(begin, end) for begin, end in pairs if end - begin > SILENCE]
+        nodes = history.network.nodes
+        self._silences = {node: _join(gaps[node]) for node in nodes}
+        self._troubles = {node: _join([*gaps[node], *self.list_acts(node, *FAULTS)]) for node in nodes}
+
+    def list_acts(self, node: str, *kinds: Kind) -> list[Span]:
+        acts = (act for act in self._history.acts if act.event.node == node and act.event.kind in kinds)
+        return [Span(act.begin, act.end) for act in acts]
+
+    def has_act(self, node: str, kind: Kind, begin: float, end: float) -> bool:
+        return any(span.meets(begin, end) for span in self.list_acts(node, kind))
+
+    def is_healthy(self, node: str, begin: float, end: float) -> bool:
+        """Return True if a node was healthy for the whole time."""
+        return not any(span.meets(begin - RECOVERY, end) for span in self._troubles[node])
+
+    def measure_silence(self, node: str, begin: float, end: float) -> float:
+        """Return the seconds of the longest silence that reaches into this time, counted until `end`."""
+        spans = (span for span in self._silences[node] if span.meets(begin, end))
+        return max((min(span.end, end) - span.begin for span in spans), default=0.0)
+
+    def runs_old_program(self, node: str, at: float) -> bool:
+        """Return True if the node's last speaker is of the last release, or the one before it.
+
+        The program of that one decides until its successor has taken over.
+        """
+        starts = [start for start in self._history.starts if start.node == node and start.at <= at]
+        return any(
+            start.is_old for start in starts[-2:] if start is starts[-1] or at < starts[-1].at + TAKE_OVER
+        )

@@ -1,0 +1,72 @@
+"""Draws the network of a seed."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from lab.services import LabService, ServicePort
+
+TCP_PORT: Final = 80
+UDP_PORT: Final = 53
+FAMILIES: Final = ("IPv4", "IPv6")
+
+
+def _ports(tcp: int, udp: int) -> tuple[ServicePort, ...]:
+    return ServicePort("tcp", "TCP", TCP_PORT, tcp), ServicePort("udp", "UDP", UDP_PORT, udp)
+
+
+SERVICES: Final = (
+    LabService("local", FAMILIES, _ports(8090, 9090), "Local", "one node serves a flow"),
+    LabService("cluster", FAMILIES, _ports(8091, 9091), "Cluster", "a flow needs two nodes", any_pod=True),
+)
+SMALLER_MTU: Final = {1500: 1450, 4000: 1500, 9000: 1500}
+"""For each MTU of a LAN, that of a node whose setting was forgotten."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Network:
+    size: int = 3
+    bgp: bool = False
+    balance: bool = False
+    hook: Literal["tcx", "tc"] = "tcx"
+    plugin: bool = False
+    """If True, the imitation of an eBPF plugin serves the VIPs.  If False, a real kube-proxy does."""
+    bpffs: bool = True
+    fabric: bool = False
+    """If True, gossip, the API and the pods use a second LAN."""
+    floods: bool = True
+    mtu: int = 1500
+    small_node: str = ""
+    """The node with `SMALLER_MTU`, if any."""
+    wait: int = 5
+    """The speakers' --connection-wait."""
+    mixed: bool = False
+    """If True, each upgrade changes between the last release and the version under test."""
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        return tuple(f"node-{number}" for number in range(1, self.size + 1))
+
+    def mtu_of(self, node: str) -> int:
+        return SMALLER_MTU[self.mtu] if node == self.small_node else self.mtu
+
+
+def draw_network(seed: int) -> Network:
+    rng = random.Random(f"network {seed}")
+    size, plugin = rng.choice((3, 3, 4, 4, 5, 6, 7)), rng.random() < 0.6
+    return Network(
+        size=size,
+        bgp=rng.random() < 0.3,
+        balance=rng.random() < 0.3,
+        hook=rng.choice(("tcx", "tc")),
+        plugin=plugin,
+        bpffs=rng.random() < 0.5 or plugin,
+        fabric=rng.random() < 0.4,
+        floods=rng.random() < 0.7,
+        mtu=rng.choice(tuple(SMALLER_MTU)),
+        small_node=f"node-{rng.randint(1, size)}" if rng.random() < 0.25 else "",
+        wait=rng.choice((2, 3, 5)),
+        mixed=rng.random() < 0.25,
+    )

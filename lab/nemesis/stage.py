@@ -1,0 +1,158 @@
+"""Runs the cluster of a drawn network, and looks at its state."""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Mapping
+from functools import partial
+from typing import Final, NamedTuple
+
+import trio
+
+from lab import kube
+from lab.cluster import Cluster, ClusterSettings
+from lab.errors import LabError
+from lab.host import netns
+from lab.host.process import LabProcess
+from lab.host.run_directory import Run
+from lab.lan import Host, Wiring
+from lab.nemesis.clients import PORTS
+from lab.nemesis.history import History, Rest, Start
+from lab.nemesis.network import SERVICES, TCP_PORT, UDP_PORT
+from lab.node.plugin.settings import PluginSettings
+
+PATIENCE: Final = 120.0
+"""Seconds that a speaker may need for its start."""
+POLL: Final = 0.3
+ANSWER_PATIENCE: Final = 1.0
+RATE_LIMIT: Final = """table bridge ceiling { chain forward { type filter hook forward priority -20
+    limit rate over 50000/second burst 20000 packets drop; }; }"""
+"""Keeps frames that circle from taking the whole machine."""
+
+
+class Speakers(NamedTuple):
+    """The command lines of speakers."""
+
+    tested: tuple[str, ...]
+    old: tuple[str, ...]
+    """The last release.  It may be the one under test."""
+
+
+class Stage(Cluster):
+    def __init__(self, run: Run, history: History, speakers: Speakers) -> None:
+        network = history.network
+        odd_mtus = {node: network.mtu_of(node) for node in network.nodes}
+        settings = ClusterSettings(
+            network.size,
+            SERVICES,
+            kube=None if network.plugin else kube.programs(print),
+            kube_proxy=not network.plugin,
+            plugin=PluginSettings(network.hook, health=True) if network.plugin else None,
+            fabric=network.fabric,
+            router="bird" if network.bgp else "",
+            balance=network.balance,
+            bpffs=network.bpffs,
+            wiring=Wiring(network.mtu, odd_mtus, network.floods),
+        )
+        super().__init__(run, settings)
+        self.history, self.network, self._speakers = history, network, speakers
+        self.old_nodes: set[str] = set()
+        """The nodes whose next speaker is that of the last release."""
+        self.vips: list[str] = []
+
+    def _speaker_command(self, node: str) -> tuple[str, ...]:
+        return self._speakers.old if node in self.old_nodes else self._speakers.tested
+
+    def start_speaker(self, name: str, more: Mapping[str, str] | None = None) -> LabProcess:
+        is_old = self._speaker_command(name) != self._speakers.tested
+        self.history.starts.append(Start(time.monotonic(), name, is_old))
+        hook = "tc" if self.network.hook == "tc" else "auto"
+        drawn = {"CRIER_CONNECTION_WAIT": str(self.network.wait), "CRIER_BPF_HOOK": hook}
+        return super().start_speaker(name, {**drawn, **(more or {})})
+
+    def _backend_command(self, host: Host) -> list[str]:
+        """The pods must hear the client's heartbeat on the LAN."""
+        on_lan = [f"--address={host.ipv4}", f"--address={host.ipv6}"] if host.on_fabric else []
+        return [*super()._backend_command(host), *on_lan]
+
+    async def set_up(self) -> None:
+        """Start the cluster, and wait until all speakers keep connections."""
+        await self.start(lambda _: None)
+        netns.nft(self.lan.switch, RATE_LIMIT)
+        client = self.lan.client.netns
+        netns.ip(
+            client,
+            "link set eth0 gso_max_segs 1",  # a segment that is still to be split ignores each MTU
+            *(
+                f"neigh replace {address} lladdr {host.mac} dev eth0 nud permanent"
+                for host in self.lan.nodes.values()
+                for address in (host.ipv4, host.ipv6)
+            ),
+        )
+        netns.run("ip", "netns", "exec", client, "tee", "/proc/sys/net/ipv4/ip_local_port_range",
+                  stdin=f"{PORTS.stop} 65535")  # fmt: skip
+        addresses = await self.addresses()
+        self.vips = [vip for service in SERVICES for vip in addresses[service.name]]
+        self.history.any_pod = {vip for each in SERVICES if each.any_pod for vip in addresses[each.name]}
+        for node in self.network.nodes:
+            await self.wait_for_speaker(node)
+        for process in self.processes.unexpected_deaths():
+            raise LabError(f"{process.name} did not start:\n{process.tail()}")
+
+    async def wait_for_speaker(self, node: str) -> None:
+        """Wait until the speaker of a node has joined the others and keeps connections, or has ended."""
+        with trio.move_on_after(PATIENCE):
+            while self.speaker(node).running:
+                status = await self.status(node)
+                if status and status["joined"] and _keeps(status["members"], node):
+                    return
+                await trio.sleep(POLL)
+            return
+        raise LabError(f"the speaker of {node} does not keep connections:\n{self.speaker(node).tail()}")
+
+    async def look_at_vips(self) -> list[Rest]:
+        owners = await (self._find_next_hops() if self.network.bgp else self._find_owners())
+        rests = []
+        for vip in self.vips:
+            serves = await trio.to_thread.run_sync(netns.inside, self.lan.client.netns, partial(_serves, vip))
+            rests.append(Rest(time.monotonic(), vip, tuple(owners.get(vip, ())), serves))
+        return rests
+
+    async def _find_owners(self) -> dict[str, list[str]]:
+        owners: dict[str, list[str]] = {}
+        for node in self.network.nodes:
+            status = None
+            while status is None and self.speaker(node).running:  # without its word, an owner could hide
+                await trio.sleep(POLL / self.network.size)
+                status = await self.status(node)
+            for vip in status["vips"] if status else ():
+                if vip["answering"]:
+                    owners.setdefault(vip["address"], []).append(node)
+        return owners
+
+    async def _find_next_hops(self) -> dict[str, list[str]]:
+        assert self.router is not None
+        names = {str(each): host.name for host in self.lan.nodes.values() for each in (host.ipv4, host.ipv6)}
+        routes = await trio.to_thread.run_sync(self.router.fib)
+        return {vip: sorted(names.get(hop, hop) for hop in hops) for vip, hops in routes.items()}
+
+
+def _keeps(members: list[dict[str, object]], node: str) -> bool:
+    return any(member["name"] == node and member["keeps"] for member in members)
+
+
+def _serves(vip: str) -> bool:
+    """Return True if a new connection and a new UDP flow get answers."""
+    family = socket.AF_INET6 if ":" in vip else socket.AF_INET
+    try:
+        for kind, port in ((socket.SOCK_STREAM, TCP_PORT), (socket.SOCK_DGRAM, UDP_PORT)):
+            with socket.socket(family, kind) as sock:
+                sock.settimeout(ANSWER_PATIENCE)
+                sock.connect((vip, port))
+                sock.send(b"GET / HTTP/1.1\r\n\r\n")
+                if not sock.recv(4096):
+                    return False
+    except OSError:
+        return False
+    return True

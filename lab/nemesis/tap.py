@@ -1,0 +1,94 @@
+"""Records the frames of the clients' flows where they enter the switch, so before a fault drops them."""
+
+from __future__ import annotations
+
+import socket
+import struct
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from ipaddress import ip_address
+from typing import Final
+
+from lab.errors import LabError
+from lab.host import netns
+from lab.host.realtime import Arrivals
+from lab.nemesis.clients import NUMBER_SIZE, PORTS
+from lab.nemesis.history import Frame
+
+BUFFER: Final = 256 << 20
+"""Bytes of frames that can wait while a busy machine lets the reader starve."""
+INTERVAL: Final = 0.1
+_SO_RCVBUFFORCE: Final = 33  # socket(7)
+_SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 263, 6, 23  # packet(7)
+_ETH_P_ALL: Final = 3
+_TCP_FLAGS: Final = (("S", 2), ("F", 1), ("R", 4))
+_SHORTEST: Final = 42
+
+
+class Decoder:
+    def __init__(self, vips: Iterable[str], macs: Mapping[str, str]) -> None:
+        """`macs`: the MAC address of each host."""
+        self._vips = {ip_address(vip).packed for vip in vips}
+        self._hosts = {bytes.fromhex(mac.replace(":", "")): name for name, mac in macs.items()}
+
+    def decode(self, data: bytes, at: float) -> Frame | None:
+        """Return the frame if it belongs to a client's flow."""
+        if len(data) < _SHORTEST:
+            return None
+        if data[12:14] == b"\x08\x00":
+            size, ttl, protocol = int.from_bytes(data[16:18]), data[22], data[23]
+            source, target, start = data[26:30], data[30:34], 34
+        elif data[12:14] == b"\x86\xdd":
+            size, ttl, protocol = int.from_bytes(data[18:20]) + 40, data[21], data[20]
+            source, target, start = data[22:38], data[38:54], 54
+        else:
+            return None
+        to_vip = target in self._vips
+        if not (to_vip or source in self._vips) or protocol not in (socket.IPPROTO_TCP, socket.IPPROTO_UDP):
+            return None
+        port = int.from_bytes(data[start : start + 2] if to_vip else data[start + 2 : start + 4])
+        if port not in PORTS:
+            return None
+        receiver, sender = (self._hosts.get(mac, mac.hex(":")) for mac in (data[:6], data[6:12]))
+        frame = Frame(at, port, sender, receiver, to_vip, ttl, size)
+        if protocol == socket.IPPROTO_UDP:
+            digits = data[start + 8 : start + 8 + NUMBER_SIZE]
+            return frame._replace(number=int(digits)) if digits.isdigit() else frame
+        number, acknowledged, offset, bits = struct.unpack_from("!IIBB", data, start + 4)
+        flags = "".join(letter for letter, bit in _TCP_FLAGS if bits & bit)
+        has_data = size + 14 > start + (offset >> 4) * 4
+        return frame._replace(flags=flags + "D" * has_data, number=number, acknowledged=acknowledged)
+
+
+@contextmanager
+def record_frames(switch: str, decoder: Decoder, frames: list[Frame]) -> Iterator[None]:
+    """Append to `frames` while the block runs.  Raises LabError if the kernel has dropped some."""
+    arrivals, ends = Arrivals(), threading.Event()
+
+    def read() -> None:
+        is_last = False
+        while not is_last:
+            is_last = ends.wait(INTERVAL)
+            arrivals.calibrate()
+            with suppress(BlockingIOError):
+                while True:
+                    data, at, origin = arrivals.receive(sock)
+                    if origin[0] != "lan" and (frame := decoder.decode(data, at)):
+                        frames.append(frame)
+
+    with netns.open_socket(switch, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETH_P_ALL)) as sock:
+        sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)
+        sock.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+        arrivals.enable_timestamps(sock)
+        reader = threading.Thread(target=read, name="tap")
+        reader.start()
+        try:
+            yield
+        finally:
+            ends.set()
+            reader.join()
+        _, dropped = struct.unpack("II", sock.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8))
+    if dropped:
+        raise LabError(f"the tap has missed {dropped} frames, so the history is incomplete")

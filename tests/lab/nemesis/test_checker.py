@@ -1,0 +1,175 @@
+"""The three promises, each with histories that break it and with similar ones that do not."""
+
+from __future__ import annotations
+
+import pytest
+
+from lab.nemesis import report
+from lab.nemesis.checker import check
+from lab.nemesis.events import Kind
+from lab.nemesis.harm import Breach
+from lab.nemesis.history import Death, Rest
+from tests.lab.nemesis.story import VIP, A, B, C, Story
+
+TAKE, ASK = 9, 10
+
+
+def open_flow(protocol, *, pod=A, **settings):
+    story = Story(protocol, any_pod=pod != A, **settings)
+    story.exchange(9, A, pod=pod)
+    return story
+
+
+@pytest.mark.parametrize(
+    ("node", "seconds", "found"),
+    [(A, 6, []), (C, 6, []), (A, 4, [Breach.ENDED]), (C, 4, [Breach.ENDED]), (B, 6, [Breach.ENDED])],
+)
+def test_only_a_long_silence_of_its_server_or_its_pod_may_end_a_connection(node, seconds, found):
+    story = open_flow("TCP", pod=C)
+    story.fail(node, 10, 10 + seconds)
+    story.reset(17, B)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("measured", "planned", "found"), [(6, 1, []), (1, 6, [Breach.ENDED])])
+def test_the_measured_silence_counts(measured, planned, found):
+    story = open_flow("TCP")
+    story.act(Kind.CUT, A, 10, 10 + planned)
+    story.silence(A, 10, 10 + measured)
+    story.reset(17, B)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("between", "found"), [(0.2, []), (1, [Breach.ENDED])])
+def test_two_silences_are_one_if_the_node_answers_only_for_a_moment(between, found):
+    story = open_flow("TCP")
+    story.fail(A, 10, 13)
+    story.fail(A, 13 + between, 17)
+    story.reset(17, B)
+    assert story.judge() == found
+
+
+def test_a_connection_must_not_end_before_the_silence_is_long():
+    story = open_flow("TCP")
+    story.fail(A, 10, 30)
+    story.reset(12, B)
+    assert story.judge() == [Breach.ENDED]
+
+
+def test_a_silence_that_a_connection_has_survived_excuses_nothing():
+    story = open_flow("TCP")
+    story.fail(A, 10, 20)
+    story.exchange(25, A)
+    story.reset(30, B)
+    assert story.judge() == [Breach.ENDED]
+
+
+def test_the_shortest_power_failure_may_end_a_connection():
+    story = open_flow("TCP")
+    story.fail(A, 10, 11, Kind.POWER)
+    story.reset(12, A)
+    assert story.judge() == []
+
+
+@pytest.mark.parametrize(("node", "found"), [(A, []), (B, []), (C, [Breach.LOST])])
+def test_only_its_owner_and_its_server_may_lose_a_datagram(node, found):
+    story = open_flow("UDP")
+    story.act(Kind.LOSSY, node, 10, 12)
+    story.lose(11, B, (B, A, ASK))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize("kind", [Kind.DRAIN, Kind.UPGRADE, Kind.CRASH, Kind.PROXY, Kind.MOVE])
+def test_a_node_stays_healthy_during(kind):
+    story = open_flow("UDP")
+    story.act(kind, A, 10, 12)
+    story.lose(11, A)
+    assert story.judge() == [Breach.LOST]
+
+
+@pytest.mark.parametrize(("at", "found"), [(10.5, []), (12, [Breach.LOST])])
+def test_a_node_that_starves_is_silent_without_an_event(at, found):
+    story = open_flow("UDP")
+    story.silence(A, 10, 11)
+    story.lose(at, A)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("balance", "ttl", "found"), [(False, ASK, [Breach.LOST]), (True, TAKE, [])])
+def test_a_new_flow_needs_another_node_only_as_that_of_its_share(balance, ttl, found):
+    story = Story("UDP", balance=balance)
+    story.fail(C, 0.5, 2)
+    story.lose(1, A, (A, C, ttl))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("small", "found"), [(A, []), (C, [Breach.LOST])])
+def test_a_small_mtu_excuses_only_a_node_that_the_flow_needs(small, found):
+    story = Story("UDP", mtu=9000, small_node=small)
+    story.lose(1, A, (A, C, ASK), size=8000)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("is_drained", "found"), [(False, []), (True, [Breach.LOST])])
+def test_a_udp_flow_must_leave_a_drained_node_whose_pods_never_answer(is_drained, found):
+    story = open_flow("UDP")
+    story.fail(A, 10, 40, Kind.PODS)
+    if is_drained:
+        story.act(Kind.DRAIN, A, 11, 40)
+    story.lose(30, B, (B, A, ASK))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("is_acknowledged", "found"), [(True, []), (False, [Breach.LOST])])
+def test_a_segment_is_lost_if_the_client_repeats_it_without_an_acknowledgement(is_acknowledged, found):
+    story = open_flow("TCP")
+    story.send(10, A)
+    if is_acknowledged:
+        story.history.frames.append(story.history.frames[1]._replace(at=10.1, acknowledged=102))
+    story.send(10.2, A)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("node", "found"), [(A, []), (B, [Breach.MOVED])])
+def test_a_udp_flow_may_leave_only_a_node_that_has_failed(node, found):
+    story = open_flow("UDP")
+    story.fail(node, 10, 10.1)
+    story.exchange(11, C)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("bgp", "owners", "serves", "found"),
+    [
+        (False, (A,), True, []),
+        (False, (A,), False, [Breach.UNSETTLED]),
+        (False, (), True, [Breach.UNSETTLED]),
+        (False, (A, B), True, [Breach.UNSETTLED]),
+        (True, (A, B), True, []),
+        (True, (), True, [Breach.UNSETTLED]),
+    ],
+)
+def test_at_rest_one_owner_serves_each_vip(bgp, owners, serves, found):
+    story = Story("TCP", bgp=bgp)
+    story.history.rests.append(Rest(50, VIP, owners, serves))
+    assert story.judge() == found
+
+
+def test_no_program_may_end_by_itself():
+    story = Story("TCP")
+    story.history.deaths.append(Death(50, "speaker-node-1", "Traceback"))
+    assert story.judge() == [Breach.DIED]
+
+
+def test_a_failure_shows_its_seed_its_events_and_the_last_frames():
+    story = open_flow("TCP")
+    story.fail(C, 10, 11, Kind.PAUSE)
+    story.reset(12, B, (B, C, 12), (C, B, 13))
+    lines = [" ".join(line.split()) for line in report.describe_failure(story.history, check(story.history))]
+    assert lines[0].startswith("seed 7: size 3")
+    assert lines[1] == "10.000 to 11.000 pause node-3"
+    assert lines[-3:] == [
+        "12.0001 node-2 > node-3 ASK_LAST 100 bytes D 101",
+        "12.0002 node-3 > node-2 NO_LAST 100 bytes D 101",
+        "12.0010 node-2 > client answer 99 bytes R ack 101",
+    ]

@@ -1,0 +1,41 @@
+"""The tap's decoder, with scapy as the reference."""
+
+from __future__ import annotations
+
+import pytest
+from scapy.layers.inet import IP, TCP, UDP
+from scapy.layers.inet6 import IPv6
+from scapy.layers.l2 import Ether
+
+from lab.nemesis.history import Frame
+from lab.nemesis.tap import Decoder
+
+MACS = {"client": "02:00:00:00:00:01", "node-1": "02:00:00:00:00:02"}
+DECODER = Decoder(["192.0.2.1", "2001:db8::1"], MACS)
+ETHERNET = Ether(src=MACS["client"], dst=MACS["node-1"])
+
+
+@pytest.mark.parametrize(
+    "ip", [IP(src="192.0.2.9", dst="192.0.2.1", ttl=10), IPv6(src="2001:db8::9", dst="2001:db8::1", hlim=10)]
+)
+@pytest.mark.parametrize(
+    ("rest", "fields"),
+    [
+        (TCP(sport=2000, flags="S", seq=5, options=[("MSS", 1460)]), ("S", 5, 0)),
+        (TCP(sport=2000, flags="PA", seq=6, ack=7) / b"x", ("D", 6, 7)),
+        (UDP(sport=2000) / b"00000042", ("", 42, 0)),
+    ],
+)
+def test_a_request_is_decoded(ip, rest, fields):
+    expected = Frame(1.0, 2000, "client", "node-1", True, 10, len(ip / rest), *fields)
+    assert DECODER.decode(bytes(ETHERNET / ip / rest), 1.0) == expected
+
+
+def test_an_answer_has_the_port_of_the_client():
+    data = bytes(ETHERNET / IP(src="192.0.2.1", dst="192.0.2.9") / TCP(sport=80, dport=2000, flags="R"))
+    frame = DECODER.decode(data, 1.0)
+    assert (frame.port, frame.to_vip, frame.flags) == (2000, False, "R")
+
+
+def test_other_traffic_is_left_out():
+    assert DECODER.decode(bytes(ETHERNET / IP(src="192.0.2.9", dst="192.0.2.2") / TCP(sport=2000)), 1) is None
