@@ -1,9 +1,8 @@
 """Finds the broken promises in a history.  Does no I/O.
 
 1. A connection ends only if a node that it needs was dead, or silent for longer than --connection-wait.
-   A UDP flow changes its pod only if such a node was not healthy.
-2. A flow whose owner and serving node are healthy loses nothing.  The owner of a packet is the node to which
-   the client or its router has sent it.
+2. A flow whose owner and serving node are healthy loses nothing, and keeps its pod.  The owner of a packet
+   is the node to which the client or its router has sent it.
 3. At rest, each VIP has one owner that can serve it.
 """
 
@@ -12,6 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final
 
 from lab.nemesis.events import Kind
@@ -104,12 +104,12 @@ class _Checker:
         )
 
     def _judge_moves(self, flow: Flow) -> Iterator[Harm]:
-        for former, served in zip(flow.served, flow.served[1:], strict=False):
-            needs = flow.find_servers(served.before + PASSING_TIME) | {former.pod}
+        for former, served in pairwise(flow.served):
+            answered = flow.list_answers(served.at)[-1]
+            request = [each for each in flow.list_requests() if each.at <= answered.at][-1]
+            owners = {each.receiver for each in flow.list_requests() if served.before < each.at <= request.at}
+            needs = flow.find_servers(served.before + PASSING_TIME) | {former.pod} | owners
             if all(self._health.is_healthy(node, served.before, served.at) for node in needs):
-                request = next(
-                    (each for each in reversed(flow.list_requests()) if each.at <= served.at), None
-                )
                 detail = f"from {former.pod} to {served.pod}"
                 yield Harm(served.at, Breach.MOVED, detail, flow, frozenset(needs), request)
 
@@ -142,7 +142,7 @@ class _Checker:
     def _must_have_let_go(self, node: str, at: float) -> bool:
         """Return True if a node has not answered for so long that a UDP flow no longer needs it.
 
-        If only its pods fail, nobody knows that until a user drains it.
+        If only its pods fail, the other nodes learn that from a drain.
         """
         longest = self._network.wait + LETTING_GO
         drains = self._health.list_acts(node, Kind.DRAIN)

@@ -152,7 +152,7 @@ class Connection(Flow):
         self._loop.later(TCP_PATIENCE, partial(self._give_up, self._asked_at))
 
     def _give_up(self, asked_at: float) -> None:
-        """The checker finds each lost segment among the frames, so this needs no record."""
+        """Close the connection if it has no answer.  The checker finds lost segments among the frames."""
         if self._asked_at == asked_at != self._answered:
             self._end()
 

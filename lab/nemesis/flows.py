@@ -28,22 +28,12 @@ class Flow:
         return self.opened.protocol == "UDP"
 
     def list_requests(self) -> list[Frame]:
-        """Return the client's packets on their way to the owner."""
-        return [
-            each
-            for each in self.frames
-            if each.to_vip and _is_node(each.receiver) and not _is_node(each.sender)
-        ]
+        return [each for each in self.frames if each.is_request]
 
     def list_hops(self, request: Frame) -> list[Frame]:
         """Return the frames in which nodes have passed a request on at once."""
-        return [
-            each
-            for each in self.frames
-            if request.at <= each.at <= request.at + PASSING_TIME
-            and each.to_vip and _is_node(each.sender) and _is_node(each.receiver)
-            and each.number == request.number
-        ]  # fmt: skip
+        soon = (each for each in self.frames if request.at <= each.at <= request.at + PASSING_TIME)
+        return [each for each in soon if each.is_hop and each.number == request.number]
 
     def list_answers(self, until: float) -> list[Frame]:
         return [
@@ -71,14 +61,10 @@ class Flow:
                     for number, each in waiting.items()
                     if "R" not in frame.flags and not 0 < (frame.acknowledged - number) % (2 * _HALF) < _HALF
                 }
-            elif frame.flags in ("S", "D") and _is_node(frame.receiver) and not _is_node(frame.sender):
+            elif frame.flags in ("S", "D") and frame.is_request:
                 if frame.number in waiting:
                     yield waiting[frame.number]
                 waiting[frame.number] = frame
-
-
-def _is_node(host: str) -> bool:
-    return host.startswith("node-")
 
 
 def gather_flows(history: History) -> dict[int, Flow]:

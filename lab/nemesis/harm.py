@@ -1,4 +1,4 @@
-"""What the checker finds."""
+"""The kinds of harm that the checker finds."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from lab.nemesis.history import Frame
 
 class Breach(StrEnum):
     ENDED = "a connection has ended, and no node that it needs was dead or silent for long"
-    MOVED = "a UDP flow has changed its pod, and the nodes that served it were healthy"
+    MOVED = "a UDP flow has changed its pod, and its owner and serving node were healthy"
     LOST = "a packet is lost, and its owner and serving node were healthy"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     DIED = "a program has ended by itself"

@@ -91,6 +91,20 @@ class Frame(NamedTuple):
     """TCP's sequence number, or the number in a client's datagram."""
     acknowledged: int = 0
 
+    @property
+    def is_request(self) -> bool:
+        """True for a client's packet on its way to the owner."""
+        return self.to_vip and _is_node(self.receiver) and not _is_node(self.sender)
+
+    @property
+    def is_hop(self) -> bool:
+        """True for a client's packet on its way from one node to another."""
+        return self.to_vip and _is_node(self.receiver) and _is_node(self.sender)
+
+
+def _is_node(host: str) -> bool:
+    return host.startswith("node-")
+
 
 class Rest(NamedTuple):
     """The state of a VIP after a round, as soon as it is good, or when the patience is over."""

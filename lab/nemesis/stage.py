@@ -72,7 +72,7 @@ class Stage(Cluster):
         return super().start_speaker(name, {**drawn, **(more or {})})
 
     def _backend_command(self, host: Host) -> list[str]:
-        """The pods must hear the client's heartbeat on the LAN."""
+        """Let the pods hear the client's heartbeat on the LAN, too."""
         on_lan = [f"--address={host.ipv4}", f"--address={host.ipv6}"] if host.on_fabric else []
         return [*super()._backend_command(host), *on_lan]
 

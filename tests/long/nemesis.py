@@ -28,7 +28,7 @@ from lab.nemesis.network import draw_network
 from lab.nemesis.stage import Speakers
 from tests.migration import releases
 
-LAST_RELEASE: Final = "bbd6de4"
+LAST_RELEASE: Final = releases.RELEASES[-1]
 MAX_EVENTS: Final = 600
 """With more events for one seed, a slow machine could use up the client's ports."""
 
