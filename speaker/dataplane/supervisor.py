@@ -3,6 +3,10 @@
 A faulty control plane cannot disturb the data plane.  Its messages are checked and have a limited size.  If
 it does not read messages, newer ones replace them.  If it exits, hangs or sends invalid messages, it is
 restarted.
+
+A control plane is starting until it sends its first message.  On a slow machine that can take any time.  So
+a control plane that is starting hangs only if it also gets no processor time.  The kubelet's probes end a
+start that works for ever.
 """
 
 from __future__ import annotations
@@ -14,7 +18,9 @@ import socket
 import struct
 import subprocess
 import termios
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -52,6 +58,24 @@ check could happen just after a report was written, and never find the socket em
 
 STOP_TIMEOUT: Final = 1.5
 """Seconds from SIGTERM to SIGKILL when the control plane is stopped."""
+
+
+class _Start:
+    """Measures the work of a control plane until it sends its first message."""
+
+    def __init__(self, pid: int) -> None:
+        self._clock = ~pid << 3 | 2  # as clock_getcpuclockid(3) makes it
+        self._used = 0
+        self.is_over = False
+
+    def has_advanced(self) -> bool:
+        """Return whether the control plane is starting, and has used a processor since the last call."""
+        if self.is_over:
+            return False
+        before = self._used
+        with suppress(OSError):  # it has ended
+            self._used = time.clock_gettime_ns(self._clock)
+        return self._used > before
 
 
 class Supervisor:
@@ -114,6 +138,7 @@ class Supervisor:
             self.starts += 1
             log.info("controlplane_started", pid=process.pid, starts=self.starts)
             causes: list[str] = []
+            start = _Start(process.pid)
             try:
                 async with trio.open_nursery() as nursery:
 
@@ -121,19 +146,20 @@ class Supervisor:
                         causes.append(await task)
                         nursery.cancel_scope.cancel()
 
-                    nursery.start_soon(end_with, self._read_messages(stream))
+                    nursery.start_soon(end_with, self._read_messages(stream, start))
                     nursery.start_soon(end_with, self._send_messages(stream))
-                    nursery.start_soon(end_with, _wait_until_hung(child.socket))
+                    nursery.start_soon(end_with, _wait_until_hung(child.socket, start.has_advanced))
                     nursery.start_soon(end_with, _wait_until_exited(process))
             finally:
                 # SIGTERM only if the speaker stops; a faulty control plane is killed at once
                 await _end(process, terminate=not causes)
         return f"{causes[0]}; {_status(process)}"
 
-    async def _read_messages(self, stream: trio.abc.ReceiveStream) -> str:
+    async def _read_messages(self, stream: trio.abc.ReceiveStream, start: _Start) -> str:
         frames = FrameReader(stream)
         try:
             while (body := await frames.read()) is not None:
+                start.is_over = True
                 began = trio.current_time()
                 message = decode_from_controlplane(body)
                 # a control plane that ends now must not leave half of its desired state applied
@@ -177,14 +203,14 @@ async def _wait(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-async def _wait_until_hung(sock: socket.socket) -> str:
-    """Wait until the control plane has read nothing for `HANG_TIMEOUT`.  Return the reason."""
+async def _wait_until_hung(sock: socket.socket, start_has_advanced: Callable[[], bool]) -> str:
+    """Wait until the control plane has neither read nor started for `HANG_TIMEOUT`.  Return the reason."""
     waiting, since = 0, trio.current_time()
     while True:
         await trio.sleep(_CHECK_INTERVAL)
         (now_waiting,) = struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))
         # Fewer bytes than before, or none: the control plane reads.
-        if now_waiting == 0 or now_waiting < waiting:
+        if start_has_advanced() or now_waiting == 0 or now_waiting < waiting:
             since = trio.current_time()
         waiting = now_waiting
         if trio.current_time() - since >= HANG_TIMEOUT:

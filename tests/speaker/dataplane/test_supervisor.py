@@ -175,7 +175,7 @@ async def test_a_control_plane_that_reads_nothing_counts_as_hung(
                     await trio.sleep(HANG_TIMEOUT - 1)
                     theirs.recv(4)
 
-            why = await supervisor._wait_until_hung(ours)
+            why = await supervisor._wait_until_hung(ours, lambda: False)
     assert why == "read nothing for 25 s"
     last_read = slow_reads * (HANG_TIMEOUT - 1)
     assert last_read + HANG_TIMEOUT <= trio.current_time() < last_read + HANG_TIMEOUT + 1
@@ -196,8 +196,31 @@ async def test_a_control_plane_that_reads_at_once_never_counts_as_hung(
                     theirs.recv(5)
                     await trio.sleep(0.99)
 
-            raise AssertionError(await supervisor._wait_until_hung(ours))
+            raise AssertionError(await supervisor._wait_until_hung(ours, lambda: False))
     assert ten_minutes.cancelled_caught
+
+
+@pytest.fixture
+def quick_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(supervisor, "HANG_TIMEOUT", 0.5)
+    monkeypatch.setattr(supervisor, "_CHECK_INTERVAL", 0.05)
+
+
+@pytest.mark.usefixtures("quick_checks")
+async def test_a_control_plane_may_work_on_its_start_for_longer_than_it_may_hang() -> None:
+    supervised = Supervised(
+        "while time.process_time() < 1.5: pass\nsock.sendall(encode(Seeds(())))\nwhile True: read()"
+    )
+    await running(supervised, supervised.until_taken(1))
+    assert supervised.controlplane.starts == 1
+
+
+@pytest.mark.usefixtures("quick_checks")
+@pytest.mark.parametrize("script", ["time.sleep(600)", "sock.sendall(encode(Seeds(())))\nwhile True: pass"])
+async def test_a_start_that_stands_still_and_a_loop_after_the_start_count_as_hung(script: str) -> None:
+    supervised = Supervised(script)
+    await running(supervised, until(lambda: supervised.controlplane.starts, lambda starts: starts > 1))
+    assert supervised.controlplane.starts > 1
 
 
 async def test_a_control_plane_that_ignores_sigterm_is_killed(monkeypatch: pytest.MonkeyPatch) -> None:
