@@ -8,10 +8,14 @@ from crier.diagnosis.finding import Grade
 from crier.ops.remedies import Remedy, shell, watch_packets
 
 _LIST_PROGRAMS: Final = shell("bpftool", "net", "show")
+REFUSAL: Final = "refuses the BPF program"
+"""These words are in each reason that comes from the node's kernel."""
 _FIXES: Final = {
     "lacks the capabilit": "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet",
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
-    "refuses the BPF program": "use Linux 5.12 or newer, and a seccomp profile that allows bpf()",
+    "it needs Linux": "update the node's kernel",
+    "(verifier: ": "report this message as a fault of Crier; docs/connections.md lists the tested kernels",
+    REFUSAL: "use Linux 5.12 or newer, and a seccomp profile that allows bpf()",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
 }

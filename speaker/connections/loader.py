@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -27,6 +28,8 @@ from speaker.settings import Settings
 OBJECT: Final = Path(__file__).parent / "bpf" / "keep.bpf.o"
 VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
+OLDEST_LINUX: Final = (5, 12)
+"""The first version with all features that the program uses.  A vendor may add them to an older one."""
 
 
 class Descriptors(NamedTuple):
@@ -92,7 +95,11 @@ def _explain(problem: OSError) -> str:
     # Without PERFMON the verifier is stricter, and has many ways to say no.
     if missing and problem.errno != errno.ENOSYS:
         return f"the speaker lacks the capability {', '.join(each.name for each in missing)}"
-    return f"Linux {os.uname().release} refuses the BPF program: {problem.strerror}"
+    release = os.uname().release
+    why = str(problem.strerror)
+    if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_LINUX:
+        why = f"it needs Linux {'.'.join(map(str, OLDEST_LINUX))} or newer; {why}"
+    return f"Linux {release} refuses the BPF program: {why}"
 
 
 def load_for_children(settings: Settings) -> None:

@@ -59,6 +59,14 @@ def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None
     assert explain(state, state.services["default/web"]).conclusion.startswith("It works up to")
 
 
+def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -> None:
+    why = "Linux 8.0.0 refuses the BPF program: Permission denied (verifier: R2 !read_ok)"
+    state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
+    (problem,) = overview(state).problems
+    assert (problem.severity, str(problem)[:6], str(problem)[-len(why) :]) == ("warning", "iris2:", why)
+    assert not [check for check in examine(state) if "keep connections" in check.text]
+
+
 @pytest.mark.parametrize("status", [WORKS, OFF])
 def test_nothing_is_said_if_all_nodes_keep_connections_or_it_is_off(status: KeepingStatus) -> None:
     assert not any(find_hints(keeping(status, status, status)).values())

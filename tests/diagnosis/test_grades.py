@@ -215,6 +215,8 @@ def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
         ("the speaker lacks the capability BPF", "seen", "add BPF, NET_ADMIN and PERFMON"),
         ("libbpf.so.1 is missing", "seen", "install libbpf"),
         ("Linux 5.4.0 refuses the BPF program: Invalid argument", "seen", "Linux 5.12"),
+        ("Linux 5.10.0 refuses the BPF program: it needs Linux 5.12 or newer", "seen", "update the node's"),
+        ("Linux 8.0.0 refuses the BPF program: Bad address (verifier: bug)", "seen", "fault of Crier"),
         ("the BPF program cannot be attached to eth0: File exists", "seen", "bpftool net show"),
         ("another program gets the frames of eth0 before Crier's", "seen", "bpftool net show"),
         ("a test frame does not reach the BPF program on eth0", "possible", "bpftool net show"),

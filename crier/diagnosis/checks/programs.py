@@ -8,7 +8,7 @@ from typing import Final
 
 from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
 from crier.diagnosis.health import kube_proxy_fault, kube_proxy_problem
-from crier.diagnosis.keeping import explain_keeping
+from crier.diagnosis.keeping import REFUSAL, explain_keeping
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
@@ -228,7 +228,7 @@ def _check_feature(
         if why := state.problem if state.enabled else texts["off"]:
             grade, remedy = explain_keeping(why, node, texts["section"], is_silent=bool(state.silent))
             fault = Finding(
-                severity,
+                "warning" if REFUSAL in why else severity,  # nobody has chosen that
                 f"{texts['fault']}: {why}",
                 remedy,
                 grade=grade,

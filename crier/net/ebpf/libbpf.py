@@ -6,6 +6,7 @@ import ctypes
 import errno
 import functools
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from ctypes import c_char_p, c_int, c_size_t, c_uint32, c_void_p
 from pathlib import Path
@@ -13,7 +14,16 @@ from typing import Final, NamedTuple
 
 LIBRARY: Final = "libbpf.so.1"
 _LOG_SIZE: Final = 1 << 20
-"""Bytes for the messages of the kernel's verifier.  The last ones say why it refuses a program."""
+"""Bytes for the messages of the kernel's verifier about one program."""
+_LOG_LEVEL: Final = 4
+"""BPF_LOG_STATS: the verifier writes only its objection and its effort.  A trace of the instructions can fill
+any buffer, and then kernels before 6.4 lose the objection."""
+_LAST_LINES, _LINE_LENGTH = 4, 200
+"""So much of the verifier's log is in the text of an error."""
+_STATISTICS: Final = re.compile(
+    r"verification time |stack depth (max )?\d|(insns )?processed \d|subprog \d+ .* insns_self "
+)
+_INSTRUCTION_SIZE: Final = 8
 
 _FUNCTIONS: Final = {
     "libbpf_set_print": (c_void_p, [c_void_p]),
@@ -28,6 +38,9 @@ _FUNCTIONS: Final = {
     "bpf_map__set_max_entries": (c_int, [c_void_p, c_uint32]),
     "bpf_program__name": (c_char_p, [c_void_p]),
     "bpf_program__fd": (c_int, [c_void_p]),
+    "bpf_program__insns": (c_void_p, [c_void_p]),
+    "bpf_program__insn_cnt": (c_size_t, [c_void_p]),
+    "bpf_program__set_log_level": (c_int, [c_void_p, c_uint32]),
     "bpf_program__set_log_buf": (c_int, [c_void_p, c_char_p, c_size_t]),
 }
 """The result and the arguments of each function."""
@@ -48,6 +61,15 @@ class Loaded(NamedTuple):
             os.close(fd)
 
 
+class Verified(NamedTuple):
+    """A program that the verifier has accepted."""
+
+    name: str
+    instructions: bytes
+    """Those of the program, and then those of the functions that it calls."""
+    log: str
+
+
 @functools.cache
 def _open_library() -> ctypes.CDLL:
     try:
@@ -63,12 +85,17 @@ def _open_library() -> ctypes.CDLL:
 
 
 def load(
-    path: Path, *, sizes: Mapping[str, int] | None = None, reuse: Mapping[str, int] | None = None
+    path: Path,
+    *,
+    sizes: Mapping[str, int] | None = None,
+    reuse: Mapping[str, int] | None = None,
+    on_verified: Callable[[Verified], None] | None = None,
 ) -> Loaded:
     """Load all programs and maps of an object file.  Raises OSError, or its subclass NoLibrary.
 
     `sizes`: the largest number of entries of some maps, instead of that in the source.
     `reuse`: the descriptors of existing maps that take the place of some maps.
+    `on_verified` is called for each program.
     """
     library = _open_library()
     handle = library.bpf_object__open_file(os.fsencode(path), None)
@@ -82,10 +109,19 @@ def load(
             _check(library.bpf_map__set_max_entries(maps[name], size))
         for name, fd in (reuse or {}).items():
             _check(library.bpf_map__reuse_fd(maps[name], fd))
-        log = ctypes.create_string_buffer(_LOG_SIZE)
-        for program in programs.values():
-            _check(library.bpf_program__set_log_buf(program, log, len(log)))
-        _check(library.bpf_object__load(handle), log)
+        logs = {name: ctypes.create_string_buffer(_LOG_SIZE) for name in programs}
+        for name, program in programs.items():
+            _check(library.bpf_program__set_log_buf(program, logs[name], _LOG_SIZE))
+            _check(library.bpf_program__set_log_level(program, _LOG_LEVEL))
+        result = library.bpf_object__load(handle)
+        texts = {name: log.value.decode(errors="replace") for name, log in logs.items() if log.value}
+        # libbpf stops at the first program that the kernel refuses.
+        _check(result, next(reversed(texts.values()), ""))
+        if on_verified is not None:
+            for name, program in programs.items():
+                size = library.bpf_program__insn_cnt(program) * _INSTRUCTION_SIZE
+                instructions = ctypes.string_at(library.bpf_program__insns(program), size)
+                on_verified(Verified(name, instructions, texts.get(name, "")))
         return Loaded(
             {name: os.dup(library.bpf_program__fd(each)) for name, each in programs.items()},
             {name: os.dup(library.bpf_map__fd(each)) for name, each in maps.items()},
@@ -103,9 +139,13 @@ def _list_parts(
         yield find_name(part).decode(), part
 
 
-def _check(result: int, log: ctypes.Array[ctypes.c_char] | None = None) -> None:
-    if result >= 0:
-        return
-    lines = [] if log is None else log.value.decode(errors="replace").splitlines()
-    reasons = [line for line in lines if line and not line.startswith("processed ")]
-    raise OSError(-result, os.strerror(-result) + (f" ({reasons[-1][:200]})" if reasons else ""))
+def _check(result: int, log: str = "") -> None:
+    if result < 0:
+        lines = _pick_last_lines(log)
+        raise OSError(-result, os.strerror(-result) + (f" (verifier: {' | '.join(lines)})" if lines else ""))
+
+
+def _pick_last_lines(log: str) -> list[str]:
+    """Return the verifier's objection.  Its statistics differ between nodes that have the same fault."""
+    lines = (line.strip() for line in log.splitlines())
+    return [line[:_LINE_LENGTH] for line in lines if line and not _STATISTICS.match(line)][-_LAST_LINES:]

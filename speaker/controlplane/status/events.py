@@ -77,6 +77,13 @@ def rules_restored(node: str) -> Event:
     return Event(about, "Warning", "BalancingRulesDeleted", message)
 
 
+def connections_not_kept(node: str, why: str) -> Event:
+    """Return the event which says that a node has no working BPF program."""
+    about = Reference("v1", "Node", "", node, node)
+    message = f"connections end when an address moves to or from this node: {why}"
+    return Event(about, "Warning", "ConnectionsNotKept", message)
+
+
 def refused(about: Reference, why: str) -> Event:
     """Return the event for a configuration object that the speaker does not use."""
     return Event(about, "Warning", "configurationError", why)

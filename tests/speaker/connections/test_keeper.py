@@ -17,6 +17,7 @@ from pyroute2 import Conntrack
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.service import ServicePort
+from crier.net.ebpf import libbpf
 from crier.net.ebpf.calls import Map
 from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx, has_tcx
 from lab.host import netns
@@ -383,6 +384,31 @@ async def test_without_a_program_nothing_waits_and_old_tables_go(node, cluster):
             "libbpf.so.1 is missing",
         )
         assert node.station.run("nft", "list", "tables") == ""
+
+
+@on_node_a
+async def test_a_refusal_of_the_verifier_is_loud_and_no_control_plane_tries_again(node, cluster):
+    verified = []
+    libbpf.load(loader.OBJECT, on_verified=verified.append).close()
+    shortest = min((each.instructions for each in verified), key=len)
+    reads_r9 = bytes([0xBF, 0x90]).ljust(8, b"\0") + shortest[8:]  # r0 = r9, which has no value yet
+    faulty = node.directory / "faulty.bpf.o"
+    faulty.write_bytes(loader.OBJECT.read_bytes().replace(shortest, reads_r9))
+    with node.monkeypatch.context() as patch:
+        patch.setattr(loader, "OBJECT", faulty)
+        loader.load_for_children(node.parse())
+    why = f"Linux {os.uname().release} refuses the BPF program: Permission denied (verifier: R9 !read_ok)"
+    for _ in range(2):  # another try would find the good file
+        async with node.control_plane() as speaker:
+            await trio.sleep(600)
+            assert (speaker.problem, speaker.keeper.is_ready) == (why, True)
+            assert (speaker.metric("crier_keep_enabled"), speaker.metric("crier_keep_working")) == (
+                {(): 1},
+                {(): 0},
+            )
+            (event,) = speaker.events
+            assert (event.type, event.reason, event.about.name) == ("Warning", "ConnectionsNotKept", "a")
+            assert event.message.endswith(why)
 
 
 @on_node_a

@@ -89,7 +89,7 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: 'The node of {{ $labels.pod }} lacks the rules that keep connections when an address moves'
+            summary: 'The node of {{ $labels.pod }} does not keep connections when an address moves'
             description: 'crier doctor says why.'
         - alert: CrierConnectionLimit
           expr: >-
