@@ -5,7 +5,7 @@ BENCH := failover returning_node connection_events connection_cost balance route
 	migration controller speaker_cost scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
-.PHONY: help setup demo demo-svg test quick test-system test-all test-long test-cluster lint bench image release generate hashes clean
+.PHONY: help setup demo demo-svg test quick test-system test-all test-kernels test-long test-cluster lint bench image release generate hashes clean
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -26,13 +26,18 @@ test:  ## the tests that need no Go program and no luck, and a short demo; ARGS=
 
 quick: test  ## another name of test
 
-test-system: setup  ## the tests with real programs: API server, Helm, routers, gossip peers, labs, image, updates
+test-system: setup  ## the tests with real programs: API server, Helm, routers, gossip peers, labs, image, updates, kernels
 	@$(PY) hack/tests.py system $(ARGS)
 
 test-all: setup  ## test, and then test-system
 	@$(PY) hack/tests.py test,system $(ARGS)
 
-test-long: setup  ## new seeds with coverage, all old releases, random faults for minutes, the programs of bench/
+test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; part of test-system and test-long
+	@hack/setup.sh long
+	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/kernels $(ARGS)
+
+test-long:  ## new seeds with coverage, all old releases and kernels, random faults for minutes, the programs of bench/
+	@hack/setup.sh long
 	@export CRIER_FIRST_SEED=$${CRIER_FIRST_SEED:-$$(date +%s)}; echo "CRIER_FIRST_SEED=$$CRIER_FIRST_SEED"; \
 	CRIER_VIRTUAL_SEEDS=10 $(PY) hack/coverage.py -q -n 2 -m "not system and not alone" --hypothesis-profile=random $(ARGS); \
 	first=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ]

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Installs Debian packages and the virtual environment in .venv. Prints one line for each thing that it cannot install,
 # and fails. A second run takes milliseconds. `hack/setup.sh demo`, `test`, `generate` and `release` install only
-# what that command needs; without an argument it installs what all tests and measurements need.
+# what that command needs; without an argument it installs what the system tests and the measurements need,
+# and `long` adds the emulator of arm64.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,11 +24,12 @@ case $purpose in
 test | generate) TOOLS+=([git]=git) ;;
 demo) extras=lab ;;
 release) extras=lab TOOLS+=([qemu-aarch64-static]=qemu-user-static [git]=git) ;;
-all) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [etcd]=etcd-server
+all | long) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [etcd]=etcd-server
              [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium [runc]=runc [git]=git
-             [fish]=fish) ;;
-*) die "$purpose: demo, test, generate or release expected" ;;
+             [fish]=fish [qemu-system-x86_64]=qemu-system-x86) ;;
+*) die "$purpose: demo, test, long, generate or release expected" ;;
 esac
+[ "$purpose" != long ] || purpose=all TOOLS+=([qemu-system-aarch64]=qemu-system-arm)
 [[ $purpose =~ test|generate ]] || for tool in "${!LOOK[@]}"; do TOOLS[$tool]=${LOOK[$tool]}; done
 [[ ! $purpose =~ all|generate ]] || for tool in "${!COMPILER[@]}"; do TOOLS[$tool]=${COMPILER[$tool]}; done
 

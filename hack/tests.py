@@ -98,7 +98,7 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
     counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "skipped", "failed") if notes[what]]
     more = (
         f"; `make test-all` adds {len(notes['system'])} tests with real programs: "
-        "API server, Helm, routers, gossip peers, labs, image, updates"
+        "API server, Helm, routers, gossip peers, labs, image, updates, kernels"
     )
     print(", ".join(counts) + (more if parts == ["test"] and notes["system"] else ""))
     return 1 if notes["failed"] or not notes["passed"] else 0

@@ -44,7 +44,9 @@ settings.load_profile("seeded")
 # `crier why` would try addresses of the tests on this machine's own network.  Only hosts of a lab may test.
 os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
-FIRST: Final = ("tests/routed/", "tests/migration/", "tests/e2e/", "tests/interop/", "tests/bgp_lite/")
+FIRST: Final = tuple(
+    f"tests/{folder}/" for folder in ("routed", "migration", "kernels", "e2e", "interop", "bgp_lite")
+)
 """The folders with the longest system tests.  They start first, so that the workers end together."""
 
 

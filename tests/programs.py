@@ -13,6 +13,7 @@ from lab.comparison import metallb
 from lab.kube import programs
 from tests.image import image
 from tests.interop.gobuild import go_peers
+from tests.kernels import debian
 from tests.manifests import dashboard, helm
 
 BUILDERS: Final[Mapping[str, Callable[..., object]]] = {
@@ -22,6 +23,7 @@ BUILDERS: Final[Mapping[str, Callable[..., object]]] = {
     "image": image.make_base,
     "programs": go_peers,
     "dashboard_reader": dashboard.program,
+    "debian_kernel": debian.fetch_some,
 }
 """The fixtures that need programs, each with the function that builds these programs.
 

@@ -16,9 +16,19 @@ from xdist.scheduler import LoadScopeScheduling
 
 REAL_PROGRAMS: Final = frozenset(
     ["go", "helm", "kubectl", "kube-apiserver", "etcd", "promtool", "prometheus", "runc", "serf", "chromium"]
-) | {"bgpd", "bfdd", "zebra", "vtysh", "bird", "gobgpd", "keepalived"}
+) | {
+    "bgpd",
+    "bfdd",
+    "zebra",
+    "vtysh",
+    "bird",
+    "gobgpd",
+    "keepalived",
+    "qemu-system-x86_64",
+    "qemu-system-aarch64",
+}
 """The programs that only a test with the marker `system` may start."""
-WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "chrt", "env"])
+WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "timeout", "chrt", "env"])
 """Programs that start another one, which their arguments name."""
 TOGETHER: Final = {
     "tests/routed/": "routed",

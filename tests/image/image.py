@@ -35,6 +35,11 @@ def make(root: Path) -> Path:
     return root
 
 
+def make_for(architecture: str, root: Path) -> None:
+    """Make the file system for `amd64` or `arm64` in `root`."""
+    _rootfs("--cache", str(gobuild.cache_directory("image")), "--arch", architecture, str(root))
+
+
 def _rootfs(*arguments: str) -> None:
     command = [sys.executable, str(CHECKOUT / "hack" / "rootfs.py"), *arguments]
     with alone_in(gobuild.cache_directory("image")):

@@ -1,0 +1,1 @@
+"""Tests the BPF program on the kernels of Debian, in virtual machines."""
