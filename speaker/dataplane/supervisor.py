@@ -6,7 +6,7 @@ restarted.
 
 A control plane is starting until it sends its first message.  On a slow machine that can take any time.  So
 a control plane that is starting hangs only if it also gets no processor time.  The kubelet's probes end a
-start that works for ever.
+start that never ends.
 """
 
 from __future__ import annotations

@@ -228,7 +228,7 @@ def _check_feature(
         if why := state.problem if state.enabled else texts["off"]:
             grade, remedy = explain_keeping(why, node, texts["section"], is_silent=bool(state.silent))
             fault = Finding(
-                "warning" if REFUSAL in why else severity,  # nobody has chosen that
+                "warning" if REFUSAL in why else severity,  # no setting has caused it
                 f"{texts['fault']}: {why}",
                 remedy,
                 grade=grade,
