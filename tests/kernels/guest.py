@@ -32,6 +32,7 @@ PATIENCE = 30
 UPLOAD = 20_000
 """Bytes.  The client's kernel passes them on in packets that are larger than the MTU."""
 _CLONE_NEWNET = 0x4000_0000
+_ANY_ALIGNMENT = 2
 _READ_ALL, _CLEAR = 3, 5
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -103,6 +104,35 @@ class Node:
         run(*(f"ip route replace {vip} via {via}" for vip, via in zip(VIPS, self.addresses, strict=True)))
 
 
+class Loads:
+    """Stands before `libbpf.load`, and notes the verifier's logs.
+
+    The emulator needs seconds for each load.  So only the first node gets a second copy of its programs.
+    """
+
+    def __init__(self):
+        self.verified = []
+        self._load = libbpf.load
+        self._results = []
+
+    def __call__(self, path, **options):
+        if len(self._results) == 3:
+            last = self._results[-1]
+            return libbpf.Loaded(last.programs, {name: os.dup(fd) for name, fd in last.maps.items()})
+        self._results.append(self._load(path, **options, on_verified=self.verified.append))
+        return self._results[-1]
+
+
+def allow_any_alignment():
+    """Let user-mode Linux accept what the kernels for amd64 and arm64 do: unaligned reads of a packet."""
+    library = libbpf._open_library()
+    set_log_level = library.bpf_program__set_log_level
+    library.bpf_program__set_log_level = lambda program, level: (
+        library.bpf_program__set_flags(ctypes.c_void_p(program), _ANY_ALIGNMENT)
+        or set_log_level(program, level)
+    )
+
+
 def find_receiver(socks):
     """Return the first of these sockets that has something to read."""
     readable, _, _ = select.select(list(socks), [], [], PATIENCE)
@@ -167,6 +197,9 @@ def examine(granted):
         "ip link set lan up; ip address add 10.77.0.1/24 dev lan; ip address add fd77::1/64 dev lan",
     )
     nodes = a, b = Node("a", 2), Node("b", 3)
+    libbpf.load = loads = Loads()
+    if "User Mode Linux" in Path("/proc/cpuinfo").read_text():
+        allow_any_alignment()
     _libc.klogctl(_CLEAR, None, 0)
     print("guest begins")
     try:
@@ -174,11 +207,11 @@ def examine(granted):
             node.call(node.load, granted)
     except loader.NotLoaded as problem:
         return {"refusal": str(problem)}
-    verified = []
-    libbpf.load(loader.OBJECT, reuse=a.loaded.descriptors.maps, on_verified=verified.append).close()
     a.call(a.attach, nodes, False)
     b.call(b.attach, nodes, has_tcx())
-    programs = {each.name: {"instructions": each.instructions.hex(), "log": each.log} for each in verified}
+    programs = {
+        each.name: {"instructions": each.instructions.hex(), "log": each.log} for each in loads.verified
+    }
     return {"refusal": "", "programs": programs, "served": move_flows(a, b)}
 
 

@@ -35,7 +35,7 @@ EMULATORS: Final = {
     "arm64": ("qemu-system-aarch64", "-machine", "virt", "-cpu", "cortex-a72"),
 }
 CONSOLES: Final = {"amd64": "ttyS0", "arm64": "ttyAMA0"}
-OPTIONS: Final = "quiet panic=-1 oops=panic mitigations=off cryptomgr.notests"
+OPTIONS: Final = "quiet panic=-1 oops=panic mitigations=off cryptomgr.notests init_on_alloc=0"
 SLOW_CLOCKS: Final = "no_timer_check nowatchdog rcupdate.rcu_cpu_stall_suppress=1"
 """Without these options, the kernel takes a pause of the emulator for a fault of its own."""
 INIT: Final = """#!/busybox sh

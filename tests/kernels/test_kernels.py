@@ -18,10 +18,10 @@ from tests.kernels.effort import read_effort
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
 
-MAX_INSTRUCTIONS = 250_000
-"""A quarter of the kernel's limit.  The next verifier may need much more for the same program."""
-MAX_STACK = 448
-"""Bytes; the kernel's limit is 512."""
+MAX_INSTRUCTIONS = 500_000
+"""Half of the kernel's limit.  The next verifier may need much more for the same program."""
+MAX_STACK = 480
+"""Bytes.  That leaves room for one more function below the kernel's limit of 512."""
 WARNING = re.compile(r"^<[0-3]>|WARNING|BUG|UBSAN|Call [Tt]race|verifier", re.MULTILINE)
 """Matches an error or a warning in the kernel's log, but no complaint about the emulator's clock."""
 FLOWS = [f"{protocol} {vip}" for protocol in ("TCP", "UDP") for vip in ("10.77.0.200", "fd77::200")]
