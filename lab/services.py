@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from lab.errors import LabError
@@ -34,7 +34,7 @@ class LabService:
     policy: str
     """The externalTrafficPolicy."""
     summary: str
-    any_pod: bool = False
+    any_pod: bool = field(default=False, kw_only=True)
     """If True, no node prefers its own pods, also without `ClusterSettings.pod_failover`."""
 
     @property
