@@ -7,6 +7,7 @@ their packets to the other.  The last line reports what happened; the test outsi
 from __future__ import annotations
 
 import ctypes
+import errno
 import json
 import os
 import select
@@ -14,10 +15,11 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from crier.net.ebpf import libbpf
+from crier.net.ebpf import calls, libbpf
 from crier.net.ebpf.hooks import has_tcx
 from crier.ops import capabilities
 from speaker.connections import loader
@@ -189,6 +191,22 @@ def move_flows(first, second):
     return served
 
 
+def wait_for_memory():
+    """User-mode Linux refills the memory for a map's entries only at a tick of its clock."""
+    real = calls.call
+
+    def call(command, attributes):
+        deadline = time.monotonic() + PATIENCE
+        while True:
+            try:
+                return real(command, attributes)
+            except OSError as problem:
+                if problem.errno != errno.ENOMEM or time.monotonic() > deadline:
+                    raise
+
+    calls.call = call
+
+
 def examine(granted):
     run(
         "echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad",
@@ -200,6 +218,7 @@ def examine(granted):
     libbpf.load = loads = Loads()
     if "User Mode Linux" in Path("/proc/cpuinfo").read_text():
         allow_any_alignment()
+        wait_for_memory()
     _libc.klogctl(_CLEAR, None, 0)
     print("guest begins")
     try:
