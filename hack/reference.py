@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the references in docs/configuration.md and docs/cli.md.
+"""Writes the references in docs/configuration.md, docs/cli.md and docs/ownership.md.
 
     hack/reference.py            writes
     hack/reference.py --check    exits with 1 if a file is out of date
@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import json_reference
+import phases
 import yaml
 
 from allocator.settings import Settings as ControllerSettings
@@ -45,6 +46,7 @@ def main() -> int:
     for name, mark, parts in (
         ("docs/configuration.md", MARK, reference()),
         ("docs/cli.md", json_reference.MARK, json_reference.reference()),
+        ("docs/ownership.md", phases.MARK, phases.reference()),
     ):
         old = (CHECKOUT / name).read_text(encoding="utf-8")
         if old.count(mark) != 1:

@@ -121,8 +121,8 @@ class LargeCluster(SpeakerSimulation):
             if name != sender:
                 self.charge(self.hosts[name], partial(self._frame, name, vip, sender), packets=1)
 
-    def _node_answered(self, speaker: Speaker, target: Target) -> None:
-        speaker.peers.kernels.answered(target, "eth0")  # a real speaker reads frames before its timers
+    def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
+        speaker.peers.kernels.answered(target, interface)  # a real speaker reads frames before its timers
 
     def _kernel_answers(self, name: str) -> bool:
         self.frames += 1

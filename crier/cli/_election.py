@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from crier.election.candidates import L2Objection, ServiceDecision, ServiceOptions
 from crier.election.cluster_state import ClusterView, Configuration, group_by_service
 from crier.election.own_addresses import with_own_addresses
+from crier.election.owner import find_owner
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import SpeakerMember
 from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
@@ -44,7 +45,8 @@ class Election:
         """Return the node that should answer for a Service, or "" if there is none."""
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
         return (
-            self.speakers.find_owner(decision.candidates, decision.restriction, decision.tiers, present) or ""
+            find_owner(self.speakers, decision.candidates, decision.restriction, decision.tiers, present)
+            or ""
         )
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:

@@ -1,4 +1,4 @@
-"""Finds the nodes that may announce a Service, and their order.
+"""Finds the nodes that may announce a Service, their order, and which of them should have a VIP (`owner`).
 
 - Excluded nodes are those with the label `node.kubernetes.io/exclude-from-external-load-balancers`, with the
   condition `NetworkUnavailable`, or for which the DaemonSet creates no speaker.

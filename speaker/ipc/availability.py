@@ -1,4 +1,4 @@
-"""Decides whether a node can serve an address, and elects the owner of a VIP.
+"""Decides whether a node can serve an address.
 
 Each speaker tests its own node, and publishes the results by gossip.  `Availability.judge` turns them into
 one value for each node and network.  The election, the shares, BGP and the command `crier` all read it.
@@ -6,7 +6,7 @@ one value for each node and network.  The election, the shares, BGP and the comm
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from enum import Enum
@@ -76,6 +76,8 @@ class Availability:
         """
         if node not in self.away and not self.is_reachable(node):
             return Serving.NO_SPEAKER
+        if restriction is not None and not self.has_interface(node, restriction):
+            return Serving.INTERFACE_DOWN
         if restriction is not None and (fault := self._find_lan_fault(node, restriction)):
             return fault
         if node in self.kube_proxy_failed:
@@ -83,8 +85,6 @@ class Availability:
         return Serving.UNCONFIRMED if node in self.without_kube_proxy else Serving.YES
 
     def _find_lan_fault(self, node: str, restriction: int) -> Serving | None:
-        if not self.has_interface(node, restriction):
-            return Serving.INTERFACE_DOWN
         if (node, restriction) in self.missing:
             return Serving.INTERFACE_MISSING
         if (node, restriction) in self.cut_off:
@@ -109,71 +109,7 @@ class Availability:
             *(self.kube_proxy_failed ^ before.kube_proxy_failed),
         }
 
-    # ------------------------------------------------------------------------------------ the election
-
-    def find_owner(
-        self,
-        candidates: Sequence[str],
-        restriction: int = 0,
-        tiers: Sequence[int] = (),
-        present: str | None = None,
-        *,
-        moves: bool = False,
-    ) -> str | None:
-        """Return the node that should have a VIP; None if no candidate can answer for it.
-
-        `candidates`, `restriction`, `tiers`: see `Vip`.  `present`: the node in the VIP's record, or None if
-        there is no record.  It keeps the VIP, unless it cannot serve it, or a node of a better tier can.
-        `moves`: True if the first candidate shall replace it, provided that both are in one tier.
-        """
-        holder = present if present and self.works(present, restriction) else None
-        # Without a record, a node may have the VIP although its speaker does not run.
-        can_get = self.works if present is None else self.can_answer
-        if not tiers:  # MetalLB's speakers know none of the tests, and all must elect the same node
-            return next((name for name in candidates if name == holder or can_get(name, restriction)), None)
-        for tier in split(candidates, tiers):
-            if keeper := self._find_keeper(holder, tier, restriction):
-                return (
-                    candidates[0] if moves and self._can_replace(candidates[0], tier, restriction) else keeper
-                )
-            if found := self._find_serving(tier, restriction, can_get):
-                return found
-        # No node is known to serve it, so a move would end connections for nothing.
-        return holder if holder and holder in candidates else self.find_speaker(candidates, restriction)
-
-    def _find_keeper(self, holder: str | None, tier: Sequence[str], restriction: int) -> str | None:
-        """Return the node that has the VIP, if it is in this tier and has failed no test."""
-        if holder is None or holder not in tier:
-            return None
-        return None if self.judge(holder, restriction).verdict is False else holder
-
-    def _find_serving(
-        self, tier: Sequence[str], restriction: int, can_get: Callable[[str, int], bool]
-    ) -> str | None:
-        able = (name for name in tier if can_get(name, restriction))
-        return next((name for name in able if self.judge(name, restriction) is Serving.YES), None)
-
-    def _can_replace(self, first: str, tier: Sequence[str], restriction: int) -> bool:
-        is_in_tier = first == tier[0]
-        return (
-            is_in_tier
-            and self.can_answer(first, restriction)
-            and self.judge(first, restriction) is Serving.YES
-        )
-
-    def find_speaker(self, candidates: Iterable[str], restriction: int) -> str | None:
-        """Return the first candidate whose speaker can answer, if possible one whose node can serve.
-
-        A test can be wrong, so a node that has failed it is still better than none.
-        """
-        first: dict[bool | None, str] = {}
-        for name in candidates:
-            if self.can_answer(name, restriction):
-                verdict = self.judge(name, restriction).verdict
-                if verdict:
-                    return name
-                first.setdefault(verdict, name)
-        return first.get(None) or first.get(False)
+    # ------------------------------------------------------------------------------ does a node work?
 
     def can_answer(self, node: str, restriction: int) -> bool:
         """Return whether the node's speaker runs, and no interface has failed for this `Vip.restriction`."""
@@ -216,12 +152,3 @@ class Availability:
 def pair_up(networks: Iterable[tuple[str, Iterable[int]]]) -> frozenset[tuple[str, int]]:
     """Return each node with each of its networks."""
     return frozenset((node, restriction) for node, restrictions in networks for restriction in restrictions)
-
-
-def split(candidates: Sequence[str], tiers: Sequence[int]) -> Iterator[Sequence[str]]:
-    """Yield the groups of equally preferred candidates.  See `Vip.tiers`."""
-    start = 0
-    for size in (*tiers, len(candidates)):
-        if tier := candidates[start : start + size]:
-            yield tier
-        start += size

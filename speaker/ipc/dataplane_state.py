@@ -6,6 +6,7 @@ from collections.abc import Container
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
+from crier.election.owner import find_owner
 from speaker.ipc.availability import Availability, Serving
 from speaker.ipc.connectivity import Connectivity, Side
 from speaker.ipc.messages import (
@@ -145,7 +146,7 @@ class DataPlaneState:
         """
         owners = {state.owner for state in self.vip_statuses if state.address == vip.address}
         others = [name for name in vip.candidates if name not in owners]
-        return self.hello.node in owners | {self.availability.find_owner(others, vip.restriction)}
+        return self.hello.node in owners | {find_owner(self.availability, others, vip.restriction)}
 
     def reports_node(self, node: str) -> bool:
         """Return True if this speaker should report a problem with a node.

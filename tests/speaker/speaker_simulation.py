@@ -125,6 +125,8 @@ class SpeakerSimulation(Simulation):
         """The nodes on each side of a partition.  Each side has hosts that ask for the VIPs."""
         self.unplugged: frozenset[str] = frozenset()
         """Nodes that get no frame at all, not even from a client."""
+        self.has_second_lan = False
+        """True if the kernels also reach each other on eth1, which no partition cuts.  Gossip uses eth0."""
         self.test_results: dict[str, dict[str, Any]] = {}
         """The fields of each speaker's metadata that say what it has found out about its node."""
         self.speakers: dict[str, Speaker] = {}
@@ -356,18 +358,19 @@ class SpeakerSimulation(Simulation):
             name, me = target.mac.decode().strip(), speaker.host.name
             is_cut = self.network.cut & {(name, me), (me, name)}
             is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
-            if self._kernel_answers(name) and not is_cut and not is_lost:
-                self._at(self.now + self._delay(), partial(self._node_answered, speaker, target))
+            interfaces = ["eth0"] * (not is_cut) + ["eth1"] * self.has_second_lan
+            for interface in interfaces if self._kernel_answers(name) and not is_lost else ():
+                self._at(self.now + self._delay(), partial(self._node_answered, speaker, target, interface))
         self._act(speaker, speaker.dialogue.catch_up(self.now))
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now
 
-    def _node_answered(self, speaker: Speaker, target: Target) -> None:
+    def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
         if self.now < speaker.host.frozen_until:
-            self._at(speaker.host.frozen_until, partial(self._node_answered, speaker, target))
+            self._at(speaker.host.frozen_until, partial(self._node_answered, speaker, target, interface))
         else:
-            speaker.peers.kernels.answered(target, "eth0")
+            speaker.peers.kernels.answered(target, interface)
 
     def _reach(self, speaker: Speaker) -> None:
         if not speaker.reached and speaker.host.running:

@@ -5,30 +5,25 @@
 The order matters only for the lines of one node, because that of several nodes depends on milliseconds.
 
 A line with `>` is an input.  The lines after it say what the speakers of the nodes n0, n1 and n2 do.  A
-line with `=` is the state after some seconds.
+line with `=` is the state after some seconds.  Lines with `@` at the start choose another cluster.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from speaker.dataplane.ownership.effects import (
-    AskSuccessor,
     Effect,
-    ReportEvent,
-    StartAnswering,
-    StopAnswering,
-    TellRecord,
 )
-from speaker.dataplane.ownership.record import Record
-from speaker.ipc.messages import DesiredState
+from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply
+from tests.speaker.scenario_lines import describe
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
 SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))
@@ -37,42 +32,28 @@ SETTLED = 12.0
 
 
 class Scenario(SpeakerSimulation):
-    """A cluster of three nodes with one VIP.  Its candidates are n0, n1 and n2, in this order."""
+    """A cluster with one VIP.  Its candidates are n0, n1 and so on, in this order."""
 
-    def __init__(self) -> None:
+    def __init__(self, setup: Sequence[str] = ()) -> None:
+        """`setup`: "5 nodes" instead of three, or "a second LAN"."""
         self.lines: list[str] = []
-        super().__init__(seed=9, size=3, vips=1, stand_in_time=300.0, equal=True)
-        (vip,) = self.state.vips
-        assert vip.candidates == ("n0", "n1", "n2"), "the seed decides the order"
+        size = next((int(line.split()[0]) for line in setup if line.endswith(" nodes")), 3)
+        assert {*setup} <= {f"{size} nodes", "a second LAN"}
+        super().__init__(seed=9, size=size, vips=1, stand_in_time=300.0, equal=True)
+        self.has_second_lan = "a second LAN" in setup
         self.run(SETTLED)
         self.lines.clear()
+
+    def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
+        (vip,) = super()._make_vips(count, tiers)
+        return (msgspec.structs.replace(vip, candidates=tuple(self._names), interfaces=("eth0",)),)
 
     def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
         vip = speaker.ownership.vip(self.state.vips[0].address)
         written = vip.record if vip is not None and vip.written_at == self.now else None
-        lines = [f"{speaker.host.name} {line}" for line in self._describe(effects, written)]
+        lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
         super()._act(speaker, effects)
-
-    def _describe(self, effects: Sequence[Effect], record: Record | None) -> Iterator[str]:
-        reasons = [effect.why for effect in effects if isinstance(effect, ReportEvent)]
-        for effect in effects:
-            match effect:
-                case StartAnswering(_, _, away):
-                    who = f"in place of {away}'s speaker" if away else "with its own MAC address"
-                    yield f"answers {who}: {reasons[0]}"
-                case StopAnswering():
-                    yield f"stops answering: {reasons[0]}"
-                case AskSuccessor(_, other):
-                    yield f"asks {other} to answer"
-                case TellRecord(_, None) if record is not None:
-                    yield f"writes the record: {self._render(record)}"
-
-    def _render(self, record: Record) -> str:
-        if not record.node:
-            return "no node has the VIP"
-        answers = f", the speaker of {record.speaker} answers" if record.speaker != record.node else ""
-        return f"{record.node} has the VIP{answers}"
 
     def happen(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""
@@ -93,12 +74,26 @@ class Scenario(SpeakerSimulation):
             r"speaker (\w+) stops": self.stop,
             r"speaker (\w+) starts": self.start,
             r"speaker (\w+) hangs for 3 s": lambda name: self.freeze(name, 3.0),
-            r"node (\w+) is cut off": lambda name: self.partition([name], {*self._names} - {name}),
+            r"nodes? (.+) (?:is|are) cut off": self._cut_off,
+            r"nodes? (.+) (?:is|are) cut off for (\d+) s": self._cut_off,
+            r"node (\w+) hears no other": lambda name: self._cut_one_way(self._names, [name]),
+            r"no other hears node (\w+)": lambda name: self._cut_one_way([name], self._names),
             "the switch forwards nothing": lambda: self.unplug(*self._names),
             "the partition ends": self.heal,
             r"the annotation names (\w+)": self._place,
             r"the annotation names (\w+), but only (\w+) reads it": self._place,
         }
+
+    def _cut_off(self, names: str, seconds: str = "") -> None:
+        side = names.split(", ")
+        self.partition(side, {*self._names} - {*side})
+        if seconds:
+            self.run(float(seconds))
+            self.heal()
+
+    def _cut_one_way(self, senders: Sequence[str], receivers: Sequence[str]) -> None:
+        self._cut_off(min(senders, receivers, key=len)[0])
+        self.network.cut &= {(sender, receiver) for sender in senders for receiver in receivers}
 
     def _place(self, name: str, *readers: str) -> None:
         """Place the VIP on this node with the annotation.  `readers`: () if all speakers read it."""
@@ -121,11 +116,11 @@ class Scenario(SpeakerSimulation):
 
 def play(text: str) -> str:
     """Return the scenario with what happens after each input."""
-    scenario, lines = Scenario(), []
+    scenario, lines = Scenario(re.findall("^@ (.*)", text, flags=re.MULTILINE)), []
     for line in text.splitlines():
         if line.startswith(">"):
             lines += [line, *scenario.happen(line.removeprefix("> "))]
-        elif not line or line.startswith("#"):
+        elif not line or line.startswith(("#", "@")):
             lines.append(line)
     return "\n".join(lines) + "\n"
 

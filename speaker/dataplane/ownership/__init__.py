@@ -1,12 +1,10 @@
 """Decides which speaker answers for each VIP.  Does no I/O.
 
-`docs/architecture.md` has the nine rules.  `rules` applies them to one VIP, `core` to all.  These are the
-details.
+Read `decision` first: it has the theory of operation, and the rules for one VIP.  `core` applies them to all
+VIPs, and `docs/ownership.md` has the map.  These are the details.
 
 Records.  If a speaker must stop and no other one answers, it *releases* the VIP: it writes a record without a
-speaker.  After a partition two owners meet.  If one of them was in the majority all the time, it writes a
-record above both, so it keeps the VIP.  Of equal halves, the one does so that had the VIP before, unless it
-was alone.  The one that remains announces it again.  All speakers learn all records.
+speaker.  The owner that remains after a partition announces the VIP again.  All speakers learn all records.
 
 A speaker that starts answers for nothing until it has reached another one and has had 0.2 s to get the
 records; if it reaches none, it waits for 3 s.  So a node that returns does not take its VIPs back.

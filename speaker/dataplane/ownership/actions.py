@@ -1,17 +1,19 @@
-"""Changes the phase and the record of a VIP, and asks for the effects.  The rules call this; it has none."""
+"""Performs a row of the table (`decision`): changes the phase and the record, and asks for the effects."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import NamedTuple
 
-from speaker.dataplane.l2.links import Interfaces, is_selected
+from speaker.dataplane.ownership import without_records
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_delay
 from speaker.dataplane.ownership.context import Context
+from speaker.dataplane.ownership.decision import Decision, Result, Row
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskPredecessor,
     AskSuccessor,
     Effect,
+    QueryVip,
     ReportEvent,
     SendProbe,
     StartAnswering,
@@ -19,7 +21,8 @@ from speaker.dataplane.ownership.effects import (
     StopAnswering,
     TellRecord,
 )
-from speaker.dataplane.ownership.handover import Questions
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, NO_TIMEOUT, Questions
+from speaker.dataplane.ownership.outlook import Outlook
 from speaker.dataplane.ownership.record import NOBODY, Record
 from speaker.dataplane.ownership.state import (
     IDLE,
@@ -29,6 +32,7 @@ from speaker.dataplane.ownership.state import (
     InUse,
     NextProbe,
     NextQuestion,
+    Overdue,
     Owned,
     Phase,
     Probing,
@@ -36,141 +40,225 @@ from speaker.dataplane.ownership.state import (
     VipState,
     Waiting,
 )
+from speaker.dataplane.ownership.timers import NEVER
+
+
+class Step(NamedTuple):
+    """One decision about a VIP, and what it was made from."""
+
+    vip: VipState
+    before: Phase
+    peers: Outlook
+    decision: Decision
 
 
 class Actions:
     """The actions for one input, which arrives at the time `now`.  They append to `effects`."""
 
     def __init__(self, context: Context, now: float, effects: list[Effect]) -> None:
-        self.now: Final = now
-        self.effects: Final = effects
-        self.election: Final = context.election
-        self.timers: Final = context.timers
-        self._context = context
+        self._context, self._now, self._effects = context, now, effects
+        self._election, self._timers = context.election, context.timers
         self._me = context.election.me
 
-    def _enter(self, vip: VipState, phase: Phase) -> None:
+    def perform(self, row: Row, step: Step) -> None:
+        """Enter the next phase, and perform the actions in their order."""
+        if row.next_phase is not None:
+            self._enter(step.vip, self._make_phase(row.next_phase, step))
+        for action in row.actions:
+            getattr(self, action.value)(step)
+
+    def remove(self, vip: VipState) -> None:
+        """End all work for a VIP that is no longer in the desired state."""
+        if not isinstance(vip.phase, (Idle, Waiting)):
+            self._effects.append(StopAnswering(vip.address))
         if vip.answering:
-            self._context.answering -= 1
-        if isinstance(phase, Answering):
-            self._context.answering += 1
-        self.timers.drop(vip.address)
+            self._effects.append(ReportEvent("withdrew", vip.address, "removed from the desired state"))
+        self._enter(vip, IDLE)
+
+    def _make_phase(self, kind: type[Phase], step: Step) -> Phase:
+        vip, before, _, decision = step
+        if kind is Idle:
+            return IDLE
+        if kind is Waiting:
+            return Waiting(Questions(decision.asks, decision.until))
+        if kind is HandingOver:
+            assert isinstance(before, Answering)
+            return HandingOver(interfaces=before.interfaces, why=before.why, node=vip.stand_in_for)
+        interfaces = self._context.select_own(vip)
+        if kind is Probing:
+            return Probing(interfaces, PROBES)
+        if kind is InUse:
+            return InUse(interfaces)
+        if kind is StandingIn:
+            assert decision.owner is not None
+            return StandingIn(interfaces=interfaces, why=decision.why, node=decision.owner)
+        return Owned(interfaces=interfaces, why=decision.why)
+
+    def _enter(self, vip: VipState, phase: Phase) -> None:
+        self._timers.drop(vip.address)
         vip.phase = phase
 
-    # ------------------------------------------------------------------------------------------ phases
+    # ------------------------------------------------------------------------------------------ the LAN
 
-    def idle(self, vip: VipState) -> None:
-        """Do nothing for the VIP until the next decision."""
-        if not isinstance(vip.phase, (Idle, Waiting)):
-            self.effects.append(StopAnswering(vip.address))
-        self._enter(vip, IDLE)
-        if vip.is_held:
-            vip.missed_since = None
+    def start_answering(self, step: Step) -> None:
+        vip = step.vip
+        assert isinstance(vip.phase, Answering)
+        self._context.repeats.stop(vip.address)
+        self._effects.append(StartAnswering(vip.address, vip.phase.interfaces, vip.stand_in_for))
 
-    def stop(self, vip: VipState, what: str, why: str) -> None:
-        """Stop answering, and report that as the event `what`."""
-        self.idle(vip)
-        self.effects.append(ReportEvent(what, vip.address, why))
+    def stop_answering(self, step: Step) -> None:
+        """End the answers or the probes, if there were any."""
+        if not isinstance(step.before, (Idle, Waiting)):
+            self._effects.append(StopAnswering(step.vip.address))
 
-    def wait(self, vip: VipState, speakers: frozenset[str], until: float) -> None:
-        """Wait for a record, and ask these speakers whether they answer for the VIP."""
-        self._enter(vip, Waiting(questions := Questions(speakers, until)))
-        self.ask(vip, questions)
+    def update_interfaces(self, step: Step) -> None:
+        vip, phase = step.vip, step.vip.phase
+        assert isinstance(phase, (Probing, InUse, Answering))
+        before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
+        if vip.answering and phase.interfaces != before:
+            self._effects.append(StartAnswering(vip.address, phase.interfaces, vip.stand_in_for))
 
-    def start_probing(self, vip: VipState, interfaces: Interfaces) -> None:
+    def announce_again(self, step: Step) -> None:
+        """Announce a VIP for which this node has answered with its own MAC address before.
+
+        Layer 2 announces only new answers, and another node may have announced the VIP meanwhile.
+        """
+        if isinstance(step.before, HandingOver) and step.before.node is None:
+            self._effects.append(Announce(step.vip.address, None))
+
+    def start_probes(self, step: Step) -> None:
         """Send the first probe, or send it soon if there are many new addresses."""
-        self._enter(vip, phase := Probing(interfaces, PROBES))
-        if delay := find_delay(self.timers.count(NextProbe)):
-            self.timers.set(vip.address, self.now + delay, NextProbe())
+        vip = step.vip
+        assert isinstance(vip.phase, Probing)
+        if delay := find_delay(self._timers.count(NextProbe)):
+            self._timers.set(vip.address, self._now + delay, NextProbe())
         else:
-            self.probe(vip, phase)
+            self.probe(vip, vip.phase)
 
     def probe(self, vip: VipState, phase: Probing) -> None:
         phase.left -= 1
-        self.timers.set(vip.address, self.now + self._context.probe_interval, NextProbe())
-        self.effects.append(SendProbe(vip.address, phase.interfaces))
+        self._timers.set(vip.address, self._now + self._context.probe_interval, NextProbe())
+        self._effects.append(SendProbe(vip.address, phase.interfaces))
 
-    def leave_to_host(self, vip: VipState, interfaces: Interfaces) -> None:
-        """Do not answer for the address, because another host has it."""
-        self._enter(vip, InUse(interfaces))
-        self.timers.set(vip.address, self.now + RETRY_INTERVAL, NextProbe())
-        self.effects.append(StopAnswering(vip.address))
+    def probe_later(self, step: Step) -> None:
+        self._timers.set(step.vip.address, self._now + RETRY_INTERVAL, NextProbe())
 
-    def answer(self, vip: VipState, interfaces: Interfaces, why: str) -> None:
-        """Start to answer for the VIP, as the stand-in of `vip.owner` if that node is away."""
-        away = self.find_away_node(vip, interfaces)
-        before = (vip.record or NOBODY).node
-        # Layer 2 announces only new answers, and another node may have taken over.
-        announces = isinstance(vip.phase, HandingOver) and not away and not vip.phase.node
-        if before not in ("", self._me) and not self.election.works(before, vip.entry):
-            vip.taken_from = before
-            self.election.provisional.add(vip.address, self.now)
-        if away:
-            why = f"the speaker of {away} is away, and its node lives"
-            self._enter(vip, StandingIn(interfaces=interfaces, why=why, node=away))
-        else:
-            self._enter(vip, Owned(interfaces=interfaces, why=why))
-        vip.owner = away or self._me
-        self._context.repeats.stop(vip.address)
-        self.effects.append(StartAnswering(vip.address, interfaces, away))
-        self.write(vip, vip.owner, self._me)
-        if announces:
-            self.effects.append(Announce(vip.address, None))
-        self.effects.append(ReportEvent("stands_in" if away else "took_over", vip.address, why))
+    # ---------------------------------------------------------------------------------------- questions
 
-    def find_away_node(self, vip: VipState, interfaces: Interfaces) -> str | None:
-        """Return `vip.owner` if its speaker is away and one of these interfaces reaches it."""
-        if vip.owner is None:
-            return None
-        # On another interface, its MAC address would send the clients to a host that is not there.
-        reaching = self.election.peers.away_macs.get(vip.owner, ())
-        return vip.owner if any(is_selected(name, interfaces) for name in reaching) else None
+    def ask_predecessors(self, step: Step) -> None:
+        assert isinstance(step.vip.phase, Waiting)
+        self.ask(step.vip, step.vip.phase.questions)
 
-    def hand_over(self, vip: VipState, phase: Answering, successor: str | None, timeout: float) -> None:
-        """Let another speaker answer for the VIP.  Until it does, answer for up to `timeout` seconds."""
-        questions = Questions(frozenset(() if successor is None else (successor,)), self.now + timeout)
-        handing_over = HandingOver(
-            interfaces=phase.interfaces,
-            why=phase.why,
-            questions=questions,
-            node=vip.stand_in_for,
-            successor=successor,
-        )
-        self._enter(vip, handing_over)
-        # Its announcements would take the clients back from the successor.
-        self.effects.append(StopAnnouncing(vip.address))
-        self.ask(vip, questions)
+    def drop_questions(self, step: Step) -> None:
+        """Wait only for the replies that the decision still needs."""
+        assert isinstance(step.vip.phase, Waiting)
+        step.vip.phase.questions.speakers &= step.decision.asks
+
+    def ask_successor(self, step: Step) -> None:
+        """Ask the successor to answer, unless this speaker does so already."""
+        vip, phase, leaving = step.vip, step.vip.phase, self._election.leaving
+        assert isinstance(phase, HandingOver)
+        successor = next(iter(step.decision.asks), None)
+        # A speaker that must stop now needs a timeout, also for a hand-over that began earlier.
+        is_asking = phase.questions is not None and not (leaving and phase.questions.until == NEVER)
+        if is_asking and phase.successor == successor:
+            return
+        # The successor may wait for the API server.  But the kubelet kills a process that does not end.
+        timeout = HANDOVER_TIMEOUT if leaving else NO_TIMEOUT
+        is_mute = successor is not None and without_records.is_mute(self._election, successor)
+        if successor is not None and is_mute:
+            timeout = min(timeout, without_records.find_timeout(self._election, successor, self._now))
+        elif successor is not None and not without_records.is_older(self._election, successor):
+            self.tell(vip, successor)  # it must write a higher record
+        phase.successor, phase.questions = successor, Questions(step.decision.asks, self._now + timeout)
+        self._effects.append(StopAnnouncing(vip.address))  # or the clients would come back
+        self.ask(vip, phase.questions)
+        if is_mute:
+            self._effects.append(QueryVip(vip.address, phase.interfaces))
 
     def ask(self, vip: VipState, questions: Questions) -> None:
         """Ask other speakers whether they answer for the VIP, and set the timer for the next question."""
-        self.timers.set(vip.address, questions.count(self.now), NextQuestion())
+        self._timers.set(vip.address, questions.count(self._now), NextQuestion())
         ask = AskSuccessor if isinstance(vip.phase, HandingOver) else AskPredecessor
-        self.effects.extend(ask(vip.address, speaker) for speaker in sorted(questions.speakers))
+        self._effects.extend(ask(vip.address, speaker) for speaker in sorted(questions.speakers))
 
-    # ----------------------------------------------------------------------------------------- records
+    # ------------------------------------------------------------------------------ notes for later decisions
 
-    def write(self, vip: VipState, node: str, speaker: str) -> None:
-        """Replace the record, and tell it to the other speakers."""
-        is_first = vip.record is None
-        vip.replace(Record((vip.record or NOBODY).version + 1, node, speaker))
-        if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
-            vip.first_then = node
-        vip.missed_since = None
-        if self.election.membership:
-            vip.written_at = self.now
-            self.tell_all(vip)
+    def decide_later(self, step: Step) -> None:
+        if step.decision.until < NEVER:
+            self._timers.set(step.vip.address, step.decision.until, Overdue())
 
-    def release(self, vip: VipState) -> None:
+    def note_take_over(self, step: Step) -> None:
+        """Remember from which node this one takes the VIP without a hand-over."""
+        vip, node = step.vip, step.peers.record.node
+        assert isinstance(vip.phase, Answering)
+        if node not in ("", self._me) and not self._election.reaches(node, vip.entry, vip.phase.interfaces):
+            vip.taken_from = node
+            self._election.note_take_over(vip.address, node, vip.phase.interfaces, self._now)
+
+    def note_place(self, step: Step) -> None:
+        """Remember that the API names the owner.  If it names the former node again, the VIP moves."""
+        if step.vip.owner == step.vip.entry.candidates[0]:
+            step.vip.first_then = step.vip.owner
+
+    # ------------------------------------------------------------------------------------------ records
+
+    def write_record(self, step: Step) -> None:
+        """Write that this speaker answers."""
+        self.write(step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step))
+
+    def outbid_record(self, step: Step) -> None:
+        """Write a higher record than the rival's, and win back the hosts that have heard the rival."""
+        self.write_record(step)
+        if step.peers.record.speaker != self._me:
+            step.vip.insisted_at = self._now
+            self._effects.append(Announce(step.vip.address, None))
+
+    def mark_record(self, step: Step) -> None:
+        """Note in the record that this speaker is alone.  It may have lost the last other one only now."""
+        if _is_lone_owner(step):
+            step.vip.replace(Record(step.peers.record.version, self._me, self._me, was_alone=True))
+
+    def release_record(self, step: Step) -> None:
         """Write that this speaker does not answer, unless the kernel does, because it has the address.
 
         If this speaker was a stand-in, the other node keeps the VIP.
         """
-        if vip.address not in self._context.node_addresses:
-            node = (vip.record or NOBODY).node
-            self.write(vip, node if node != self._me else "", "")
+        if step.vip.address not in self._context.node_addresses:
+            node = step.peers.record.node
+            self.write(step.vip, node if node != self._me else "", "")
+
+    def appoint_owner(self, step: Step) -> None:
+        assert step.decision.owner is not None
+        self.write(step.vip, step.decision.owner, step.decision.owner)
+
+    def spread_record(self, step: Step) -> None:
+        """Send the record to all.  Its speaker must announce the VIP again, or may have forgotten it."""
+        self._context.repeats.tell_all(step.vip.address, self._now, self._effects)
+
+    def write(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
+        """Replace the record, and tell it to the other speakers."""
+        is_first = vip.record is None
+        vip.replace(Record((vip.record or NOBODY).version + 1, node, speaker, was_alone))
+        if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
+            vip.first_then = node
+        if self._election.membership:
+            vip.written_at = self._now
+            self._context.repeats.tell_all(vip.address, self._now, self._effects)
 
     def tell(self, vip: VipState, speaker: str) -> None:
-        self.effects.append(TellRecord(vip.address, speaker))
+        self._effects.append(TellRecord(vip.address, speaker))
 
-    def tell_all(self, vip: VipState) -> None:
-        self._context.repeats.tell_all(vip.address, self.now, self.effects)
+    # ------------------------------------------------------------------------------------------- events
+
+    def report_start(self, step: Step) -> None:
+        what = "stands_in" if step.decision.result is Result.STAND_IN else "took_over"
+        self._effects.append(ReportEvent(what, step.vip.address, step.decision.why))
+
+    def report_stop(self, step: Step) -> None:
+        what = "handed_over" if step.decision.result is Result.FOLLOW else "withdrew"
+        self._effects.append(ReportEvent(what, step.vip.address, step.decision.why))
+
+
+def _is_lone_owner(step: Step) -> bool:
+    return step.peers.is_alone and step.vip.stand_in_for is None

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import get_args
+from typing import Final, get_args
 
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.record_repeats import RecordRepeats
-from speaker.dataplane.ownership.state import Timer
-from speaker.dataplane.ownership.timers import LONG_AGO, NEVER, Timers
+from speaker.dataplane.ownership.state import Owned, Timer, VipState
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER, TimerQueue, Timers
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
+
+RETURN_DELAY: Final = 0.2
+"""Seconds until an owner announces a VIP again that had a second owner, for the hosts near that one."""
 
 
 class Context:
@@ -31,13 +34,37 @@ class Context:
         """The addresses that this node has itself, with their interfaces."""
         self.timers: Timers[Timer] = Timers(get_args(Timer))
         self.repeats = RecordRepeats()
-        self.answering = 0
-        """Number of VIPs for which this node answers."""
+        self.announce_again = TimerQueue()
+        """For each VIP that had a second owner, the time of the next announcement."""
+        self.answered: dict[str, None] = {}
+        """The VIPs for which this speaker answers."""
+        self.unsettled: dict[str, None] = {}
+        """The VIPs for which no speaker answers.  Each change of the members can affect them."""
         self.decided = 0
         """Number of decisions until now.  It also grows if only the name of an owner changes."""
 
     def next_deadline(self) -> float:
-        return min(self.timers.next(), self.repeats.due.next())
+        return min(self.timers.next(), self.repeats.due.next(), self.announce_again.next())
+
+    def announce_later(self, vip: VipState, now: float) -> None:
+        """Announce a VIP of this node again, because it may have had a second owner."""
+        if isinstance(vip.phase, Owned) and vip.address not in self.announce_again:
+            self.announce_again.set(vip.address, now + RETURN_DELAY)
+
+    def may_begin(self, vip: VipState) -> bool:
+        """Return whether this node may answer for the VIP if it is its turn."""
+        me = self.election.me
+        return (
+            self.may_answer
+            and me in vip.entry.candidates
+            and self.election.can_answer(me, vip.entry)
+            and vip.address not in self.node_addresses
+        )
+
+    def select_own(self, vip: VipState) -> Interfaces:
+        """Return the interfaces on which this node answers for the VIP."""
+        own = [one for one in vip.entries if self.election.me in one.candidates]
+        return self.select_interfaces(own or vip.entries)
 
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
         """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""

@@ -1,7 +1,7 @@
 """Decides for which VIPs this node answers, and which of them it announces.
 
 It does no I/O: it receives the desired state, the members, frames and the time, and returns effects.
-`VipDecisions` has the rules for one VIP.
+`decision` has the rules for one VIP.
 
 A change can affect 10,000 VIPs.  Each call decides about at most `SLICE` of them.  The caller calls `tick`
 for the remaining VIPs until `busy` is False, and can do other work between the calls.
@@ -11,23 +11,34 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import replace
 from functools import cache
 from itertools import filterfalse
 from typing import Final
 
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.ownership import machine
 from speaker.dataplane.ownership.conflicts import NewAddresses
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
+from speaker.dataplane.ownership.inputs import Inputs
 from speaker.dataplane.ownership.record import NOBODY, Record, SpareRecords
-from speaker.dataplane.ownership.rules import VipDecisions
-from speaker.dataplane.ownership.state import IDLE, Asked, Decide, Heard, Input, Owned, Replied, VipState
-from speaker.dataplane.ownership.timers import AT_ONCE, LONG_AGO, NEVER, TimerQueue, WorkQueue
-from speaker.dataplane.ownership.without_records import is_older
+from speaker.dataplane.ownership.state import (
+    Asked,
+    Decide,
+    Heard,
+    Idle,
+    Input,
+    Owned,
+    Probing,
+    Replied,
+    Trigger,
+    VipState,
+)
+from speaker.dataplane.ownership.timers import AT_ONCE, LONG_AGO, NEVER, WorkQueue
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
 from speaker.ipc.messages import Vip
@@ -43,17 +54,6 @@ LONGEST_WAIT: Final = 5.0
 LEARN_TIME: Final = 0.2
 """Seconds after the first contact with another member in which a speaker waits for records.  If two speakers
 start at the same time, they may know only each other, and not yet the node that has a VIP."""
-RETURN_DELAY: Final = 0.2
-"""Seconds until an owner announces a VIP again that had a second owner, for the hosts near that one."""
-
-
-@dataclass(frozen=True, slots=True)
-class Cause:
-    """The reason to decide about a VIP again."""
-
-    decide: Decide
-    returned: frozenset[str] = frozenset()
-    """Names of the members that have become reachable."""
 
 
 class Ownership:
@@ -76,19 +76,13 @@ class Ownership:
         self._election = OwnerElection(me, membership=membership)
         self._new = NewAddresses(probe_time)
         self._context = Context(self._election, policy, self._new.interval)
-        self._announce_again = TimerQueue()
-        """For each VIP that had a second owner, the time of the next announcement."""
         self._may_answer_at = NEVER if membership else AT_ONCE
         self._waits = False
         """True after a call of `wait`."""
         self._complete = False
         """True after the first complete desired state has arrived."""
-        self._unsettled: dict[str, None] = {}
-        """The VIPs for which no speaker answers.  Each change of the members can affect them."""
-        self._answered: dict[str, None] = {}
-        """The VIPs for which this speaker answers."""
         self._spare = SpareRecords()
-        self._undecided: WorkQueue[Cause] = WorkQueue()
+        self._undecided: WorkQueue[Decide] = WorkQueue()
         self._changes: WorkQueue[tuple[Vip, ...]] = WorkQueue()
 
     # ------------------------------------------------------------------------------------------ inputs
@@ -140,11 +134,13 @@ class Ownership:
         # A speaker that starts gets all records in its push/pull.  One packet of each owner would flood it.
         returned = frozenset(change.returned - was_away if peers.connectivity.is_large else change.returned)
         if change.worse:
-            concerned = self._unsettled | self._list_held_by(change.worse)
+            concerned = self._context.unsettled | self._list_held_by(change.worse)
         else:  # after a partition, hundreds of members return while thousands of VIPs wait already
-            concerned = dict.fromkeys(filterfalse(self._undecided.keys().__contains__, self._unsettled))
+            concerned = dict.fromkeys(
+                filterfalse(self._undecided.keys().__contains__, self._context.unsettled)
+            )
         # Its own VIPs come last, because perhaps no node answers for the others.
-        self._decide_later(concerned | self._answered, Cause(Decide(change.why), returned))
+        self._decide_later(concerned | self._context.answered, Decide(change.why, returned=returned))
         return self._work(now)
 
     def _list_held_by(self, nodes: AbstractSet[str]) -> dict[str, None]:
@@ -168,7 +164,7 @@ class Ownership:
                 changed.append(address)
             elif speaker is not None:
                 effects += self._reply_to_old(vip, record, speaker, now)
-        self._decide_later(changed, Cause(Decide("there is a new record")))
+        self._decide_later(changed, Decide("there is a new record"))
         return effects + self._work(now)
 
     def _learn_spare(self, address: str, record: Record, sender: str | None, now: float) -> list[Effect]:
@@ -195,8 +191,9 @@ class Ownership:
         """Handle a record that is no news."""
         # A second owner sends its own record when it returns, and that of the first when it stops.  Without
         # an announcement, the hosts near it would keep its MAC address.
-        if record.speaker in (sender, self.me) and self._election.has_returned(sender, now):
-            self._announce_later(vip, now)
+        interfaces = vip.phase.interfaces if isinstance(vip.phase, Owned) else None
+        if record.speaker in (sender, self.me) and self._election.has_returned(sender, now, interfaces):
+            self._context.announce_later(vip, now)
         # The sender may still answer, because it has missed the newer record.
         return [TellRecord(vip.address, sender)] if record < (vip.record or NOBODY) else []
 
@@ -211,7 +208,7 @@ class Ownership:
             if address in self._vips:
                 interface = addresses.get(address)
                 why = f"{interface} has the address" if interface else f"{before[address]} lost the address"
-                self._decide_later([address], Cause(Decide(f"interface {why}")))
+                self._decide_later([address], Decide(f"interface {why}"))
         return self._work(now)
 
     def update_subnets(self, subnets: Subnets, now: float) -> list[Effect]:
@@ -219,8 +216,9 @@ class Ownership:
         if subnets == self._context.subnets:
             return []
         self._context.subnets = subnets
-        used = [address for address in self._unsettled if self._vips[address].phase is not IDLE]
-        self._decide_later((*used, *self._answered), Cause(Decide("subnets changed")))
+        unsettled = (self._vips[address] for address in self._context.unsettled)
+        used = [vip.address for vip in unsettled if not isinstance(vip.phase, Idle)]
+        self._decide_later((*used, *self._context.answered), Decide("subnets changed"))
         return self._work(now)
 
     def heard(self, address: str, sender: Sender, now: float, *, probing: bool = False) -> list[Effect]:
@@ -230,7 +228,11 @@ class Ownership:
         """
         effects: list[Effect] = []
         if (vip := self._catch_up(address, now, effects)) is not None:
+            was_probing = isinstance(vip.phase, Probing)
             self._handle(vip, Heard(sender, probing), now, effects)
+            if was_probing and self._election.membership and not (sender.speaker or sender.is_other_host):
+                # If the unknown sender has ended the probes, the owner must report it and defend the VIP.
+                self._handle(vip, Heard(sender, probing), now, effects)
         return effects
 
     def asked(
@@ -249,7 +251,7 @@ class Ownership:
         for address in addresses:
             if (vip := self._catch_up(address, now, effects)) is not None:
                 self._handle(vip, question, now, effects)
-                if VipDecisions(self._context, now, effects).confirms(vip, question):
+                if Inputs(self._context, now, effects).confirms(vip, question):
                     answered.append(address)
         return answered, effects
 
@@ -287,7 +289,7 @@ class Ownership:
             self._handle(self._vips[address], reason, now, effects)
         self._context.repeats.tick(now, effects, SLICE)
         if not effects:  # this is less urgent
-            again = self._announce_again.due(now, SLICE)
+            again = self._context.announce_again.due(now, SLICE)
             effects += [Announce(address, None) for address in again if self.owns(address)]
         return effects
 
@@ -295,7 +297,7 @@ class Ownership:
         """Return the time at which to call `tick`: `NEVER` if there is nothing to do."""
         if self.busy:
             return AT_ONCE
-        first = min(self._context.next_deadline(), self._announce_again.next())
+        first = self._context.next_deadline()
         return first if self.may_answer else min(first, self._may_answer_at)
 
     # ----------------------------------------------------------------------------------------- queries
@@ -321,7 +323,7 @@ class Ownership:
     @property
     def answering(self) -> bool:
         """True if this node answers for at least one VIP."""
-        return self._context.answering > 0
+        return bool(self._context.answered)
 
     def record(self, address: str) -> Record:
         """Return the highest record of an address that this speaker knows."""
@@ -406,15 +408,15 @@ class Ownership:
     # ---------------------------------------------------------------------------------- work, in slices
 
     def _decide_all(self, now: float, why: str) -> list[Effect]:
-        self._decide_later(list(self._vips), Cause(Decide(why)))
+        self._decide_later(list(self._vips), Decide(why))
         return self._work(now)
 
-    def _decide_later(self, addresses: Iterable[str], cause: Cause) -> None:
+    def _decide_later(self, addresses: Iterable[str], cause: Decide) -> None:
         """Let `_work` decide about these VIPs."""
         if not self._undecided:
             self._undecided.put_all(addresses, cause)
             return
-        add = cache(lambda returned: Cause(cause.decide, cause.returned | returned))  # most VIPs share one
+        add = cache(lambda returned: replace(cause, returned=cause.returned | returned))  # most share one
         for address in addresses:
             before = self._undecided.get(address)
             self._undecided.put(address, cause if before is None else add(before.returned))
@@ -428,7 +430,7 @@ class Ownership:
         left = SLICE
         for address, cause in self._undecided.take(left):
             left -= 1
-            self._decide(self._vips[address], cause, now, effects)
+            machine.advance(self._context, self._vips[address], cause, now, effects)
         for address, entries in self._changes.take(left):
             self._apply_entries(address, entries, now, effects)
         return effects
@@ -436,29 +438,14 @@ class Ownership:
     def _catch_up(self, address: str, now: float, effects: list[Effect]) -> VipState | None:
         """Decide about this VIP at once if it still waits for a decision.  Return its state."""
         if (cause := self._undecided.pop(address)) is not None:
-            self._decide(self._vips[address], cause, now, effects)
+            machine.advance(self._context, self._vips[address], cause, now, effects)
         if (entries := self._changes.pop(address)) is not None:
             self._apply_entries(address, entries, now, effects)
         return self._vips.get(address)
 
     def _handle(self, vip: VipState, event: Input, now: float, effects: list[Effect]) -> None:
-        VipDecisions(self._context, now, effects).handle(vip, event)
-        _mark(self._answered, vip.address, vip.answering)
-        _mark(self._unsettled, vip.address, not (vip.answering or (vip.is_held and vip.phase is IDLE)))
-
-    def _decide(self, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
-        was_owned = isinstance(vip.phase, Owned)
-        self._handle(vip, cause.decide, now, effects)
-        if cause.returned and vip.answering:
-            effects += [TellRecord(vip.address, name) for name in sorted(cause.returned)]
-            # The former owner may have answered during a partition.  Speakers without records never say so.
-            mute = {name for name in cause.returned if is_older(self._election, name)}
-            if was_owned and (vip.taken_from in cause.returned or not mute.isdisjoint(vip.entry.candidates)):
-                self._announce_later(vip, now)
-
-    def _announce_later(self, vip: VipState, now: float) -> None:
-        if isinstance(vip.phase, Owned) and vip.address not in self._announce_again:
-            self._announce_again.set(vip.address, now + RETURN_DELAY)
+        if (cause := Inputs(self._context, now, effects).handle(vip, event)) is not None:
+            machine.advance(self._context, vip, cause, now, effects)
 
     def _apply_entries(
         self, address: str, entries: tuple[Vip, ...], now: float, effects: list[Effect]
@@ -474,21 +461,13 @@ class Ownership:
             if (record := self._spare.pop(address, now)) is not None and record != NOBODY:
                 vip.replace(record)
         vip.entries = entries
-        self._handle(vip, Decide("the eligible nodes changed", is_new), now, effects)
+        trigger = Trigger.NEW_ADDRESS if is_new else Trigger.CHANGE
+        machine.advance(self._context, vip, Decide("the eligible nodes changed", trigger), now, effects)
 
     def _remove(self, vip: VipState, now: float, effects: list[Effect]) -> None:
-        VipDecisions(self._context, now, effects).remove(vip)
+        machine.remove(self._context, vip, now, effects)
         self._undecided.pop(vip.address)
-        self._unsettled.pop(vip.address, None)
-        self._answered.pop(vip.address, None)
         del self._vips[vip.address]
         if vip.record is not None:
             # If the VIP returns, a record that starts at 1 would lose against those that others still have.
             self._spare.put(vip.address, vip.record.release(), now)
-
-
-def _mark(addresses: dict[str, None], address: str, belongs: bool) -> None:
-    if belongs:
-        addresses[address] = None
-    else:
-        addresses.pop(address, None)

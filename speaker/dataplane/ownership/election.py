@@ -8,7 +8,10 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
+from crier.election.owner import find_owner, find_speaker
 from crier.ops.text import some
+from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership.partitions import SETTLED, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeOvers
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
@@ -19,10 +22,6 @@ from speaker.ipc.messages import Vip
 
 WITNESSES: Final = 10
 """Number of speakers that look after a VIP: they check it after a move, and remind the one that must act."""
-SETTLED: Final = 1.0
-"""Seconds after which a speaker that has returned counts as one of this side of a partition."""
-MAX_FAILED: Final = 4096
-"""Number of nodes for which the time of their last failure is remembered."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,10 +74,9 @@ class OwnerElection:
         """True if this node keeps its VIPs while `leaving` is True."""
         self.provisional = ProvisionalTakeOvers()
         self.peers = PeerView(frozenset({me}) if membership else None)
-        self._since: dict[str, float] = {me: LONG_AGO}
-        """The time since which each node has worked, with or without its speaker."""
-        self._failed_at: dict[str, float] = {}
-        """The time at which each node failed last, the oldest first.  Gossip may have forgotten the node."""
+        self.history = NodeHistory(me)
+        self._last_take_over: tuple[str | None, Interfaces] = None, None
+        """The node from which this one has taken a VIP last, and the interfaces of this VIP."""
         self._alone_until = LONG_AGO
         """See `stays_out_until`."""
 
@@ -90,11 +88,10 @@ class OwnerElection:
             return MembershipChange(none, none, none, none)
         lost, returned = before.reachable - peers.reachable, peers.reachable - before.reachable
         was_away, away = before.away_macs.keys(), peers.away_macs.keys()
-        for name in lost | returned | (was_away ^ away):
-            if name in peers.reachable or name in away:
-                self._since.setdefault(name, now)
-            else:
-                self._note_failure(name, now)
+        other_lans = {name for name in away if before.away_macs.get(name) != peers.away_macs[name]}
+        for name in lost | returned | (was_away - away) | other_lans:
+            interfaces = peers.away_macs.get(name, ())
+            self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._hold_back(peers.connectivity, now, has_grown=bool(returned))
         self._set(peers)
         # Without a new decision, no node would answer for the VIPs that this speaker has stayed out of.
@@ -116,13 +113,6 @@ class OwnerElection:
             # The others return one by one.  It must not take the VIPs of those that are still missing.
             self._alone_until = now + SETTLED
 
-    def _note_failure(self, name: str, now: float) -> None:
-        del self._since[name]
-        self._failed_at.pop(name, None)
-        self._failed_at[name] = now
-        if len(self._failed_at) > MAX_FAILED:
-            del self._failed_at[next(iter(self._failed_at))]
-
     def leave(self, *, staying: bool) -> None:
         """Let this speaker answer for no further VIP.  `staying`: True if its node keeps the VIPs."""
         self.leaving, self.staying = True, staying
@@ -135,47 +125,38 @@ class OwnerElection:
             )
         self.peers = peers
 
+    def note_take_over(self, address: str, node: str, interfaces: Interfaces, now: float) -> None:
+        """Note that this node takes a VIP from one that it does not reach."""
+        self._last_take_over = node, interfaces
+        self.provisional.add(address, now)
+
     def had_majority(self, now: float) -> bool:
-        """Return whether more than half of the speakers have worked for some time, or at least their nodes.
-
-        After a partition, this is only true for those that were on the larger side.
-        """
-        return self._find_former_side(now) is Side.MAJORITY
-
-    def wins_after_partition(self, vip: VipState, rival: str, now: float) -> bool:
-        """Return whether this speaker keeps a VIP that the other side of a partition had, too.
-
-        The larger side wins.  Of equal halves, the one wins that had the VIP before, because its owner has
-        never failed.  But a node that was alone has probably lost its cable, and its clients with it.
-        """
-        side = self._find_former_side(now)
-        if side is Side.HALF:
-            return vip.written_at < self._failed_at.get(rival, LONG_AGO)
-        return side is Side.MAJORITY
-
-    def _find_former_side(self, now: float) -> Side:
-        """Return this node's side without the speakers that have returned just now.
-
-        When a partition has ended, `PeerView.connectivity` is the same on both sides.
-        """
-        speakers = self.peers.abilities.keys() | {self.me}
-        settled = {name for name in speakers if not self.has_returned(name, now)}
-        return Connectivity.count(speakers, settled).side
+        """Return whether this speaker is on the larger side, if a partition has caused its last take-over."""
+        node, interfaces = self._last_take_over
+        return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
 
     def can(self, speaker: str, ability: Ability) -> bool:
         return ability in self.peers.abilities.get(speaker, Ability(0))
 
-    def has_returned(self, speaker: str, now: float) -> bool:
-        """Return whether a node has come back only a moment ago, or does not work."""
-        return now - self._since.get(speaker, now) < SETTLED
+    def has_returned(self, node: str, now: float, interfaces: Interfaces = None) -> bool:
+        """Return whether a node has come back on these interfaces only a moment ago, or does not work."""
+        return self.history.find_gap(node, interfaces).is_recent(now)
 
     def can_answer(self, speaker: str, vip: Vip) -> bool:
         """Return whether a speaker runs, and an interface of its node works for the VIP."""
         return self.peers.can_answer(speaker, vip.restriction)
 
-    def works(self, node: str, vip: Vip) -> bool:
-        """Return whether a node can get the packets for the VIP, with or without its speaker."""
-        return self.peers.works(node, vip.restriction)
+    def reaches(self, node: str, vip: Vip, interfaces: Interfaces) -> bool:
+        """Return whether a node's speaker can answer for the VIP, or its kernel works on these interfaces."""
+        if not self.peers.works(node, vip.restriction):
+            return False
+        return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
+
+    def choose_entry(self, entries: tuple[Vip, ...]) -> Vip:
+        """Return the entry whose candidates count.  Services that share a VIP may differ in them."""
+        if len(entries) == 1:
+            return entries[0]
+        return next(filter(self.find_speaker, entries), entries[0])
 
     def has_interface(self, entries: Iterable[Vip]) -> bool:
         """Return whether an interface of this node works for one of these entries."""
@@ -207,7 +188,7 @@ class OwnerElection:
         if not vip.tiers:  # MetalLB's election
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
-        return self.peers.find_speaker(others, vip.restriction)
+        return find_speaker(self.peers, others, vip.restriction)
 
     def find_place(self, state: VipState) -> str | None:
         """Return the node that should have a VIP; None if none can.
@@ -219,7 +200,7 @@ class OwnerElection:
         moves = vip.candidates[0] != state.first_then or (
             node == self.me and state.address in self.provisional
         )
-        return self.peers.find_owner(vip.candidates, vip.restriction, vip.tiers, node, moves=moves)
+        return find_owner(self.peers, vip.candidates, vip.restriction, vip.tiers, node, moves=moves)
 
 
 def _is_cut_off(connectivity: Connectivity) -> bool:

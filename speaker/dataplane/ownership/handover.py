@@ -20,6 +20,10 @@ HANDOVER_TIMEOUT: Final = 1.0
 """Longest time in seconds until the next speaker confirms, if the hand-over has a timeout."""
 NO_TIMEOUT: Final = float("inf")
 
+OFFER_TIME: Final = 0.01
+"""Seconds from a question until the next speaker begins to answer.  If it has just stood still, the next
+message may say that the present one keeps the VIP."""
+
 JOIN_TIMEOUT: Final = 3.0
 """Longest time in seconds that a new speaker process waits for another member before it answers for VIPs."""
 

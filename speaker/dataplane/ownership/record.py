@@ -31,6 +31,8 @@ class Record(msgspec.Struct, frozen=True, order=True, gc=False):
     """The node that gets the packets; "" if none does."""
     speaker: str
     """The node whose speaker answers: `node`, or its stand-in; "" if none does."""
+    was_alone: bool = False
+    """True if the speaker has lost all others while it answered.  Older speakers drop this mark."""
 
     def release(self) -> Record:
         """Return the next record, which says that no node has the VIP."""
@@ -41,21 +43,26 @@ NOBODY: Final = Record(0, "", "")
 """Stands for a record that does not exist."""
 
 
-class RecordGroup(msgspec.Struct, frozen=True, array_like=True):
+class RecordGroup(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """The records with the same names."""
 
     node: _Name
     speaker: _Name
     vips: tuple[tuple[Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)], _Count], ...]
     """Address and `version` of each."""
+    was_alone: bool = False
 
 
 def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
     """Combine the records of these addresses for a message."""
-    groups: dict[tuple[str, str], list[tuple[bytes, int]]] = {}
+    groups: dict[tuple[str, str, bool], list[tuple[bytes, int]]] = {}
     for address, record in records.items():
-        groups.setdefault((record.node, record.speaker), []).append((address, record.version))
-    return tuple(RecordGroup(*names, tuple(vips)) for names, vips in groups.items())
+        groups.setdefault((record.node, record.speaker, record.was_alone), []).append(
+            (address, record.version)
+        )
+    return tuple(
+        RecordGroup(node, speaker, tuple(vips), alone) for (node, speaker, alone), vips in groups.items()
+    )
 
 
 def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
@@ -64,7 +71,7 @@ def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[b
     for one in groups:
         for address, version in one.vips:
             if len(address) in (4, 16) and version <= highest:
-                yield address, Record(version, one.node, one.speaker)
+                yield address, Record(version, one.node, one.speaker, one.was_alone)
 
 
 KEPT: Final = 60.0

@@ -6,6 +6,7 @@ Entering a phase makes a new object and stops all timers of the VIP.  So no phas
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from speaker.dataplane.l2.links import Interfaces
@@ -81,20 +82,38 @@ class HandingOver(Answering):
 
     node: str | None
     """The away node with whose MAC address this one answers; None for its own."""
-    successor: str | None
+    successor: str | None = None
     """The speaker that must answer; None if it needs no question, or if none runs yet."""
 
 
 Phase: TypeAlias = Idle | Waiting | Probing | InUse | Owned | StandingIn | HandingOver
 
 
+class Trigger(Enum):
+    """The kind of event that causes a decision."""
+
+    CHANGE = auto()
+    """The members, the candidates or the record have changed, or a time is over."""
+    NEW_ADDRESS = auto()
+    """Probably no speaker has announced the address yet."""
+    PROBES_ENDED = auto()
+    """The probes have found no host to which this node must leave the address."""
+    ADDRESS_IN_USE = auto()
+    """They have found one."""
+    OFFER = auto()
+    """The speaker that answers asks this one to begin."""
+    LET_GO = auto()
+    """This speaker cannot wait for the next record: it must end, or the next speaker writes none."""
+
+
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """The members, the candidates or the record have changed."""
+    """A reason to decide about a VIP."""
 
     why: str
-    is_new: bool = False
-    """True if probably no speaker has announced the address yet.  Then this node probes it first."""
+    trigger: Trigger = Trigger.CHANGE
+    returned: frozenset[str] = frozenset()
+    """The speakers that have become reachable.  They may not know the record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +174,7 @@ class Defence:
 
 
 Timer: TypeAlias = Offer | Overdue | NextQuestion | NextProbe | Defence
-Input: TypeAlias = Decide | Heard | Asked | Replied | Timer
+Input: TypeAlias = Heard | Asked | Replied | Timer
 
 
 @dataclass(slots=True)
@@ -173,12 +192,12 @@ class VipState:
     """The first candidate when the VIP came to its node.  If the API names another one, the VIP moves."""
     written_at: float = LONG_AGO
     """The time at which this speaker last changed the record."""
+    insisted_at: float = LONG_AGO
+    """The time at which it last wrote a record above that of another speaker, to go on answering."""
     told_at: float = LONG_AGO
     """The time at which the speaker in the record has sent it itself, before gossip reached this speaker."""
-    is_held: bool = False
-    """True if the record names another speaker, which works."""
     owner: str | None = None
-    """The node that has the VIP, or will have it soon; None if no candidate works."""
+    """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""
     missed_since: float | None = None
     """The time since which this speaker misses the one that should answer."""
     taken_from: str | None = None

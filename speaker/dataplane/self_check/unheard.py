@@ -6,7 +6,7 @@ If the fault is that of the whole LAN, no move helps.  So another node's VIP mus
 there is one, and fewer than half of the speakers give up.
 
 Nothing tests these answers without a VIP.  So the decision holds until the speaker ends, and no VIP moves
-back and forth.  The node still answers for a VIP until another one does (`Availability.find_owner`).
+back and forth.  The node still answers for a VIP until another one does (`crier.election.owner`).
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from crier.election.owner import find_owner
 from memberlist import Node, State
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.dataplane.peers import metadata as member_metadata
@@ -69,14 +70,14 @@ def test_nothing_is_known_before_the_members_are_and_without_gossip_nothing_is_c
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serving) -> None:
     view, _ = look(a=fault, b=Serving.UNCONFIRMED, c=Serving.YES)
-    assert view.find_owner("abc", 0, (1, 2), "a") == "c"
+    assert find_owner(view, "abc", 0, (1, 2), "a") == "c"
 
 
 @pytest.mark.parametrize("fault", [each for each in FAULTS if each is not Serving.INTERFACE_DOWN])
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
     view, _ = look(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
-    assert view.find_owner("abc", 0, (3,), "b", moves=True) == "b"
-    assert view.find_owner("abc", 0, (3,), "dead") == "c", "it has failed no test"
+    assert find_owner(view, "abc", 0, (3,), "b", moves=True) == "b"
+    assert find_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
 
 
 @pytest.mark.parametrize("serving", TEST_RESULTS)

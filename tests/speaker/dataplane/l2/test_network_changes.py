@@ -15,6 +15,7 @@ from ipaddress import ip_address, ip_network
 import pytest
 
 from crier.election.candidates import ServiceOptions
+from crier.election.owner import find_owner
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import parse_annotation
 from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
@@ -146,8 +147,8 @@ class Cluster:
         faults = {}
         for key, (interface, *addresses) in SERVICES.items():
             first = vips[addresses[0]]
-            owner = self._availability(vips.values()).find_owner(
-                first.candidates, first.restriction, first.tiers
+            owner = find_owner(
+                self._availability(vips.values()), first.candidates, first.restriction, first.tiers
             )
             connected = {n for n, s in self.stations.items() if s.is_connected(interface, addresses)}
             if owner is not None:

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
-from speaker.dataplane.ownership.core import RETURN_DELAY
+from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy

@@ -186,7 +186,7 @@ def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answe
     announcer = member("a", "a", "b", others=["b"], abilities=Ability(0))
     assert acts(apply(announcer, desired("b", "a"), 1.0)) == HANDS_OVER
     assert acts(announcer.tick(1.0 + ASK_INTERVAL)) == [AskSuccessor(VIP, "b")]
-    assert announcer.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
+    assert announcer.tick(1.0 + HANDOVER_TIMEOUT) == [TellRecord(VIP), *UNCONFIRMED]
 
 
 def test_one_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:

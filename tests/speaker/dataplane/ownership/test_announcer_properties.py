@@ -7,9 +7,9 @@ import copy
 from hypothesis import given
 from hypothesis import strategies as st
 
+from crier.election.owner import split
 from speaker.dataplane.ownership.core import LEARN_TIME, Ownership
 from speaker.dataplane.ownership.record import NOBODY, Record
-from speaker.ipc.availability import split
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, member, sees
 

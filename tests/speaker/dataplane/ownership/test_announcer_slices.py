@@ -15,9 +15,8 @@ from speaker.dataplane.ownership.effects import (
     StopAnnouncing,
     StopAnswering,
 )
-from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_TIME
 from speaker.dataplane.ownership.record import Record
-from speaker.dataplane.ownership.rules import OFFER_TIME
 from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip

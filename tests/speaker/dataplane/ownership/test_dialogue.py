@@ -8,7 +8,7 @@ import pytest
 
 from memberlist import UserMessage
 from speaker.dataplane.l2.answers import pack
-from speaker.dataplane.ownership.core import RETURN_DELAY
+from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.dialogue import ANSWER_TIMEOUT, Dialogue
 from speaker.dataplane.ownership.effects import Announce, CheckAnswers, Send
 from speaker.dataplane.ownership.messages import Confirmation, Question, Records, Unheard, decode, encode

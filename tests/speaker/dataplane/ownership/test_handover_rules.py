@@ -22,9 +22,9 @@ from speaker.dataplane.ownership.handover import (
     HANDOVER_TIMEOUT,
     MAX_ASK_INTERVAL,
     MIN_ASK_INTERVAL,
+    OFFER_TIME,
 )
-from speaker.dataplane.ownership.rules import OFFER_TIME
-from speaker.dataplane.ownership.without_records import YIELD_TIME
+from speaker.dataplane.ownership.older_replies import YIELD_TIME
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts
@@ -120,7 +120,7 @@ def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     node.now += 2
     assert node.heard(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
     assert acts(node.replied("b", answers=True)) == [STOPS]
-    assert (node.holders, node.vip.owner, node.vip.is_held) == (("b", "b"), "b", True)
+    assert (node.holders, node.vip.owner, node.vip.answering) == (("b", "b"), "b", False)
 
 
 def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> None:

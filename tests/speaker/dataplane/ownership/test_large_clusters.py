@@ -9,6 +9,7 @@ from functools import cache
 import pytest
 
 from bench.large.simulation import LargeCluster
+from crier.election.owner import find_owner
 from memberlist import Node, State
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
@@ -161,7 +162,7 @@ def test_a_tool_elects_as_the_speakers_do_while_the_next_candidate_is_away():
     announcer = member("d", "a", "b", "c", "d", others="abc", tiers=(4,))
     take(announcer, "a", 0.0)
     sees(announcer, {"c"}, 1.0, away={"b": {"eth0"}})
-    assert announcer.vip(VIP).owner == announcer.peers.find_owner("abcd", 0, (4,), "a") == "c"
+    assert announcer.vip(VIP).owner == find_owner(announcer.peers, "abcd", 0, (4,), "a") == "c"
 
 
 def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_no_more_members():

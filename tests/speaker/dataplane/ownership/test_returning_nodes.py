@@ -11,7 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.ipc.availability import Availability, split
+from crier.election.owner import find_owner, split
+from speaker.ipc.availability import Availability
 from tests.speaker.dataplane.ownership.kills import seeds
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
@@ -267,5 +268,5 @@ def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(
     speakers = Availability(frozenset(reachable))
     best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))
     able = [node for node in best if node in reachable]
-    assert speakers.find_owner(candidates, 0, tiers, present) == (present if present in able else able[0])
-    assert speakers.find_owner(candidates, present=present) == able[0], "MetalLB's election has no tiers"
+    assert find_owner(speakers, candidates, 0, tiers, present) == (present if present in able else able[0])
+    assert find_owner(speakers, candidates, present=present) == able[0], "MetalLB's election has no tiers"

@@ -16,12 +16,13 @@ from speaker.dataplane.ownership.effects import (
     StopAnswering,
     TellRecord,
 )
-from speaker.dataplane.ownership.election import SETTLED
-from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_TIME
+from speaker.dataplane.ownership.inputs import CONFLICT_INTERVAL
 from speaker.dataplane.ownership.messages import Records, decode, encode
+from speaker.dataplane.ownership.outlook import NEXT_DELAY
+from speaker.dataplane.ownership.partitions import SETTLED
 from speaker.dataplane.ownership.record import KEPT, NOBODY, Record, SpareRecords, group, ungroup
 from speaker.dataplane.ownership.record_repeats import REMIND_INTERVAL, TELL_AGAIN
-from speaker.dataplane.ownership.rules import CONFLICT_INTERVAL, NEXT_DELAY, OFFER_TIME
 from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender

@@ -1,0 +1,29 @@
+"""Draws the phases of a VIP from the table in `speaker/dataplane/ownership/decision.py`.
+
+`hack/reference.py` writes the result into docs/ownership.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from speaker.dataplane.ownership.decision import ROWS, TABLE
+
+MARK: Final = "<!-- From here on: made by hack/reference.py from the table in decision.py. -->\n"
+
+
+def reference() -> Iterator[str]:
+    yield "\n```mermaid\nstateDiagram-v2\n    [*] --> Idle\n"
+    arrows: dict[tuple[str, str], list[str]] = {}
+    for (phase, result), row in ROWS.items():
+        if row.next_phase not in (None, phase):
+            arrows.setdefault((phase.__name__, row.next_phase.__name__), []).append(result.value)
+    for (start, end), results in arrows.items():
+        yield f"    {start} --> {end}: {', '.join(results)}\n"
+    yield "```\n\n| phase | result | next phase | without this row |\n|---|---|---|---|\n"
+    for row in TABLE:
+        phases = ", ".join(f"`{phase.__name__}`" for phase in row.phases)
+        next_phase = f"`{row.next_phase.__name__}`" if row.next_phase else "the same"
+        causes = ", ".join(result.value for result in row.results)
+        yield f"| {phases} | {causes} | {next_phase} | {row.prevents} |\n"

@@ -1,0 +1,96 @@
+"""Moves one VIP from phase to phase: it looks, decides, and follows the table (`decision`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from speaker.dataplane.ownership import without_records
+from speaker.dataplane.ownership.actions import Actions, Step
+from speaker.dataplane.ownership.context import Context
+from speaker.dataplane.ownership.decision import ROWS, Decision, Result, decide
+from speaker.dataplane.ownership.effects import Effect, TellRecord
+from speaker.dataplane.ownership.outlook import Outlook, look
+from speaker.dataplane.ownership.state import Decide, Idle, Owned, VipState
+
+MAX_STEPS: Final = 3
+"""Number of decisions for one event.  A stand-in may insist, take the VIP of its node, and hand it over."""
+
+
+def advance(context: Context, vip: VipState, cause: Decide, now: float, effects: list[Effect]) -> None:
+    """Decide about a VIP and act.  Append to `effects`."""
+    context.decided += 1
+    election, actions = context.election, Actions(context, now, effects)
+    was_owned, returned = isinstance(vip.phase, Owned), cause.returned
+    vip.entry = election.choose_entry(vip.entries)
+    for _ in range(MAX_STEPS):
+        peers = without_records.adapt_outlook(election, vip, look(context, vip, now), now)
+        decision = decide(vip, peers, cause, now)
+        decision = without_records.adapt_decision(election, vip, peers, cause, decision, now)
+        step = Step(vip, vip.phase, peers, decision)
+        _remember(step, now)
+        actions.perform(ROWS[type(vip.phase), decision.result], step)
+        if not _is_halfway(peers, decision, has_new_record=vip.record not in (None, peers.record)):
+            break
+        cause = Decide(cause.why)
+    context.repeats.wait_for(vip.address, _find_awaited(context, vip, peers), now)
+    is_followed = peers.holder_runs and isinstance(vip.phase, Idle)
+    _mark(context.answered, vip.address, vip.answering)
+    _mark(context.unsettled, vip.address, not (vip.answering or is_followed))
+    if returned and vip.answering:
+        effects += [TellRecord(vip.address, name) for name in sorted(returned)]
+        if was_owned and _may_have_answered(context, vip, returned):
+            context.announce_later(vip, now)
+
+
+def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -> None:
+    """Stop answering for a VIP that is no longer in the desired state."""
+    context.decided += 1
+    context.repeats.stop(vip.address)
+    context.answered.pop(vip.address, None)
+    context.unsettled.pop(vip.address, None)
+    Actions(context, now, effects).remove(vip)
+
+
+def _remember(step: Step, now: float) -> None:
+    vip = step.vip
+    vip.owner = step.decision.owner
+    if step.decision.result is not Result.AWAIT_TURN:
+        vip.missed_since = None
+    elif vip.missed_since is None:
+        vip.missed_since = now
+
+
+def _mark(addresses: dict[str, None], address: str, belongs: bool) -> None:
+    if belongs:
+        addresses[address] = None
+    else:
+        addresses.pop(address, None)
+
+
+def _may_have_answered(context: Context, vip: VipState, returned: frozenset[str]) -> bool:
+    """Return whether one of these speakers may have answered during a partition, and does not say so."""
+    older = {name for name in returned if without_records.is_older(context.election, name)}
+    return vip.taken_from in returned or not older.isdisjoint(vip.entry.candidates)
+
+
+def _is_halfway(peers: Outlook, decision: Decision, *, has_new_record: bool) -> bool:
+    """Return whether a step has only put the record in order, so that the VIP may have to move on."""
+    if decision.result is Result.ANSWER:
+        return has_new_record and decision.owner != peers.place
+    return decision.result in (Result.INSIST, Result.APPOINT)
+
+
+def _find_awaited(context: Context, vip: VipState, peers: Outlook) -> str | None:
+    """Return the speaker that must answer for the VIP, or hand it over to this one, if one must."""
+    election = context.election
+    if not isinstance(vip.phase, Idle) or not peers.has_joined:
+        return None
+    if peers.holder_runs:
+        # It may have restarted and forgotten the VIP.  Then it would never hand it over.
+        speaker = peers.record.speaker if peers.place == peers.me else None
+    else:
+        # It may have missed the last record.  Reminders from all speakers would flood it.
+        speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
+    if speaker is None or speaker == peers.me or without_records.is_older(election, speaker):
+        return None
+    return speaker

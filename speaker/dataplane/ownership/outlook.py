@@ -1,0 +1,135 @@
+"""Collects what this speaker knows about its peers, as far as it concerns one VIP.  It changes nothing."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+import msgspec
+
+from speaker.dataplane.ownership.context import Context
+from speaker.dataplane.ownership.election import WITNESSES, OwnerElection
+from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.state import Answering, VipState
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
+from speaker.ipc.connectivity import Side
+
+NEXT_DELAY: Final = 0.5
+"""Seconds after a failure in which the first candidate must answer.  Then it is the turn of the second one,
+and so on.  They may know another order of the candidates."""
+
+
+class Outlook(msgspec.Struct, kw_only=True, gc=False):
+    """The facts from which `decide` decides.  Those that cannot matter keep their defaults."""
+
+    me: str
+    has_joined: bool
+    """False until this speaker knows the others."""
+    listens_until: float = LONG_AGO
+    """The time until which the others may still send their records to this speaker, which has started."""
+    stays_out_until: float
+    """The time before which this speaker takes no VIP, because it reaches too few others."""
+    may_begin: bool
+    """True if this speaker may answer when it is its turn."""
+    can_send: bool
+    """False if this node has no interface for the VIP, or its kernel answers because it has the address."""
+    is_leaving: bool
+    """True if this speaker is about to stop."""
+    node_stays: bool
+    """True if this speaker is about to stop, and its node keeps the VIPs."""
+
+    record: Record
+    """The highest record.  Its version is 0 if there is none."""
+    owner_works: bool
+    """True if the node in the record can get the packets."""
+    owner_runs: bool
+    """True if the speaker of that node can answer."""
+    holder_runs: bool
+    """True if the speaker in the record is another one, and can answer."""
+    holder_runs_until: float = NEVER
+    """The time at which that ends if only its own message says so, and gossip does not confirm it."""
+
+    place: str | None = None
+    """The node that should have the VIP."""
+    place_is_away: bool = False
+    """True if that node works without its speaker."""
+    place_is_on_lan: bool = False
+    """True if its kernel answers on one of the VIP's interfaces."""
+    first: str | None = None
+    """The speaker that should answer."""
+    turn: int = 0
+    """Number of speakers that get the chance to answer before this one."""
+    successor: str | None = None
+    """The speaker that this one can ask to answer."""
+
+    side: Side = Side.MAJORITY
+    """The side on which this speaker is, or was until a moment ago."""
+    is_alone: bool = False
+    """True if it is alone, and has lost several others at once.  Of two nodes, each is as alone."""
+    parted_at: float | None = None
+    """The time at which it lost the speaker in the record, if that one has returned only just now."""
+
+
+def look(context: Context, vip: VipState, now: float) -> Outlook:
+    """Return the facts about a VIP."""
+    election, record = context.election, vip.record or NOBODY
+    me, peers, restriction = election.me, election.peers, vip.entry.restriction
+    owner_works = peers.works(record.node, restriction)
+    outlook = Outlook(
+        me=me,
+        has_joined=context.may_answer,
+        stays_out_until=election.stays_out_until(vip.entry) if context.may_answer or owner_works else NEVER,
+        may_begin=context.may_begin(vip),
+        can_send=vip.address not in context.node_addresses and election.has_interface(vip.entries),
+        is_leaving=election.leaving,
+        node_stays=election.staying and election.membership,
+        record=record,
+        owner_works=owner_works,
+        owner_runs=peers.can_answer(record.node, restriction),
+        holder_runs=record.speaker not in ("", me) and peers.can_answer(record.speaker, restriction),
+    )
+    if record.speaker not in ("", me) and now < vip.told_at + NEXT_DELAY:
+        # After a partition, the speaker's record can come before gossip knows that the speaker is back.
+        outlook.holder_runs, outlook.holder_runs_until = True, vip.told_at + NEXT_DELAY
+    # A speaker that stays out reaches few others, so each election would pass nearly all candidates.
+    if vip.answering or record.speaker == me or now >= outlook.stays_out_until:
+        _add_election(outlook, context, vip, election.find_place(vip))
+        if vip.answering or (outlook.may_begin and not outlook.holder_runs):
+            _add_partition(outlook, context, vip, now)
+    if outlook.may_begin and now < context.listens_until and any(election.list_speakers(vip.entry, me)):
+        outlook.listens_until = context.listens_until
+    return outlook
+
+
+def _add_election(outlook: Outlook, context: Context, vip: VipState, place: str | None) -> None:
+    election = context.election
+    outlook.place = place
+    if place is not None and place in election.peers.away:
+        outlook.place_is_away = True
+        outlook.place_is_on_lan = election.reaches(place, vip.entry, context.select_own(vip))
+    place_runs = place is not None and election.can_answer(place, vip.entry)
+    outlook.first = place if place_runs else election.find_speaker(vip.entry)
+    if election.membership:
+        outlook.successor = election.find_speaker(vip.entry) if election.leaving else place
+    if outlook.may_begin and outlook.first != outlook.me and not (outlook.holder_runs or vip.answering):
+        outlook.turn = _count_turn(election, vip, outlook.first)
+
+
+def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
+    witnesses = tuple(islice(election.list_speakers(vip.entry, without=first), WITNESSES))
+    # Later speakers also wait for the turns of failed candidates, so they need not look at each one.
+    queue = witnesses if election.me in witnesses else vip.entry.candidates
+    return 1 + queue.index(election.me)
+
+
+def _add_partition(outlook: Outlook, context: Context, vip: VipState, now: float) -> None:
+    election, speaker = context.election, outlook.record.speaker
+    rival = speaker if vip.answering and speaker not in ("", outlook.me) else None
+    if rival is None and len(election.peers.reachable or ()) != 1:
+        return
+    interfaces = vip.phase.interfaces if isinstance(vip.phase, Answering) else context.select_own(vip)
+    former = election.history.count_side(election.peers.abilities, rival, interfaces, now)
+    outlook.side = former.side
+    outlook.is_alone = former.side is Side.ALONE and former.known > 2
+    if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
+        outlook.parted_at = gap.began

@@ -1,0 +1,91 @@
+"""Remembers when this speaker has missed which node, and counts its side of a partition.  Does no I/O.
+
+When a partition has ended, both sides reach all speakers again.  So only the past shows which was larger.
+
+The count is about the LAN of one VIP.  A node whose speaker is away counts as reached, but only if its kernel
+answers on that LAN.  A node that has lost its cable may still hear all kernels on a second one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+from speaker.dataplane.l2.links import Interfaces, is_selected
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
+from speaker.ipc.connectivity import Connectivity
+
+SETTLED: Final = 1.0
+"""Seconds in which a speaker notices all losses of one partition, or all returns after it."""
+MAX_CHANGES: Final = 8
+"""Number of changes that are remembered for each node."""
+MAX_NODES: Final = 8192
+"""Number of nodes that are remembered.  Gossip may have forgotten them."""
+
+
+class Gap(NamedTuple):
+    """The last time in which this speaker did not reach a node."""
+
+    began: float
+    """`LONG_AGO` if this speaker had never reached it before."""
+    ended: float
+    """`NEVER` if the node is still missing."""
+
+    def is_recent(self, now: float) -> bool:
+        """Return whether the node has come back only a moment ago, or not at all."""
+        return now < self.ended + SETTLED
+
+
+class _Change(NamedTuple):
+    at: float
+    speaker_runs: bool
+    interfaces: tuple[str, ...]
+    """The interfaces of this node on which the other kernel answers while its speaker does not run."""
+
+
+def is_on_lan(answering: Iterable[str], interfaces: Interfaces) -> bool:
+    """Return whether one of the interfaces on which a kernel answers is one of a VIP."""
+    return any(is_selected(name, interfaces) for name in answering)
+
+
+class NodeHistory:
+    def __init__(self, me: str) -> None:
+        self._me = me
+        self._changes: dict[str, tuple[_Change, ...]] = {}
+        """The node that has changed last stands last."""
+
+    def note(self, name: str, now: float, *, speaker_runs: bool, interfaces: Iterable[str]) -> None:
+        """Store how this speaker reaches a node from now on."""
+        earlier = self._changes.pop(name, ())
+        self._changes[name] = (*earlier[1 - MAX_CHANGES :], _Change(now, speaker_runs, tuple(interfaces)))
+        if len(self._changes) > MAX_NODES:
+            del self._changes[next(iter(self._changes))]
+
+    def find_gap(self, name: str, interfaces: Interfaces) -> Gap:
+        """Return the last time in which a node was missing on these interfaces."""
+        began, ended = LONG_AGO, NEVER
+        for change in self._changes.get(name, ()):
+            if change.speaker_runs or (change.interfaces and is_on_lan(change.interfaces, interfaces)):
+                ended = min(ended, change.at)
+            elif ended < NEVER:
+                began, ended = change.at, NEVER
+        return Gap(began, ended)
+
+    def count_side(
+        self, speakers: Collection[str], rival: str | None, interfaces: Interfaces, now: float
+    ) -> Connectivity:
+        """Count this speaker's side, among those that lived when the partition began.
+
+        It began with the loss of `rival`, which was on the other side; if that is None, with the last loss.
+        A node that had failed before belongs to no side.  If it counted, both halves would be minorities.
+        """
+        gaps = {name: self.find_gap(name, interfaces) for name in speakers if name not in (self._me, rival)}
+        missed = [gap for gap in gaps.values() if gap.is_recent(now)]
+        if rival is None:
+            began = max((gap.began for gap in missed), default=now)
+        else:
+            parted = self.find_gap(rival, interfaces)
+            began = parted.began if parted.is_recent(now) else now
+        own_side = 1 + len(gaps) - len(missed)
+        other_side = sum(gap.ended < NEVER or gap.began >= began - SETTLED for gap in missed)
+        return Connectivity(own_side, own_side + other_side + (rival is not None))
