@@ -23,6 +23,11 @@ SHARE_OR_ADD: Final = (
     "Local with equal selectors); otherwise add addresses to the pool"
 )
 
+ANOTHER_ADDRESS: Final = "request another address"
+ANOTHER_PORT: Final = "give one of the Services another port, or request another address"
+ONE_POOL: Final = "both addresses must be in one pool: request others, or move one into the other's pool"
+KEPT_BACK: Final = "request another address, or set avoidBuggyIPs of its pool to false"
+
 
 class RefusalReason(Enum):
     """Reasons why a Service gets no address, each with its usual remedy."""
@@ -133,13 +138,15 @@ def check_held(
     pool = table.pools.locate_all(addresses)
     if pool is None:
         text = f"{quoted(addresses)} is not allowed in config"
-        return Refusal(RefusalReason.NOT_ALLOWED, text, tuple(_missing_in_pools(addresses, table)))
+        missing, hint = tuple(_missing_in_pools(addresses, table)), _advise_on_pools(addresses, table)
+        return Refusal(RefusalReason.NOT_ALLOWED, text, missing, hint)
     is_invalid = pool.allocation is not None and pool.allocation.invalid
     if not is_invalid and (refusal := _check_pool(pool, request)):
         return refusal
     for address in addresses:
         if conflict := table.find_conflict(address, request.service, request.ports, request.key):
-            return Refusal(RefusalReason.IN_USE, conflict)
+            may_share = not table.find_conflict(address, request.service, frozenset(), request.key)
+            return Refusal(RefusalReason.IN_USE, conflict, hint=ANOTHER_PORT if may_share else "")
     return pool
 
 
@@ -155,8 +162,16 @@ def _check_new(
         return refusal
     for address in addresses if isinstance(pool, Pool) else ():
         if obstacle := table.find_obstacle(address, request.service, request.tcp_ports):
-            return Refusal(RefusalReason.IN_USE, obstacle)
+            return Refusal(RefusalReason.IN_USE, obstacle, hint=ANOTHER_ADDRESS)
     return pool
+
+
+def _advise_on_pools(addresses: Sequence[Address], table: AllocationTable) -> str:
+    """Return the remedy for addresses that no pool offers, although each is in one; "" if one is in none."""
+    pools = [pool.name for pool in map(table.pools.containing, addresses) if pool]
+    if len(pools) < len(addresses):
+        return ""
+    return ONE_POOL if len(set(pools)) > 1 else KEPT_BACK
 
 
 def _missing_in_pools(addresses: Sequence[Address], table: AllocationTable) -> Iterable[tuple[str, str]]:

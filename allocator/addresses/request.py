@@ -10,7 +10,7 @@ from typing import Final
 from allocator.addresses.table import NO_KEY, SharingKey
 from crier.kube.model import annotations as names
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
-from crier.kube.model.common_mistakes import unknown_annotations
+from crier.kube.model.common_mistakes import useless_annotations
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort, share_port
 from crier.ops.text import printable
 
@@ -147,5 +147,5 @@ def read_request(service: Service, namespace_labels: Mapping[str, str]) -> Addre
         ports=ports_of(service),
         tcp_ports=service.tcp_ports,
         key=sharing_key(service),
-        warnings=unknown_annotations(service.annotations),
+        warnings=useless_annotations(service),
     )

@@ -382,22 +382,34 @@ def _check(arguments: argparse.Namespace) -> None:
         raise UsageError("--listen: contradicts --interface")
     if arguments.passive and arguments.listen is None:
         raise UsageError("--passive: needs --listen")
-    _check_minimum_ttl(arguments)
+    for warning in _find_without_effect(arguments):
+        print(f"announce: warning: {warning}", file=sys.stderr)
+    if arguments.bfd is not None and arguments.minimum_ttl is not None:
+        arguments.bfd = replace(arguments.bfd, minimum_ttl=arguments.minimum_ttl)
     _check_health(arguments)
     if not 0 <= arguments.graceful_shutdown <= MAX_GRACEFUL:
         raise UsageError(f"--graceful-shutdown {arguments.graceful_shutdown}: must be 0..{MAX_GRACEFUL}")
 
 
-def _check_minimum_ttl(arguments: argparse.Namespace) -> None:
-    if arguments.minimum_ttl is None:
-        return
-    if arguments.bfd is None:
-        warning = "--minimum-ttl has no effect without --bfd; to protect BGP, use --ttl-security"
-        print(f"announce: warning: {warning}", file=sys.stderr)
-        return
-    arguments.bfd = replace(arguments.bfd, minimum_ttl=arguments.minimum_ttl)
-    if not arguments.multihop:
-        print("announce: warning: --minimum-ttl has no effect without --multihop", file=sys.stderr)
+def _find_without_effect(arguments: argparse.Namespace) -> Iterator[str]:
+    """Yield a warning for each flag that was given, but has no effect with the other flags."""
+    options = " ".join(arguments.prefix)
+    lacks_check = not arguments.check and "check=" not in options
+    lacks_file = not arguments.disable_file and "disable-file=" not in options
+    no_check = "without --check" if arguments.prefix else "without --check, except on routes with check="
+    conditions = (
+        ("minimum_ttl", not arguments.bfd, "without --bfd; to protect BGP, use --ttl-security"),
+        ("minimum_ttl", arguments.bfd and not arguments.multihop, "without --multihop"),
+        ("rise", lacks_check, no_check),
+        ("fall", lacks_check, no_check),
+        ("check_interval", lacks_check and lacks_file, no_check),
+        ("keepalive", arguments.hold == 0, "with --hold 0"),
+    )
+    for flag, is_useless, why in conditions:
+        if is_useless and flag in getattr(arguments, "given", ()):
+            yield f"--{flag.replace('_', '-')} has no effect {why}"
+    if arguments.restart and arguments.graceful_restart is None:
+        yield "--restart keeps no routes without --graceful-restart"
 
 
 def _check_health(arguments: argparse.Namespace) -> None:

@@ -25,6 +25,8 @@ from crier.ops.text import some
 CHECK: Final = "client"
 HERE: Final = "this machine"
 SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
+IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
+IGNORES_NDP: Final = "/proc/sys/net/ipv6/conf/{}/drop_unsolicited_na"
 Tests: TypeAlias = Mapping[str, Sequence[LanConnection]]
 """The connections by the node that sent them."""
 Results: TypeAlias = Mapping[str, LanConnection]
@@ -42,6 +44,12 @@ class OwnTest:
     connections: tuple[LanConnection, ...] = ()
     only_frames_pass: frozenset[int] = frozenset()
     """The ports that have accepted the SYNs in its own frames, but not the connections of its kernel."""
+    known_mac: str = ""
+    """The entry for the address in its neighbor table before the test; "" if there was none."""
+    is_past_handshake: bool = False
+    """True if the packets after the handshake were tested, too."""
+    stalled_ports: frozenset[int] = frozenset()
+    """The ports that have answered the handshake, but not the packet after it."""
 
     @property
     def open_ports(self) -> set[int]:
@@ -173,6 +181,8 @@ class ClientWay:
         address = self._vip.address
         if own.place.obstacle:
             yield step("here", "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
+        if self._had_old_mac(own):
+            yield self._explain_old_mac(own)
         if own.answer is not None:
             yield self._judge_answer(own.answer, own.other_hosts, own.place)
         if own.open_ports:
@@ -183,12 +193,66 @@ class ClientWay:
             if each.accepted < each.sent:
                 yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
 
+    def _had_old_mac(self, own: OwnTest) -> bool:
+        """Return whether this machine's neighbor table had another host than the one that has the address."""
+        owner = self._cluster.hosts.get(self._vip.owner)
+        if not own.known_mac or (owner and own.known_mac in {each.mac for each in owner.interfaces}):
+            return False
+        if own.answer and own.answer.macs:
+            return own.known_mac not in own.answer.macs
+        # Without a query, the entry may be that of an access point that answers for the owner.
+        return owner is not None and bool(own.closed_ports) and not own.place.doubt
+
+    def _explain_old_mac(self, own: OwnTest) -> Finding:
+        hosts = self._cluster.hosts.items()
+        former = [node for node, host in hosts if own.known_mac in {each.mac for each in host.interfaces}]
+        who = some(former) or "a former owner"
+        text = f"{HERE} still had the MAC address of {who} ({own.known_mac}) in its neighbor table"
+        file = IGNORES_NDP if ":" in own.address else IGNORES_ARP
+        interfaces = filter(None, ("all", own.place.interface))
+        settings = shell("cat", *(file.format(each) for each in interfaces))
+        return Finding(
+            "error",
+            f"{text}, so it has missed the move to {self._vip.owner or 'another node'}",
+            Remedy("see whether it ignores announcements; then each failover fails for it", settings),
+            grade="possible",
+            about=own.address,
+            evidence="the query of this test may have corrected the entry" if own.answer else "",
+            causes=("it ignores gratuitous ARP or NDP", "a switch filters them", "a static entry"),
+            check="lan",
+        )
+
+    def _explain_stall(self, result: LanConnection, place: Place) -> Finding:
+        """Return the finding about connections that get no answer after their handshake."""
+        serving = sorted(find_serving(self._vip))
+        count = f"{result.sent - result.accepted} of {result.sent} connections"
+        text = f"it answers the handshake of {HERE}, but no packet after it ({count})"
+        fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
+        beside = [node for node in serving if self._is_attached(node, place.source)]
+        if not (place.gateway and beside):
+            return replace(fault, causes=("a stateful firewall that sees only one direction",))
+        return replace(
+            fault,
+            evidence=f"the SYN went to the router {place.gateway}, and the answer came straight from "
+            f"{some(beside)}, in the subnet of {HERE}",
+            causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
+        )
+
+    def _is_attached(self, node: str, client: str) -> bool:
+        """Return whether a node sends to a client without a router."""
+        routes = self._cluster.hosts[node].routes if node in self._cluster.hosts else ()
+        return is_within(client, [route.network for route in routes if not route.gateway])
+
     def _judge_own_failure(self, result: LanConnection, own: OwnTest, *, nodes_connect: bool) -> Finding:
         place = own.place
+        if result.port in own.stalled_ports:
+            return self._explain_stall(result, place)
+        if result.accepted:  # so this machine has a way there
+            place = replace(place, doubt="")
         text = f"it {_describe([result])} from {HERE}"
         fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
         bar = "" if result.accepted else self._admission.find_bar([place.source], result.address)
-        is_far = place.doubt and not result.accepted and not bar
+        is_far = place.doubt and not bar
         if is_far and (nodes := self._find_without_route(place.source)):
             return self._explain_no_route_back(fault, nodes, place.source)
         if doubt := f"{bar} may keep it away" if bar else place.doubt:

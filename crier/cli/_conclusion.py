@@ -31,6 +31,11 @@ NODES_CONNECT: Final = "Other nodes connect to it, but a check fails"
 NOT_SERVED: Final = "Crier does not serve it"
 NOT_ANNOUNCED: Final = "Crier does not announce it"
 
+# The conclusions of tests that have succeeded.  Each says how far its test went.
+OPENS_AND_CLOSES: Final = "It works from this machine: connections open and close. No request was sent."
+OPENS: Final = "It works from this machine, as far as a handshake shows."
+NODES_OPEN: Final = "It works from other nodes, over the LAN, as far as a handshake shows."
+
 
 @dataclass(frozen=True, slots=True)
 class Conclusion:
@@ -79,17 +84,18 @@ def _name_effect(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> 
 
 def _judge_from_here(own: Sequence[OwnTest], failed: Checks) -> str | None:
     """Return what the connections of this machine show; None if they prove nothing."""
-    if any(each.open_ports for each in own):
+    if any(result.accepted for each in own for result in each.connections):
         return CONNECTS if all(each.is_open for each in own) else IN_PART
-    is_refused = any(each.closed_ports and not each.place.doubt for each in own)
+    is_refused = any(each.stalled_ports or (each.closed_ports and not each.place.doubt) for each in own)
     return BROKEN if is_refused and failed & {CHECK, "lan"} else None
 
 
 def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
     """Return what the connections of other nodes show; None if none has worked."""
-    if not any((step.check, step.severity) == (CHECK, "ok") for step in steps):
+    results = {step.severity for step in steps if step.check == CHECK}
+    if not results & {"ok", "warning"}:  # with a warning, some connections have worked
         return None
-    return IN_PART if failed & {CHECK, "port"} else NODES_CONNECT
+    return IN_PART if "warning" in results or failed & {CHECK, "port"} else NODES_CONNECT
 
 
 def _judge_without_connection(way: Way, failed: Checks) -> str:
@@ -99,7 +105,7 @@ def _judge_without_connection(way: Way, failed: Checks) -> str:
     is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)
     if way.addresses and not is_announced and not failed & {"endpoints", "lan"}:
         return NOT_ANNOUNCED
-    return BROKEN
+    return IN_PART if failed == {"port"} and way.serves_in_part else BROKEN
 
 
 def _find_doubt(way: Way, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
@@ -126,7 +132,8 @@ def _describe_success(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]
     if ranges := some(way.service.source_ranges):
         untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
     if any(each.open_ports for each in own):
-        return Conclusion("It works from this machine.", untested=tuple(untested))
+        is_past_handshake = all(each.is_past_handshake for each in own if each.open_ports)
+        return Conclusion(OPENS_AND_CLOSES if is_past_handshake else OPENS, untested=tuple(untested))
     untested.append(CLIENTS)
     has_failed_here = any(each.closed_ports for each in own)
     here = " This machine gets no connection, but it may be no client." if has_failed_here else ""
@@ -142,7 +149,7 @@ def _name_reach(steps: Sequence[Finding]) -> str:
     """Say how far the tests of the nodes have got."""
     results = {step.severity for step in steps if step.check == CHECK}
     if results == {"ok"}:
-        return "It works from other nodes, over the LAN."
+        return NODES_OPEN
     if "ok" in results or any((step.check, step.severity) == ("port", "ok") for step in steps):
         return "It works as far as the nodes see."
     return "It works up to its node. Its ports were not tested."

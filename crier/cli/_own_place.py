@@ -40,6 +40,8 @@ class Place:
     """Why a test that fails from here proves nothing; "" if this machine is on the LAN of the nodes."""
     obstacle: str = ""
     """Why it sends no test at all."""
+    gateway: str = ""
+    """The router to which it sends these packets; "" if there is none, or if it is unknown."""
 
 
 def find_place(cluster: ClusterState, machine: Machine, address: str, source: str) -> Place:
@@ -53,7 +55,7 @@ def find_place(cluster: ClusterState, machine: Machine, address: str, source: st
         return Place(obstacle="it reaches the cluster through a local port, and has no route to the nodes")
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):
-        return Place(source, doubt="it may have no way there")
+        return Place(source, doubt="it may have no way there", gateway=route.gateway if route else "")
     if _is_beside_nodes(cluster, machine, route.network):
         return Place(source, route.interface)
     return Place(

@@ -37,25 +37,24 @@ async def try_from_here(command: Command, cluster: ClusterState, service: Servic
     check_interface(interface)
     if not interface and (command.options.no_client_test or _is_in_pod()):
         return ()
-    machine = _read_machine(command.api.transport.host)
+    # The tests correct an old entry of the neighbor table, so it is read before them.
+    neighbors = path_check.neighbours()
+    machine = Machine(
+        read_routes(), set(neighbors.values()), urlsplit(command.api.transport.host).hostname or ""
+    )
     ports = [port.port for port in service.ports if port.protocol == "TCP"][:MAX_PORTS]
     tests = []
     for address in filter(try_parse, service.ingress_ips):
         source = _find_source(address)
         place = Place(source, interface) if interface else find_place(cluster, machine, address, source)
-        test = await _test(cluster, place, address, ports)
+        test = replace(await _test(cluster, place, address, ports), known_mac=neighbors.get(address, ""))
         # with --lan, the kernel may take another way than the one that the user wants to test
-        tests.append(test if interface else await confirm_with_kernel(test))
+        tests.append(test if interface else await try_closing(await confirm_with_kernel(test)))
     return tuple(tests)
 
 
 def _is_in_pod() -> bool:
     return "KUBERNETES_SERVICE_HOST" in os.environ
-
-
-def _read_machine(api_url: str) -> Machine:
-    neighbors = path_check.neighbours() if hasattr(socket, "AF_NETLINK") else {}
-    return Machine(read_routes(), set(neighbors.values()), urlsplit(api_url).hostname or "")
 
 
 def _find_source(address: str) -> str:
@@ -91,6 +90,34 @@ async def confirm_with_kernel(test: OwnTest) -> OwnTest:
     failed = {each.port: each for each in await _connect_all(targets) if each.accepted < each.sent}
     connections = tuple(failed.get(each.port, each) for each in test.connections)
     return replace(test, connections=connections, only_frames_pass=frozenset(failed))
+
+
+async def try_closing(test: OwnTest) -> OwnTest:
+    """Test whether packets still pass after the handshake.  A connection without that counts as failed.
+
+    A stateful firewall that sees only one direction lets the handshake pass, and nothing else.
+    """
+    if not tcp_check.CAN_TEST_CLOSING:
+        return test
+    results: dict[int, list[bool | None]] = {port: [] for port in test.open_ports}
+
+    async def attempt(port: int) -> None:
+        results[port].append(await tcp_check.is_closing_answered(test.address, port, CONNECT_TIMEOUT))
+
+    async with trio.open_nursery() as nursery:
+        for port in [*results] * SYNS:
+            nursery.start_soon(attempt, port)
+    failed = {
+        port: LanConnection("", test.address, port, SYNS, answers.count(True))
+        for port, answers in results.items()
+        if not all(answers)
+    }
+    return replace(
+        test,
+        connections=tuple(failed.get(each.port, each) for each in test.connections),
+        stalled_ports=frozenset(port for port, answers in results.items() if False in answers),
+        is_past_handshake=True,
+    )
 
 
 def _name_nodes(cluster: ClusterState, answer: Answer) -> Answer:

@@ -16,6 +16,7 @@ from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, 
 from crier.diagnosis.health import DUPLICATES
 from crier.diagnosis.history import moves
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
+from crier.diagnosis.refused import explain_refused, find_refused, may_concern
 from crier.diagnosis.survey import Survey
 from crier.diagnosis.vips import VipLine, explain_obstacle, find_excuse
 from crier.election.candidates import L2Objection, ServiceDecision
@@ -68,6 +69,7 @@ class Way:
         if "other-load-balancer" in self._own:  # its addresses say nothing about Crier's
             service = replace(service, ingress_ips=find_own_addresses(service, survey.index))
         self.cluster, self.service, self._election = cluster, service, election
+        self._refused = find_refused(cluster)
         self._decision = election.plan.decisions.get(key) or ServiceDecision(key)
         self._peers = planned_peers(cluster.bgp_statuses).get(key, {})
         self.addresses = tuple(filter(None, service.ingress_ips))
@@ -89,6 +91,15 @@ class Way:
         """True if a speaker has seen a host that is no node answer for one of the addresses."""
         causes = (verdict.cause for _, verdict in self.verdicts)
         return any(cause and cause.symptom & Symptom.OTHER_HOST for cause in causes)
+
+    @property
+    def serves_in_part(self) -> bool:
+        """True if a node that gets the packets connects to one of the ports, or to only some of the pods."""
+        speakers = (each for each in self.cluster.speakers if each.node in self.serving)
+        tried = [each for speaker in speakers if speaker.why for each in speaker.why.connections]
+        pods = {bool(each.error) for each in tried if each.node}
+        ports = (each for each in tried if not each.node and each.protocol == "TCP")
+        return pods == {True, False} or any(not each.error for each in ports)
 
     def _find_owner(self) -> str:
         return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
@@ -112,9 +123,11 @@ class Way:
         yield (first := self._explain_service())
         if first.severity == "ok":
             yield self._explain_allocation()
-        still = "(Crier uses the last valid version of the object, if it has one)"
-        for fault in self._election.faults:
-            yield step("configuration", "warning", f"{fault} {still}", grade="follows")
+        pools = {vip.pool for vip in self.vips}
+        for mistake in self._refused:
+            if may_concern(self.cluster, mistake, pools):
+                fault = explain_refused(mistake, self.cluster.namespace)
+                yield replace(fault, severity="warning", check="configuration")
         if self.addresses:
             slices = self._election.view.slices.get(self.service.key, ())
             yield self._explain_endpoints(slices)
@@ -200,7 +213,7 @@ class Way:
                 return verdict.cause
         if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")
-            return explain_obstacle(self.cluster, obstacle, self.service.key, pool, slices)
+            return explain_obstacle(self.cluster, obstacle, self.service.key, pool, slices, self._refused)
         return Finding("error", "no node announces it", self._read_events(), grade="possible")
 
     def _explain_bgp(self) -> Iterator[Finding]:
@@ -289,11 +302,10 @@ class Way:
 
     def _has_same_candidates(self, report: ServicePlacement) -> bool:
         """Nodes without a speaker do not count.  Speakers exclude them only if they know the reason."""
-        nodes = self._election.view.nodes
-        theirs = tuple(
-            name for name in report.candidates if name not in nodes or not nodes[name].without_speaker
-        )
-        return theirs == self._decision.candidates or self._can_have_another_version()
+        without = self.cluster.nodes.keys() - {speaker.node for speaker in self.cluster.speakers}
+        theirs = [name for name in report.candidates if name not in without]
+        ours = [name for name in self._decision.candidates if name not in without]
+        return theirs == ours or self._can_have_another_version()
 
     def _find_receivers(
         self, receivers: RouteReceivers, node: str, report: ServicePlacement | None

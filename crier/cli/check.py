@@ -349,7 +349,7 @@ class Checker:
             has_labels = request.namespace in self._sources[api.NAMESPACES]
             error = source.has_namespace and (has_labels or not needs_labels)
         cause = refusal.text
-        if refusal.reason is RefusalReason.NOT_ALLOWED:
+        if refusal.reason is RefusalReason.NOT_ALLOWED and not refusal.hint:
             cause += ": no pool offers it"
         line = _find_request(source.document, request)
         self._report(source, cause, refusal.hint or refusal.reason.value, error=error, line=line)

@@ -114,7 +114,8 @@ def print_checks(command: Command, report: Report) -> None:
                 (check.state, check.text, Remedy.read(check.advice, check.command)), []
             ).append(check.name)
         else:
-            table.add_row(tables.mark(check.state), check.name, check.text)
+            is_note = check.state == "ok" and check.grade  # it has found something that needs no action
+            table.add_row(tables.mark("note" if is_note else check.state), check.name, check.text)
     for (state, text, advice), names in findings.items():
         command.out.finding(tables.mark(state), f"{', '.join(names)}: {text}", advice)
     if findings:

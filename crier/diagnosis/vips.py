@@ -15,6 +15,7 @@ from crier.diagnosis.finding import Finding, Symptom
 from crier.diagnosis.health import Health, Observations, Verdict, judge, kube_proxy_problem
 from crier.diagnosis.obstacles import BGP_FIXES, Fix, complete, explain_endpoints
 from crier.diagnosis.overwritten import find_overwritten
+from crier.diagnosis.refused import find_refused, find_refused_cause
 from crier.diagnosis.sentences import read_fix, read_remedy
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
@@ -23,6 +24,7 @@ from crier.inspect.speaker_documents import (
     HinderedServices,
     HostDocument,
     KubeProxyStatus,
+    Mistake,
     SpeakerVip,
     WhyDocument,
 )
@@ -123,6 +125,7 @@ class _Observer:
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy
         self._obstacles = _read_obstacles(cluster)
+        self._refused = find_refused(cluster) if self._obstacles else []
         self._slices = group_by_service(cluster.slices)
         self._hosts = cluster.hosts
         self._cut_off = {
@@ -177,7 +180,7 @@ class _Observer:
         for key in services:
             if key in self._obstacles:
                 ends = self._slices.get(key, ()) if has_slices else None
-                return explain_obstacle(cluster, self._obstacles[key], key, pool, ends)
+                return explain_obstacle(cluster, self._obstacles[key], key, pool, ends, self._refused)
         return None
 
     def _find_connections(self, address: str, services: Sequence[str]) -> dict[str, list[Connection]]:
@@ -281,10 +284,20 @@ def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServic
 
 
 def explain_obstacle(
-    cluster: ClusterState, group: HinderedServices, key: str, pool: str, ends: Iterable[EndpointSlice] | None
+    cluster: ClusterState,
+    group: HinderedServices,
+    key: str,
+    pool: str,
+    ends: Iterable[EndpointSlice] | None,
+    refused: Sequence[Mistake] = (),
 ) -> Finding:
-    """Add to a speaker's reason what it does not know.  `ends`: the Service's slices, if they were read."""
+    """Add to a speaker's reason what it does not know.
+
+    `ends`: the Service's slices, if they were read.  `refused`: the result of `find_refused`.
+    """
     fix, service = read_fix(group), cluster.services[key]
+    if cause := find_refused_cause(cluster, refused, fix, pool):
+        return replace(cause, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else cause
     is_bare = not ends and "annotations" not in cluster.unread  # the summary of a Service has no selector
     if fix is Fix.START_PODS and ends is not None and (service.selector or is_bare):
         return explain_endpoints(service, ends, cluster.nodes)

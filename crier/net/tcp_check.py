@@ -3,8 +3,17 @@
 from __future__ import annotations
 
 import os
+import socket
+from contextlib import suppress
+from typing import Final
 
 import trio
+
+CAN_TEST_CLOSING: Final = hasattr(socket, "AF_NETLINK")
+"""True on Linux.  `is_closing_answered` reads its states of a connection."""
+_FIN_UNANSWERED: Final = (4, 11)
+"""The states FIN_WAIT1 and CLOSING (net/tcp_states.h)."""
+_POLL_INTERVAL: Final = 0.02
 
 
 def find_family(address: str) -> int:
@@ -21,6 +30,26 @@ async def connect(address: str, port: int, timeout: float) -> OSError | None:
             return problem
         return None
     return TimeoutError(f"no answer within {timeout:g} s")
+
+
+async def is_closing_answered(address: str, port: int, timeout: float) -> bool | None:
+    """Connect, and return whether the FIN is answered within `timeout` seconds; None without a connection.
+
+    This tests the packets after the handshake, and the server's program gets no request.
+    """
+    with suppress(OSError), trio.socket.socket(find_family(address)) as sock:
+        with trio.move_on_after(timeout) as connecting:
+            await sock.connect((address, port))
+        if connecting.cancelled_caught:
+            return None
+        sock.shutdown(socket.SHUT_WR)
+        with trio.move_on_after(timeout):
+            # no event shows that a FIN was acknowledged
+            while sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] in _FIN_UNANSWERED:  # noqa: ASYNC110
+                await trio.sleep(_POLL_INTERVAL)
+            return True
+        return False
+    return None
 
 
 def explain(problem: OSError | None) -> str:

@@ -233,3 +233,21 @@ def test_the_command_reads_directories_and_standard_input(
     assert "-:1: error: there is no Kubernetes object" in capsys.readouterr().out
     with pytest.raises(SystemExit, match="2"):
         main(["check", str(tmp_path / "missing")])
+
+
+@pytest.mark.parametrize(
+    ("annotation", "field", "value"),
+    [
+        ("load-balancer-source-ranges", "loadBalancerSourceRanges", "[192.0.2.7/32]"),
+        ("azure-allowed-ip-ranges", "loadBalancerSourceRanges", "[192.0.2.7/32]"),
+        ("external-traffic", "externalTrafficPolicy", "Local"),
+    ],
+)
+def test_an_annotation_for_a_cloud_names_its_field_unless_that_is_set(
+    annotation: str, field: str, value: str
+) -> None:
+    meta = f"{{name: a, annotations: {{service.beta.kubernetes.io/{annotation}: x}}}}"
+    head = f"apiVersion: v1\nkind: Service\nmetadata: {meta}\n"
+    (found,) = check(head + "spec: {type: LoadBalancer}")
+    assert (found.severity, found.cause.endswith(f"write spec.{field}")) == ("warning", True)
+    assert check(head + f"spec: {{type: LoadBalancer, {field}: {value}}}") == []

@@ -27,7 +27,7 @@ def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) ->
 
 def test_it_works_names_the_limit_of_the_test() -> None:
     found = why(3, 3)
-    assert found.conclusion == "It works from other nodes, over the LAN."
+    assert found.conclusion == "It works from other nodes, over the LAN, as far as a handshake shows."
     assert found.untested == (
         "requests (the test only opens connections)",
         "the way between a client and the node",
@@ -36,7 +36,7 @@ def test_it_works_names_the_limit_of_the_test() -> None:
     assert found.steps[-1].text.endswith(
         "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
     )
-    assert why(3, 3, here=12).conclusion == "It works from this machine."
+    assert why(3, 3, here=12).conclusion == "It works from this machine, as far as a handshake shows."
     assert why(0, 3).conclusion == found.conclusion, "the fault is that of the sender"
 
 

@@ -11,6 +11,7 @@ from crier.cli._client_way import OwnTest
 from crier.cli._own_place import Place
 from crier.cli.why import explain
 from crier.inspect.lan_document import LanConnection
+from crier.inspect.speaker_documents import Connection, ServicePlacement, WhyDocument
 from tests.cli.builders import cluster
 
 VIP = "10.20.30.1"
@@ -87,3 +88,33 @@ def test_a_service_whose_only_pod_is_on_such_a_node_is_not_announced() -> None:
     found = explain(state, state.services["default/web"])
     assert found.conclusion.startswith("Crier does not announce it")
     assert "master: no speaker is meant to run there" in found.conclusion
+
+
+def test_some_connections_that_work_make_a_part_whatever_else_fails() -> None:
+    split = cluster(answering={VIP: ("iris1", "iris2")}, placed={"web": "iris1"})
+    assert verdict(split, from_here(2)) == "It works only in part"
+
+
+def with_why(state, node, **fields):
+    speakers = (replace(s, why=WhyDocument(node, **fields)) if s.node == node else s for s in state.speakers)
+    return replace(state, speakers=tuple(speakers))
+
+
+@pytest.mark.parametrize(
+    ("error", "expected"), [("", "It works only in part"), ("timeout", "It does not work")]
+)
+def test_pods_of_which_only_some_answer_make_a_part(error: str, expected: str) -> None:
+    pods = (
+        Connection(address="10.244.1.2", port=80, error=error, node="iris1"),
+        Connection(address="10.244.2.2", port=80, error="timeout", node="iris2"),
+    )
+    state = with_why(HEALTHY, "iris1", connections=(Connection(VIP, 80, error="timeout"), *pods))
+    assert verdict(state) == expected
+    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, 3, 1)]}
+    assert verdict(state, tests=some_syns) == "It works only in part"
+
+
+def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> None:
+    state = replace(HEALTHY, speakers=tuple(each for each in HEALTHY.speakers if each.node != "iris3"))
+    state = with_why(state, "iris1", services={WEB.key: ServicePlacement((VIP,), ("iris1", "iris2"))})
+    assert "election" not in {step.step for step in explain(state, WEB).steps}

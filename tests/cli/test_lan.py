@@ -100,7 +100,7 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")
     answered = await run(*inside, "why", "web", "--json", "--lan", "eth0", KUBECONFIG=kubeconfig)
     (answer,) = json.loads(answered.stdout)["answers"]
-    assert json.loads(answered.stdout)["conclusion"].startswith("It works from this machine.")
+    assert json.loads(answered.stdout)["conclusion"].startswith("It works from this machine, as far as a")
     assert why["conclusion"].startswith("It works from other nodes")
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     await _check_own_test(inside, kubeconfig, owners)

@@ -9,8 +9,9 @@ import trio
 
 from crier.cli._address_query import Answer
 from crier.cli._client_way import OwnTest
+from crier.cli._conclusion import NODES_OPEN, OPENS, OPENS_AND_CLOSES
 from crier.cli._own_place import Machine, Place, find_place
-from crier.cli._own_test import confirm_with_kernel
+from crier.cli._own_test import confirm_with_kernel, try_closing
 from crier.cli.why import Explanation, explain
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
@@ -51,7 +52,7 @@ def why(place: Place, accepted: int, *macs: str, asks: bool = True) -> Explanati
 
 def test_the_node_that_answers_is_named() -> None:
     found = why(BESIDE, 3, NODE_MAC)
-    assert (found.conclusion, found.remedy) == ("It works from this machine.", "")
+    assert (found.conclusion, found.remedy) == (OPENS, "")
     assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [step.text for step in found.steps]
 
 
@@ -67,9 +68,9 @@ def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> N
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     for found in (why(FAR, 0, asks=False), why(replace(BESIDE, doubt="it may be another LAN"), 0)):
         assert found.healthy
-        assert found.conclusion.startswith("It works from other nodes, over the LAN. This machine gets no")
+        assert found.conclusion.startswith(f"{NODES_OPEN} This machine gets no")
     assert not why(BESIDE, 0).healthy
-    assert why(FAR, 3, asks=False).conclusion == "It works from this machine."
+    assert why(FAR, 3, asks=False).conclusion == OPENS
 
 
 @pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
@@ -92,7 +93,7 @@ def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
     found = explain(
         STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]}, [own]
     )
-    assert found.conclusion == "It works from this machine."
+    assert found.conclusion == OPENS
 
 
 @pytest.mark.parametrize("error", [None, TimeoutError()])
@@ -119,3 +120,52 @@ async def test_it_works_from_here_only_if_programs_can_connect(
 def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, has_moved: bool) -> None:
     own = OwnTest(VIP, BESIDE, Answer(VIP, (NODE_MAC,), nodes=(node,)))
     assert explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own]).has_moved == has_moved
+
+
+@pytest.mark.parametrize(
+    ("answers", "verdict"),
+    [
+        ([True] * 3, OPENS_AND_CLOSES),
+        ([False] * 3, "It does not work"),
+        ([True, False, True], "It works only in"),
+    ],
+)
+async def test_a_handshake_alone_is_not_enough(
+    answers: list[bool], verdict: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def close(*_: object) -> bool:
+        await trio.lowlevel.checkpoint()
+        return next(results)
+
+    results = iter(answers)
+    monkeypatch.setattr(tcp_check, "is_closing_answered", close)
+    state = with_host(STATE, "iris1", routes=(LAN,))
+    place = find_place(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
+    own = await try_closing(OwnTest(VIP, place, connections=(LanConnection("", VIP, 80, 3, 3),)))
+    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert found.conclusion.startswith(verdict)
+    path = "the SYN went to the router 10.20.0.1, and the answer came straight from iris1"
+    assert (path in found.conclusion, found.healthy) == (not all(answers), all(answers))
+
+
+@pytest.mark.parametrize(
+    ("known", "asks", "accepted", "is_old"),
+    [
+        (STRANGER, True, 3, True),
+        (NODE_MAC, True, 3, False),
+        (STRANGER, False, 0, True),
+        (STRANGER, False, 3, False),
+    ],
+)
+def test_an_old_entry_of_the_neighbor_table_is_named(
+    known: str, asks: bool, accepted: int, is_old: bool
+) -> None:
+    answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if asks else None
+    own = OwnTest(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 3, accepted),), known_mac=known)
+    found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+    assert (f"still had the MAC address of a former owner ({known})" in found.conclusion) == is_old
+    assert found.healthy != is_old
+
+
+def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:
+    assert why(FAR, 1, asks=False).conclusion.startswith("It works only in part")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -10,7 +11,7 @@ from crier.cli.why import explain
 from crier.diagnosis.obstacles import Fix, hindered
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import HinderedServices
+from crier.inspect.speaker_documents import HinderedServices, Mistake
 from speaker.controlplane.bgp.reasons import find_unrouted
 from tests.cli.builders import NODES, change_documents, cluster
 from tests.speaker.controlplane.bgp.builders import WEB4, WEB6, ad, bgp, look, peer, routes
@@ -70,3 +71,25 @@ def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
     (problem,) = overview(unannounced(None)).problems
     assert "no speaker names the cause" in problem.text
     assert "create" not in problem.remedy
+
+
+@pytest.mark.parametrize(
+    ("kind", "fix", "pools", "is_cause"),
+    [
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, [], True),
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, ["default"], True),
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, ["another"], False),
+        ("BGPPeer", Fix.PEER_WITH_NODES, [], True),
+        ("BGPPeer", Fix.START_PODS, [], False),
+    ],
+)
+def test_a_refused_object_is_the_cause_of_what_it_leaves_out(
+    kind: str, fix: Fix, pools: list[str], is_cause: bool
+) -> None:
+    state = unannounced((HinderedServices("nothing selects it", services=("default/web",), fix=fix.name),))
+    state = replace(state, bgp_advertisements=(ad("wide", ipAddressPools=pools),))
+    state = change_documents(state, mistakes=(Mistake("wide: spec.field: is wrong", kind, "wide"),))
+    found = explain(state, state.services["default/web"])
+    assert (f"Crier refuses {kind} wide: spec.field" in found.conclusion) == is_cause
+    assert found.command.endswith(f"edit {kind.lower()} wide") == is_cause
+    assert ("configuration" in {step.step for step in found.steps}) == (pools != ["another"])

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 
 from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, describe, session_problem
-from crier.diagnosis.finding import Finding, Severity, Symptom, named
+from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
 from crier.diagnosis.sentences import read_session_error
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import SpeakerBgpSession
@@ -66,6 +66,22 @@ def bfd(survey: Survey) -> Iterator[Finding]:
         if each.bfd not in ("", "Up") and each.state == ESTABLISHED
     )
     return (replace(each, symptom=Symptom.SILENCE) for each in _join(survey, failed, BFD_PACKETS))
+
+
+@check("affinity")
+def affinity(survey: Survey) -> Iterator[Finding]:
+    """Find Services whose session affinity depends on the router.  Each kube-proxy has its own."""
+    services = survey.cluster.services
+    routed = {key for vip in survey.vips if len(vip.bgp_nodes) > 1 for key in vip.services}
+    text = (
+        "sessionAffinity ClientIP holds only if the router sends all connections of a client to one node, "
+        "and several nodes announce the address"
+    )
+    remedy = Remedy("let the router hash only addresses, not ports (Linux: fib_multipath_hash_policy=0)")
+    hint = Finding("hint", text, remedy, grade="follows")
+    return join(
+        "Service", ((key, hint) for key in sorted(routed) if services[key].session_affinity != "None")
+    )
 
 
 def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tuple[str, ...]]]:

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
-from itertools import chain
 
 from crier.diagnosis.admission import Admission, Admissions, name_policies
 from crier.diagnosis.finding import Finding, Symptom, join, named
 from crier.diagnosis.obstacles import Fix, complete
-from crier.diagnosis.sentences import read_mistake
+from crier.diagnosis.refused import explain_refused, find_refused
 from crier.diagnosis.survey import Survey, check
-from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import read_l2_advertisements
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, PREFIX
 from crier.kube.model.common_mistakes import (
@@ -20,11 +17,9 @@ from crier.kube.model.common_mistakes import (
     OLD_CONFIG_MAP_FIX,
     annotations_as_labels,
     misaligned_cidr,
-    unknown_annotations,
+    useless_annotations,
 )
-from crier.kube.model.errors import find_object
 from crier.kube.model.node_addresses import find_node_addresses
-from crier.kube.model.pool import read_pools
 from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
 from crier.ops.text import some
 
@@ -52,31 +47,7 @@ def objects(survey: Survey) -> Iterator[Finding]:
 
 @check("configuration", "controller and speakers use all pools and advertisements", "ipaddresspools")
 def mistakes(survey: Survey) -> Iterator[Finding]:
-    invalid = {(each.kind, each.name) for each in survey.cluster.faults}  # `objects` has these
-    texts: dict[tuple[str, str], list[str]] = {}
-    for each in dict.fromkeys(_find_mistakes(survey.cluster)):
-        if (each.kind, each.name) not in invalid:
-            texts.setdefault((each.kind, each.name or each.text), []).append(each.text)
-    until = "until then, its last valid version is in use"
-    for (kind, name), found in texts.items():
-        remedy = Remedy(f"correct it; {until}", edit(kind.lower(), survey.namespace, name))
-        unnamed = Remedy(f"correct the object that the message names; {until}")
-        yield Finding("error", "; ".join(found), remedy if kind else unnamed, grade="follows")
-
-
-def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
-    """Read pools and L2Advertisements as the programs do.  Only speakers know the other mistakes."""
-    own = {
-        "IPAddressPool": read_pools(cluster.pools.values())[1],
-        "L2Advertisement": read_l2_advertisements(cluster.l2_advertisements)[1],
-    }
-    found = [Mistake(text, kind, find_object(text)) for kind, texts in own.items() for text in texts]
-    told = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
-    found += chain.from_iterable(told.values())
-    if any(each.document for each in cluster.controllers):
-        told[""] = ()  # its state names no node, and has only the mistakes in pools
-    older = (state for state in cluster.states if state.problems and state.node not in told)
-    return found or [read_mistake(state.problems, cluster) for state in older]
+    return (explain_refused(each, survey.namespace) for each in find_refused(survey.cluster))
 
 
 @check("pools", "", "ipaddresspools")
@@ -156,7 +127,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for key, service in sorted(survey.cluster.services.items()):
         if not service.is_load_balancer or not survey.cluster.serves(service):
             continue
-        for mistake in unknown_annotations(service.annotations):
+        for mistake in useless_annotations(service):
             remedy = Remedy("correct or remove the annotation", edit_service(key))
             yield key, Finding("warning", mistake, remedy, grade="follows")
         for label in annotations_as_labels(service, survey.index.pools.values()):

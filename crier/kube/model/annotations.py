@@ -57,6 +57,13 @@ OF_OTHERS: Final = {
     "eip.openelb.kubesphere.io/v1alpha2": ADDRESS_POOL,
 }
 """The requests to other load balancers for bare metal, each with the name of the same request to Crier."""
+_FOR_FIELDS: Final = {
+    "loadBalancerSourceRanges": re.compile(
+        r"source-ranges$|allowed-ip-ranges$|allow-rules$|firewall-acl$|(load-?balancer|lb)-internal$"
+    ),
+    "externalTrafficPolicy": re.compile(r"kubernetes\.io/external-traffic$"),
+}
+"""Fields of a Service's spec, and the ends of the annotations that do their job in a cloud."""
 _KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, BALANCE_ANNOTATION, FORMER_ADDRESSES}
 _OURS: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
@@ -81,7 +88,16 @@ def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[str, str]:
 
 def is_misspelled(name: str) -> bool:
     """Return True if an annotation is meant for Crier or another load balancer, but has no effect."""
-    return name in OF_OTHERS or (name not in _KEPT and _OURS.match(name.lower()) is not None)
+    if name in OF_OTHERS or find_field(name):
+        return True
+    return name not in _KEPT and _OURS.match(name.lower()) is not None
+
+
+def find_field(name: str) -> str:
+    """Return the field of the spec that replaces an annotation for a cloud's load balancer, or ""."""
+    if not name.startswith("service."):
+        return ""
+    return next((field for field, ending in _FOR_FIELDS.items() if ending.search(name)), "")
 
 
 def shorten(text: str) -> str:

@@ -90,9 +90,8 @@ def attach_bgp_advertisements(
 ) -> tuple[Mapping[str, tuple[BgpAdvertisement, ...]], tuple[str, ...]]:
     """Return the advertisements for each pool, by the pool's name, and the errors of those that do not fit.
 
-    If two objects contradict each other, the one is right that has not changed for the longest time. So an
-    advertisement whose aggregation length does not fit a pool is not used for it. But if the pool has changed
-    since, its addresses are announced one by one.
+    If two advertisements contradict each other, the one is right that has not changed for the longest time.
+    If an aggregation length does not fit a pool, its addresses are announced one by one.
     """
     problems: list[str] = []
     attached: dict[str, tuple[BgpAdvertisement, ...]] = {}
@@ -105,8 +104,6 @@ def attach_bgp_advertisements(
         for ad in sorted((*by_pool.get(pool.name, ()), *by_pool.get(None, ())), key=by_age):
             if ad.selects_pool(pool):
                 fitting = _fit_lengths(ad, pool, problems)
-                if fitting is not ad and by_age(ad) > by_age(pool):
-                    continue
                 if not _contradicts(fitting, used, pool, nodes, problems):
                     used.append(fitting)
         attached[pool.name] = tuple(sorted(used, key=lambda ad: ad.name))

@@ -46,6 +46,18 @@ def is_old_configuration(text: str) -> bool:
     return re.search(r"^ *address-pools *:", text, re.MULTILINE) is not None
 
 
+def useless_annotations(service: Service) -> tuple[str, ...]:
+    """Return `unknown_annotations`, but not those for a cloud whose field the Service has set, too."""
+    is_set = {
+        "loadBalancerSourceRanges": service.has_source_ranges,
+        "externalTrafficPolicy": service.is_local,
+    }
+    annotations = service.annotations
+    return unknown_annotations(
+        {key: annotations[key] for key in annotations if not is_set.get(names.find_field(key))}
+    )
+
+
 def unknown_annotations(annotations: Mapping[str, str]) -> tuple[str, ...]:
     """Return a warning for each annotation that is meant for a load balancer, but has no effect."""
     unknown = [key for key in annotations if names.is_misspelled(key) and not _is_repeated(key, annotations)]
@@ -63,6 +75,9 @@ def _is_repeated(key: str, annotations: Mapping[str, str]) -> bool:
 def _explain_unknown(key: str) -> str:
     if ours := names.OF_OTHERS.get(key):
         return f'annotation "{key}" is for another load balancer: write "{names.PREFIX}{ours}"'
+    if field := names.find_field(key):
+        effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
+        return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
     name = re.split("[/.]", key)[-1].lower()
     similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1)
     hint = f': did you mean "{names.BY_LOWER_CASE[similar[0]]}"?' if similar else ""

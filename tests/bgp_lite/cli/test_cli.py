@@ -225,6 +225,10 @@ def test_each_read_from_stdin_is_answered_also_without_a_final_newline() -> None
     ("flags", "warning"),
     [
         ("--check=", "--check is empty"),
+        ("--fall 5", "--fall has no effect without --check"),
+        ("--check-interval 2 --prefix 192.0.2.9", "--check-interval has no effect without --check\n"),
+        ("--hold 0 --keepalive 3", "--keepalive has no effect"),
+        ("--restart", "without --graceful-restart"),
         ("--minimum-ttl 250", "use --ttl-security"),
         ("--bfd 50x3 --minimum-ttl 64", "no effect without --multihop"),
     ],
@@ -234,6 +238,16 @@ def test_a_flag_without_effect_gets_a_warning(
 ) -> None:
     main(["announce", *f"{GOOD} {flags} --rise 0".split()])  # the last flag ends it before it connects
     assert warning in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "flags", [["--check", "tcp:127.0.0.1:80"], ["--prefix", "192.0.2.9 check=tcp:[::1]:80"]]
+)
+def test_the_flags_of_a_check_get_no_warning_with_one(
+    flags: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
+    main(["announce", *GOOD.split(), *flags, "--rise", "0"])
+    assert "no effect" not in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -128,7 +128,7 @@ def test_conflicting_advertisements_before_any_good_ones() -> None:
 
 
 def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> None:
-    """A user makes a pool smaller, and an advertisement announces prefixes of its former size."""
+    """It does not matter which of them is older: the pool or the advertisement."""
     small = strict(
         read_pools([pool_object("default", "10.20.30.0/28"), pool_object("large", "10.20.0.0/20")])
     )
@@ -136,7 +136,7 @@ def test_a_pool_that_an_aggregation_length_does_not_fit_keeps_its_routes() -> No
     old = replace(ad(aggregationLength=24), since="2026-01-01T00:00:00Z")
     config.update(objects(peer(), old, ad("new", aggregationLength=24)), small, ME)
     assert config.active is not None
-    assert [each.name for each in config.active.attached["default"]] == ["ad"], "the new one does not fit"
+    assert {each.name: each.length_v4 for each in config.active.attached["default"]} == {"ad": 32, "new": 32}
     assert {name: ads[0].length_v4 for name, ads in config.active.attached.items()} == {
         "default": 32,
         "large": 24,

@@ -1,0 +1,97 @@
+"""Finds the objects of the configuration that Crier refuses, and the faults that follow from them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from itertools import chain
+from typing import Final
+
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.obstacles import Fix
+from crier.diagnosis.sentences import read_mistake
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import Mistake
+from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
+from crier.kube.model.errors import find_object
+from crier.kube.model.pool import read_pools
+from crier.ops.remedies import Remedy, edit
+
+POOL, LAYER2, BGP, PEER = "IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer"
+_LACKS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
+    Fix.ADD_TO_POOL: (POOL,),
+    Fix.ADVERTISE: (LAYER2, BGP),
+    Fix.SELECT_NODES: (LAYER2,),
+    Fix.ROUTE: (BGP, LAYER2),
+    Fix.ROUTE_FROM_NODES: (BGP, LAYER2),
+    Fix.ROUTE_TO_PEERS: (BGP, PEER),
+    Fix.PEER_WITH_NODES: (PEER,),
+    Fix.PEER_WITH_FAMILY: (PEER,),
+    Fix.DEFINE_COMMUNITIES: ("Community",),
+}
+"""For each fix, the kinds of which an object seems to be missing.  To a speaker, a refused one is missing."""
+_UNTIL: Final = "until then, Crier uses its last valid version, if it has had one"
+
+
+def find_refused(cluster: ClusterState) -> list[Mistake]:
+    """Return one mistake for each object that could be decoded, but is invalid."""
+    undecoded = {(each.kind, each.name) for each in cluster.faults}
+    texts: dict[tuple[str, str, str], list[str]] = {}
+    for each in dict.fromkeys(_find_mistakes(cluster)):
+        if (each.kind, each.name) not in undecoded:
+            texts.setdefault((each.kind, each.name, "" if each.name else each.text), []).append(each.text)
+    return [Mistake("; ".join(found), kind, name) for (kind, name, _), found in texts.items()]
+
+
+def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
+    """Read pools and L2Advertisements as the programs do.  Only speakers know the other mistakes."""
+    own = {
+        POOL: read_pools(cluster.pools.values())[1],
+        LAYER2: read_l2_advertisements(cluster.l2_advertisements)[1],
+    }
+    found = [Mistake(text, kind, find_object(text)) for kind, texts in own.items() for text in texts]
+    told = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
+    found += chain.from_iterable(told.values())
+    if any(each.document for each in cluster.controllers):
+        told[""] = ()  # its state names no node, and has only the mistakes in pools
+    older = (state for state in cluster.states if state.problems and state.node not in told)
+    return found or [read_mistake(state.problems, cluster) for state in older]
+
+
+def explain_refused(mistake: Mistake, namespace: str) -> Finding:
+    remedy = Remedy(f"correct the object that the message names; {_UNTIL}")
+    if mistake.kind:
+        remedy = Remedy(f"correct it; {_UNTIL}", edit(mistake.kind.lower(), namespace, mistake.name))
+    return Finding("error", mistake.text, remedy, grade="follows")
+
+
+def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str]) -> bool:
+    """Return whether an object may concern a Service in these pools.  Without one, only pools do."""
+    if mistake.kind in (POOL, ""):
+        return True
+    if not any(pools):
+        return False
+    specs: dict[tuple[str, str], AdvertisementSpecWire] = {
+        **{(LAYER2, each.name): each.spec for each in cluster.l2_advertisements},
+        **{(BGP, each.name): each.spec for each in cluster.bgp_advertisements},
+    }
+    spec = specs.get((mistake.kind, mistake.name))
+    if spec and spec.ip_address_pools and not spec.ip_address_pool_selectors:
+        return any(name in pools for name in spec.ip_address_pools)
+    return mistake.kind in (LAYER2, BGP) or bool(cluster.bgp_advertisements)
+
+
+def find_refused_cause(
+    cluster: ClusterState, refused: Collection[Mistake], fix: Fix | None, pool: str
+) -> Finding | None:
+    """Return the refused object because of which a Service of this pool seems to need a fix, or None.
+
+    `refused`: the result of `find_refused`.
+    """
+    undecoded = [Mistake(f"{each.name}: {why}", each.kind, each.name) for each, why in cluster.faults.items()]
+    for kind in _LACKS.get(fix, ()):
+        for mistake in (*refused, *undecoded):
+            if mistake.kind == kind and may_concern(cluster, mistake, (pool,)):
+                command = edit(kind.lower(), cluster.namespace, mistake.name)
+                text = f"Crier refuses {kind} {mistake.text}"
+                return Finding("error", text, Remedy(f"correct this {kind}", command), grade="follows")
+    return None
