@@ -41,7 +41,6 @@ DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",
     "liblzma5", "libuuid1", "python3.11-minimal", "libpython3.11-minimal", "libpython3.11-stdlib",
     "libbpf1", "libelf1",
-    "libsqlite3-0",  # the import of pyroute2 fails without it
 )  # fmt: skip
 """Debian packages in the image: Python, libbpf, and the libraries that they and the wheels link to (ldd)."""
 
@@ -52,7 +51,7 @@ UNUSED: Final = (
     "usr/share/python3",
     "usr/lib/x86_64-linux-gnu/gconv", "usr/lib/aarch64-linux-gnu/gconv", "etc/update-motd.d",
     "etc/python3.11",
-    # Python's own build tools; unittest stays, because pyroute2 imports it
+    # Python's own build tools
     "usr/lib/python3.11/lib2to3", "usr/lib/python3.11/pydoc_data", "usr/lib/python3.11/ensurepip",
     "usr/lib/python3.11/distutils", "usr/lib/python3.11/turtle.py", "usr/lib/python3.11/venv",
     # the official client, except its configuration and its connection pool (crier/kube/transport.py)
@@ -66,14 +65,15 @@ EMPTIED: Final = tuple(
     f"{SITE}/{name}/__init__.py"
     for name in (
         "kubernetes", "kubernetes/config", "kubernetes/utils", "kubernetes/client/models",
-        "kubernetes/client/api", "urllib3/http2",
+        "kubernetes/client/api", "urllib3/http2", "pyroute2",
     )
 )  # fmt: skip
 """Modules that are replaced by empty files.
 
 Those of `kubernetes` import all their submodules.  That costs 0.4 s at each start, and fails because the
 image lacks some of them.  Crier imports the submodules that it needs by their full names.  `urllib3.http2`
-looks for a package that the image does not have, which costs 20 ms.
+looks for a package that the image does not have, which costs 20 ms.  `pyroute2` imports all its parts, which
+take 10 MiB (crier/net/kernel_messages.py).
 """
 
 USERS: Final = "root:x:0:0:root:/:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n"
@@ -155,8 +155,11 @@ def make_base(root: Path, arch: str, cache: Path) -> None:
         (root / name).write_text(text, encoding="utf-8")
     wheels(root / SITE, MACHINES[arch], cache / "pip")
     prune(root)
-    compile_in(root, Path("usr/lib/python3.11"))
-    compile_in(root, SITE)
+    for part in (Path("usr/lib/python3.11"), SITE):
+        # Without docstrings and assertions (-OO), libraries take less memory.  Crier's modules keep both.
+        compile_in(root, part, optimize=2)
+        for file in list((root / part).rglob("*.opt-2.pyc")):
+            file.rename(file.with_name(file.name.replace(".opt-2", "")))
 
 
 def run(*command: str, cwd: Path | None = None) -> str:
@@ -288,13 +291,14 @@ def remove(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def compile_in(root: Path, part: Path) -> None:
+def compile_in(root: Path, part: Path, optimize: int = 0) -> None:
     """Compile modules to bytecode, because Python cannot write to the image later.
 
     The result depends only on the sources.
     """
+    sys.pycache_prefix = None  # with PYTHONPYCACHEPREFIX, the bytecode would not be in the image
     compileall.compile_dir(
-        str(root / part), quiet=2, stripdir=str(root), workers=0,
+        str(root / part), quiet=2, stripdir=str(root), workers=0, optimize=optimize,
         invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH,
     )  # fmt: skip
 

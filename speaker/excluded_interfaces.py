@@ -6,7 +6,11 @@ counts.  A number is text, and an empty element is an empty expression, which ma
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from datetime import date
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -22,14 +26,48 @@ def read_patterns(file: Path) -> list[str]:
 
     Raises SettingsError, which names the file, if the file or an expression is invalid.
     """
+    return _parse(file, text) if (text := _read(file)) else []
+
+
+def read_patterns_in_child(file: Path) -> list[str]:
+    """Do the same as `read_patterns`, but without PyYAML in this process.  It may take a second."""
+    result = _parse_in_child(file, text) if (text := _read(file)) else []
+    if isinstance(result, str):
+        raise SettingsError(result)
+    return list(result)
+
+
+def _read(file: Path) -> bytes:
     try:
         with file.open("rb") as opened:
-            text = opened.read(_MAX_FILE)
+            return opened.read(_MAX_FILE)
     except FileNotFoundError:
-        return []
+        return b""
     except OSError as problem:
         raise SettingsError(f"{file}: {problem.strerror}") from None
-    import yaml  # 2 MiB of memory, only if the file exists
+
+
+@lru_cache(maxsize=1)
+def _parse_in_child(file: Path, text: bytes) -> list[str] | str:
+    command = [sys.executable, "-P", "-m", __name__, str(file)]
+    try:
+        done = subprocess.run(command, input=text, capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError):  # for example, the node has no free process ids
+        return _try_parse(file, text)
+    result: list[str] | str = json.loads(done.stdout)
+    return result
+
+
+def _try_parse(file: Path, text: bytes) -> list[str] | str:
+    """Return the expressions, or the error."""
+    try:
+        return _parse(file, text)
+    except SettingsError as problem:
+        return str(problem)
+
+
+def _parse(file: Path, text: bytes) -> list[str]:
+    import yaml
 
     try:
         document = next(iter(yaml.safe_load_all(text)), None)
@@ -72,3 +110,7 @@ def _text(element: object, where: str) -> str:
             raise SettingsError(
                 f"{where}: {str(element)[:80]!r} is not a regular expression; put it in quotes"
             )
+
+
+if __name__ == "__main__":
+    json.dump(_try_parse(Path(sys.argv[1]), sys.stdin.buffer.read()), sys.stdout)

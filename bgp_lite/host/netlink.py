@@ -64,11 +64,16 @@ def messages(datagram: bytes) -> Iterator[Message]:
 
 
 def dump(
-    sock: socket.socket, kind: int, body: bytes, keep: Callable[[Message], bool] = lambda _: True
+    sock: socket.socket,
+    kind: int,
+    body: bytes,
+    keep: Callable[[Message], bool] = lambda _: True,
+    most: int | None = None,
 ) -> list[Message]:
     """Request all objects of one kind from the kernel, and return its messages.
 
-    `keep` chooses the messages while they arrive, so that the others take no memory.
+    `keep` chooses the messages while they arrive, so that the others take no memory.  After `most` of them,
+    the rest of the answer stays in the socket.
 
     Repeat the request if the objects change meanwhile, because the answer may be incomplete then.  Raises
     OSError if the kernel refuses the request, and BadNetlink for an invalid answer.
@@ -76,14 +81,22 @@ def dump(
     answer: list[Message] = []
     for sequence in range(1, _MAX_DUMPS + 1):
         sock.send(encode(kind, DUMP, body, sequence))
-        answer, is_complete = _read_dump(sock, sequence, keep)
+        answer, is_complete = _read_dump(sock, sequence, keep, most)
         if is_complete:
             break
     return answer
 
 
+def confirm(sock: socket.socket, request: bytes) -> None:
+    """Send a request with the flag `ACK`, and wait for the answer.  Raises OSError if that is an error."""
+    sock.send(request)
+    for message in messages(sock.recv(MAX_DATAGRAM)):
+        if message.kind == ERROR and (number := -_ERRNO.unpack_from(message.body)[0]):
+            raise OSError(number, os.strerror(number))
+
+
 def _read_dump(
-    sock: socket.socket, sequence: int, keep: Callable[[Message], bool]
+    sock: socket.socket, sequence: int, keep: Callable[[Message], bool], most: int | None
 ) -> tuple[list[Message], bool]:
     """Return the answer to a request, and whether it is complete."""
     found: list[Message] = []
@@ -100,6 +113,8 @@ def _read_dump(
                 raise OSError(number, os.strerror(number))
             if keep(message):
                 found.append(message)
+            if len(found) == most:
+                return found, True
 
 
 def attributes(body: bytes, at: int = 0) -> Iterator[tuple[int, bytes]]:

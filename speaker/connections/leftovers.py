@@ -18,14 +18,11 @@ _TABLES: Final = ((_NETDEV, "crier"), (_INET, "crier"), (_NETDEV, "crier-balance
 
 
 def remove_tables() -> None:
-    from pyroute2 import NetlinkError  # the import takes 0.2 s, which must not delay the speaker's start
-    from pyroute2.nftables.main import NFTables
+    from crier.net.kernel_messages import delete_table
 
     for family, name in _TABLES:
-        # The kernel may lack nftables, and the speaker may lack the capability NET_ADMIN.
-        with suppress(OSError, NetlinkError), NFTables(nfgen_family=family) as kernel:
-            if any(table.get_attr("NFTA_TABLE_NAME") == name for table in kernel.get_tables()):
-                kernel.table("del", name=name)
+        with suppress(OSError):  # there is none, or the speaker lacks the capability NET_ADMIN
+            delete_table(family, name)
 
 
 def remove_programs(installation: Installation, interfaces: Iterable[int], *, keep: AbstractSet[int]) -> None:

@@ -50,7 +50,8 @@ def start(command: Sequence[str], environ: Mapping[str, str]) -> ChildProcess:
                 [sys.executable, "-I", "-S", "-c", _WRAPPER, str(os.getpid()), *command],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno(), *early_port.inherited(environ), *loader.list_inherited(environ)],
-                env={**environ, FD_VARIABLE: str(theirs.fileno())},
+                # Otherwise glibc gives the thread of each watch a heap of its own.
+                env={"MALLOC_ARENA_MAX": "1", **environ, FD_VARIABLE: str(theirs.fileno())},
             )
         except BaseException:
             ours.close()

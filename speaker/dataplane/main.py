@@ -23,7 +23,7 @@ from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import gossip_config, key_rotation
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.supervisor import Supervisor
-from speaker.excluded_interfaces import read_patterns
+from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -134,7 +134,7 @@ def _configure_gossip(settings: Settings) -> Config | None:
 
 def read_excluded(file: Path) -> Excluded:
     """Read the list of interfaces that never announce VIPs.  Raises SettingsError if the file is invalid."""
-    patterns = read_patterns(file)
+    patterns = read_patterns_in_child(file)
     if "" in patterns:
         log.warning("every_interface_excluded", file=str(file), why="the list has an empty element")
     return Excluded(patterns)

@@ -9,7 +9,7 @@ import pytest
 
 from crier.ops.settings.flags import SettingsError
 from speaker.dataplane.main import read_excluded
-from speaker.excluded_interfaces import read_patterns
+from speaker.excluded_interfaces import read_patterns, read_patterns_in_child
 
 NAMES = ("docker0", "cbr0", "eth0", "cali123", "lxc1", "tunl0")
 KEY = "announcedInterfacesToExclude"
@@ -77,3 +77,13 @@ def test_an_invalid_file_is_one_line_that_names_the_field(tmp_path: Path, text: 
     assert str(caught.value).startswith(f"{file}: ")
     assert why in str(caught.value)
     assert "\n" not in str(caught.value)
+
+
+def test_a_child_process_reads_the_same_and_sees_each_change(tmp_path: Path) -> None:
+    file = tmp_path / "excludel2.yaml"
+    assert read_patterns_in_child(file) == []
+    file.write_text("announcedInterfacesToExclude: [^veth, 7]")
+    assert read_patterns_in_child(file) == ["^veth", "7"]
+    file.write_text("announcedInterfacesToExclude: veth")
+    with pytest.raises(SettingsError, match=f"{file}: .* a list of regular expressions is required"):
+        read_patterns_in_child(file)

@@ -11,12 +11,10 @@ import enum
 import errno
 import socket
 import struct
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from crier.net.ebpf.calls import Command, Program, call, make_attributes
-from crier.net.kernel_tables import raising_os_errors
 
 _LOOPBACK: Final = 1
 _MAX_TCX_PROGRAMS: Final = 64
@@ -26,6 +24,14 @@ _ALL_PROTOCOLS: Final = socket.htons(3)
 _FIRST_PRIORITY: Final = 1
 _HANDLES: Final = 0x8000_0000
 """The handle of a classic filter is this plus the id of its program.  Other software uses small handles."""
+# linux/rtnetlink.h, linux/pkt_sched.h, linux/pkt_cls.h
+_NEW_QDISC, _DELETE_QDISC, _GET_QDISC = 36, 37, 38
+_NEW_FILTER, _DELETE_FILTER, _GET_FILTER = 44, 45, 46
+_CREATE_NEW: Final = 0x600
+_CLSACT_HANDLE, _CLSACT_PARENT = 0xFFFF_0000, 0xFFFF_FFF1
+_DIRECT_ACTION: Final = 1
+_INDEX: Final = slice(4, 8)
+"""The bytes of `struct tcmsg` that have the interface."""
 
 
 class Direction(enum.Enum):
@@ -111,58 +117,73 @@ class ClassicTc:
         self._interface = interface
         self._direction = direction
 
-    def _read_filters(self, kernel: Any) -> list[Any]:
-        filters = kernel.get_filters(self._interface, parent=self._direction.parent)
-        # A qdisc of the older kind `ingress` returns its filters for both directions.
-        if self._direction is Direction.EGRESS and self._find_qdisc(kernel) != "clsact":
-            return []
-        return list(filters)
+    def _read(self, request: int, **fields: int) -> list[Any]:
+        from crier.net.kernel_messages import ROUTING, TcMessage, dump, encode
 
-    def _find_qdisc(self, kernel: Any) -> str | None:
-        kinds = {each.get("kind") for each in kernel.get_qdiscs(self._interface)}
+        body = encode(TcMessage, (), index=self._interface, **fields)
+        # the kernel lists the qdiscs of all interfaces
+        return dump(ROUTING, request, body, TcMessage, lambda found: found[_INDEX] == body[_INDEX])
+
+    def _change(self, request: int, attributes: Sequence[tuple[str, object]], **fields: int) -> None:
+        from crier.net.kernel_messages import TcMessage, change, encode
+
+        flags = _CREATE_NEW if request in (_NEW_QDISC, _NEW_FILTER) else 0
+        change(request, flags, encode(TcMessage, attributes, index=self._interface, **fields))
+
+    def _change_qdisc(self, request: int) -> None:
+        self._change(request, [("TCA_KIND", "clsact")], handle=_CLSACT_HANDLE, parent=_CLSACT_PARENT)
+
+    def _change_filter(self, request: int, attached: Attached, *attributes: tuple[str, object]) -> None:
+        self._change(
+            request,
+            [("TCA_KIND", "bpf"), *attributes],
+            handle=_HANDLES + attached.id,
+            parent=self._direction.parent,
+            info=attached.priority << 16 | _ALL_PROTOCOLS,
+        )
+
+    def _read_filters(self) -> list[Any]:
+        filters = self._read(_GET_FILTER, parent=self._direction.parent)
+        # A qdisc of the older kind `ingress` returns its filters for both directions.
+        if filters and self._direction is Direction.EGRESS and self._find_qdisc() != "clsact":
+            return []
+        return filters
+
+    def _find_qdisc(self) -> str | None:
+        kinds = {each.get("kind") for each in self._read(_GET_QDISC)}
         return next((kind for kind in ("clsact", "ingress") if kind in kinds), None)
 
     def list_programs(self) -> list[Attached]:
-        with _netlink() as kernel:
-            # Each priority begins with a message without a handle, which is no filter.
-            return [_decode_filter(each) for each in self._read_filters(kernel) if each["handle"]]
+        # Each priority begins with a message without a handle, which is no filter.
+        return [_decode_filter(each) for each in self._read_filters() if each["handle"]]
 
     def attach(self, program: Program, name: str, *, first: bool = True) -> None:  # noqa: ARG002
         """Add a filter with priority 1, or with the next one that a BPF filter for all protocols can have."""
-        with _netlink() as kernel:
-            qdisc = self._find_qdisc(kernel)
-            if qdisc is None:
-                kernel.tc("add", "clsact", self._interface)
-            elif qdisc == "ingress" and self._direction is Direction.EGRESS:
-                raise OSError(errno.EOPNOTSUPP, "it has the qdisc `ingress` instead of `clsact`")
-            taken = {
-                each["info"] >> 16
-                for each in self._read_filters(kernel)
-                if each.get("kind") != "bpf" or each["info"] & 0xFFFF != _ALL_PROTOCOLS
-            }
-            priority = min(set(range(_FIRST_PRIORITY, len(taken) + 2)) - taken)
-            place = self._describe(Attached(program.id, name, priority))
-            kernel.tc("add-filter", "bpf", **place, fd=program.fd, name=name, direct_action=True)
+        qdisc = self._find_qdisc()
+        if qdisc is None:
+            self._change_qdisc(_NEW_QDISC)
+        elif qdisc == "ingress" and self._direction is Direction.EGRESS:
+            raise OSError(errno.EOPNOTSUPP, "it has the qdisc `ingress` instead of `clsact`")
+        taken = {
+            each["info"] >> 16
+            for each in self._read_filters()
+            if each.get("kind") != "bpf" or each["info"] & 0xFFFF != _ALL_PROTOCOLS
+        }
+        priority = min(set(range(_FIRST_PRIORITY, len(taken) + 2)) - taken)
+        options = [["TCA_BPF_FD", program.fd], ["TCA_BPF_NAME", name], ["TCA_BPF_FLAGS", _DIRECT_ACTION]]
+        self._change_filter(
+            _NEW_FILTER, Attached(program.id, name, priority), ("TCA_OPTIONS", {"attrs": options})
+        )
 
     def detach(self, attached: Attached) -> None:
         if attached.id and attached in self.list_programs():
-            with _netlink() as kernel:
-                kernel.tc("del-filter", "bpf", **self._describe(attached))
+            self._change_filter(_DELETE_FILTER, attached)
 
     def remove_unused_qdisc(self) -> None:
         """Remove the interface's `clsact` qdisc if it has no filter in either direction."""
-        if not any(ClassicTc(self._interface, each).list_programs() for each in Direction):
-            with _netlink() as kernel:
-                if self._find_qdisc(kernel) == "clsact":
-                    kernel.tc("del", "clsact", self._interface)
-
-    def _describe(self, attached: Attached) -> dict[str, int]:
-        return {
-            "index": self._interface,
-            "handle": _HANDLES + attached.id,
-            "parent": self._direction.parent,
-            "prio": attached.priority,
-        }
+        is_used = any(ClassicTc(self._interface, each).list_programs() for each in Direction)
+        if not is_used and self._find_qdisc() == "clsact":
+            self._change_qdisc(_DELETE_QDISC)
 
 
 def _decode_filter(message: Any) -> Attached:
@@ -171,11 +192,3 @@ def _decode_filter(message: Any) -> Attached:
         return Attached(0, message.get("kind"), priority)
     name = message.get(("options", "TCA_BPF_NAME")) or ""
     return Attached(max(0, message["handle"] - _HANDLES), name, priority)
-
-
-@contextmanager
-def _netlink() -> Iterator[Any]:
-    from pyroute2 import IPRoute  # the import takes 0.2 s, and tcx does not need it
-
-    with raising_os_errors(), IPRoute() as kernel:
-        yield kernel

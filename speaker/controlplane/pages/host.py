@@ -24,7 +24,7 @@ from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.pages import path_check
 from speaker.controlplane.pages.gossip_port_check import check_tcp, check_udp, has_other_key
 from speaker.controlplane.pages.kernel_routes import read_routes
-from speaker.excluded_interfaces import read_patterns
+from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import MemberStatus
 from speaker.settings import Settings
 
@@ -75,12 +75,15 @@ async def document(
         "kube_proxy": "",
         "gossip": [],
     }
-    try:
-        found["exclude_l2"] = read_patterns(settings.exclude_l2_file)
-    except SettingsError as problem:  # a change since the start
-        found["exclude_l2_problem"] = str(problem)
-
     neighbours = path_check.SharedNeighbours()
+
+    async def add_excluded() -> None:
+        try:
+            found["exclude_l2"] = await trio.to_thread.run_sync(
+                read_patterns_in_child, settings.exclude_l2_file
+            )
+        except SettingsError as problem:  # a change since the start
+            found["exclude_l2_problem"] = str(problem)
 
     async def add_routes() -> None:
         found["routes"] = await trio.to_thread.run_sync(read_routes, abandon_on_cancel=True)
@@ -95,6 +98,7 @@ async def document(
 
     with trio.move_on_after(PATIENCE):  # on a busy node, the document lacks what takes longer
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(add_excluded)
             nursery.start_soon(add_routes)
             nursery.start_soon(read_kube_proxy_mode)
             for member in _others(settings, members, speakers or {}):

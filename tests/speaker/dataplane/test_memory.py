@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
+import pyroute2
 import pytest
 
 
@@ -28,3 +30,36 @@ def test_modules_that_are_not_needed_take_no_memory(process: str, unneeded: set[
     program = f"import sys, speaker.{process}.main; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert not unneeded.intersection(done.stdout.split())
+
+
+JOBS = """
+import subprocess, sys, trio
+from speaker import settings
+from speaker.connections import leftovers
+from speaker.connections.installation import Installation
+from speaker.controlplane.pages import host, path_check
+from speaker.ipc.messages import MemberStatus
+
+subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+flags = "--node-name=a --pod-name=a --namespace=a --exclude-l2-file=excluded.yaml --state-dir=. --bpffs-dir=."
+chosen = settings.parse(flags.split(), {})
+leftovers.remove_all(Installation.of(chosen))
+path_check.half_open(7946)
+document = trio.run(host.document, chosen, [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)])
+assert document["exclude_l2"] == ["^veth"]
+print(*sys.modules)
+"""
+
+
+@pytest.mark.netns
+def test_jobs_at_the_start_and_for_crier_doctor_leave_no_large_module(tmp_path: Path) -> None:
+    shim = tmp_path / "pyroute2"  # without the imports of its __init__.py, as in the image
+    shim.mkdir()
+    (shim / "__init__.py").write_text(f"__path__ = {list(pyroute2.__path__)!r}")
+    (tmp_path / "excluded.yaml").write_text("announcedInterfacesToExclude: [^veth]")
+    command = ["unshare", "--net", sys.executable, "-c", JOBS]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    loaded = set(done.stdout.split())
+    assert {"pyroute2.netlink", "memberlist.wire.packet"} <= loaded
+    assert not loaded & {"asyncio", "multiprocessing", "yaml", "memberlist.core"}

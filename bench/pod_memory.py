@@ -1,0 +1,174 @@
+"""Measures the memory of a speaker as its pod's cgroup counts it: Crier's from the image, and MetalLB's.
+
+    python bench/pod_memory.py [--systems crier,metallb] [--services 100] [--nodes 3] [--seconds 20]
+
+Needs root.  One speaker runs in a memory cgroup, from files that are not in the page cache, as after a boot.
+It is measured with one VIP, after `crier status`, `why` and `doctor`, and with more VIPs.  `CRIER_IMAGE`
+names an unpacked image; without it, hack/rootfs.py makes one.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+import trio
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from bench import speaker_cost
+from lab.cluster import Cluster, ClusterSettings
+from lab.comparison import metallb
+from lab.errors import LabError
+from lab.host import run_directory
+from lab.host.process import LabProcess, Processes
+from lab.host.run_directory import Run
+from lab.kube import programs as kube_programs
+from lab.node.pods import Workloads
+from lab.rest import Rest
+from lab.services import CATALOGUE
+from tests.image import image
+from tests.manifests.render import kustomize
+
+NODE: Final = "node-1"
+MIB: Final = 1 << 20
+CGROUPS: Final = Path("/sys/fs/cgroup")
+COMMANDS: Final = (("status",), ("why", "web", "--no-client-test"), ("doctor",))
+
+
+class Usage(NamedTuple):
+    """In bytes."""
+
+    anonymous: int
+    kernel: int
+    """With the BPF maps."""
+    working_set: int
+    """All but the inactive page cache.  `kubectl top` shows this, and the kubelet evicts by it."""
+
+    def __str__(self) -> str:
+        anonymous, kernel, working_set = (each / MIB for each in self)
+        parts = f"anonymous {anonymous:.1f} + kernel {kernel:.1f}"
+        return f"{parts} = {anonymous + kernel:.1f} MiB; working set {working_set:.1f} MiB"
+
+
+def read_usage(group: Path) -> Usage:
+    def read(name: str) -> str:
+        return (group / f"memory.{name}").read_text(encoding="ascii")
+
+    counts = {name: int(value) for name, value in map(str.split, read("stat").splitlines())}
+    if "anon" in counts:  # version 2
+        return Usage(counts["anon"], counts["kernel"], int(read("current")) - counts["inactive_file"])
+    working_set = int(read("usage_in_bytes")) - counts["inactive_file"]
+    return Usage(counts["rss"], int(read("kmem.usage_in_bytes")), working_set)
+
+
+@contextmanager
+def open_group() -> Iterator[Path]:
+    """Make a memory cgroup.  With version 2, one that has processes cannot have such a child."""
+    own = re.search(r":memory:/(.*)", Path("/proc/self/cgroup").read_text(encoding="utf-8"))
+    group = (CGROUPS / "memory" / own[1] if own else CGROUPS) / f"crier-bench-{os.getpid()}"
+    group.mkdir()
+    try:
+        yield group
+    finally:
+        group.rmdir()
+
+
+def copy_uncached(source: Path, target: Path) -> None:
+    """Copy a program or an image.  Files count for the cgroup that reads them into the page cache."""
+    subprocess.run(["cp", "--archive", source, target], check=True)
+    os.sync()
+    for file in (target, *target.rglob("*")):
+        if file.is_file() and not file.is_symlink():
+            with file.open("rb") as opened:
+                os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+class MeasuredProcesses(Processes):
+    """Starts the speaker of `NODE` in a cgroup, from a copy of its files."""
+
+    def __init__(self, run: Run, group: Path, files: Path, copy: Path) -> None:
+        super().__init__(run)
+        self._group, self._files, self._copy = group, files, copy
+
+    def start(self, name: str, argv: Sequence[str], **options: Any) -> LabProcess:
+        if name == f"speaker-{NODE}":
+            enter = "/bin/sh", "-c", 'echo $$ > "$0"; exec "$@"', str(self._group / "cgroup.procs")
+            argv = [*enter, *(str(self._copy) if each == str(self._files) else each for each in argv)]
+        return super().start(name, argv, **options)
+
+
+async def play(cluster: Cluster, name: str, group: Path, services: int, seconds: float) -> None:
+    await cluster.start(lambda text: print(f"{name}: {text}", file=sys.stderr))
+    await cluster.addresses()
+    api = Rest.from_kubeconfig(cluster.kubeconfig)
+
+    async def measure(label: str) -> None:
+        await trio.sleep(seconds)
+        if not cluster.speaker(NODE).running:
+            raise LabError(f"the speaker has ended: {cluster.speaker(NODE).tail(10)}")
+        print(f"{name}, {label}: {read_usage(group)}", flush=True)
+
+    await measure("1 VIP")
+    if name == "crier":
+        keeping = ((await cluster.status(NODE)) or {}).get("keeping", {})
+        if not keeping.get("enabled") or keeping["problem"]:
+            raise LabError(f"the speaker keeps no connections, so it lacks its maps: {keeping}")
+        for words in COMMANDS:
+            crier = Path(sys.executable).with_name("crier")
+            command = [str(crier), *words, "--kubeconfig", str(cluster.kubeconfig)]
+            done = await trio.run_process(command, capture_stdout=True, check=False)
+            print(f"{name}: crier {words[0]} has the exit status {done.returncode}", file=sys.stderr)
+        await measure("after crier status, why and doctor")
+    if services > 1:
+        await trio.to_thread.run_sync(speaker_cost.fill, api, cluster, services - 1)
+        with trio.fail_after(speaker_cost.PATIENCE):
+            while await trio.to_thread.run_sync(speaker_cost.assigned, api) < services:  # noqa: ASYNC110
+                await trio.sleep(1)
+        await measure(f"{services} VIPs")
+
+
+def measure_system(name: str, scratch: Path, options: argparse.Namespace) -> None:
+    settings = ClusterSettings(options.nodes, (CATALOGUE["web"],), kube=kube_programs(print))
+    if name == "metallb":
+        programs = metallb.programs(print)
+        files, settings = Path(programs.speaker[0]), replace(settings, programs=programs)
+    else:
+        files = image.make(scratch / "image").resolve()
+        settings = replace(settings, workloads=Workloads(kustomize(), files), bpffs=True)
+    copy_uncached(files, scratch / "copy")
+    with open_group() as group, run_directory.create() as run:
+        cluster = Cluster(run, settings)
+        cluster.processes = MeasuredProcesses(run, group, files, scratch / "copy")
+        trio.run(play, cluster, name, group, options.services, options.seconds)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("--systems", default="crier,metallb")
+    parser.add_argument("--services", type=int, default=100)
+    parser.add_argument("--nodes", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=20.0, help="the rest before each measurement")
+    options = parser.parse_args()
+    for name in options.systems.split(","):
+        try:
+            # /tmp may be in memory, and then its files never leave the page cache
+            with tempfile.TemporaryDirectory(prefix="crier-bench-", dir="/var/tmp") as scratch:
+                measure_system(name, Path(scratch), options)
+        except LabError as problem:
+            print(f"{name}: {problem}", file=sys.stderr)
+            return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,122 @@
+"""Asks the kernel over netlink, with the message classes of pyroute2.  All functions raise OSError.
+
+These classes take 0.6 MiB.  pyroute2's own sockets would bring asyncio and much else, 10 MiB for good.  Its
+`__init__.py` imports all of that, so the image has an empty one (hack/rootfs.py).  Outside the image the
+import takes 0.2 s, so import this module only where it is used.
+
+The classes here are those that pyroute2 defines only in modules with such imports.
+"""
+
+from __future__ import annotations
+
+import errno
+import socket
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from pyroute2.netlink import nla, nlmsg
+from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, nfgen_msg
+
+from crier.net import netlink
+
+ROUTING, SOCK_DIAG = 0, 4
+"""Protocols of netlink sockets."""
+_SOL_NETLINK, _STRICT_CHECK = 270, 12
+_BATCH_BEGIN, _BATCH_END, _DELETE_TABLE = 16, 17, NFNL_SUBSYS_NFTABLES << 8 | 2
+_HEADER_SIZE: Final = 16
+_CODEC: Final = threading.Lock()
+"""pyroute2 prepares each class when it is first used, and several threads may use it."""
+
+
+class TcMessage(nlmsg):  # type: ignore[misc]
+    """A qdisc or a filter (`struct tcmsg`).  Only the options of BPF filters are known."""
+
+    prefix = "TCA_"
+    fields = (("family", "I"), ("index", "i"), ("handle", "I"), ("parent", "I"), ("info", "I"))
+    nla_map = (("TCA_UNSPEC", "none"), ("TCA_KIND", "asciiz"), ("TCA_OPTIONS", "choose_options"))
+
+    class BpfOptions(nla):  # type: ignore[misc]
+        nla_map = ((6, "TCA_BPF_FD", "uint32"), (7, "TCA_BPF_NAME", "asciiz"), (8, "TCA_BPF_FLAGS", "uint32"))
+
+    @staticmethod
+    def choose_options(message: Any, *_: object, **__: object) -> Any:
+        return message.BpfOptions if message.get_attr("TCA_KIND") == "bpf" else message.hex
+
+
+class SocketsWanted(nlmsg):  # type: ignore[misc]
+    """`struct inet_diag_req_v2`."""
+
+    fields = (
+        ("family", "B"),
+        ("protocol", "B"),
+        ("extensions", "H"),
+        ("states", "I"),
+        ("port", ">H"),
+        ("__rest", "46x"),
+    )
+
+
+class Socket(nlmsg):  # type: ignore[misc]
+    """The beginning of `struct inet_diag_msg`."""
+
+    fields = (("family", "B"), ("before", "23s"), ("peer", "16s"))
+
+
+class _Table(nfgen_msg):  # type: ignore[misc]
+    nla_map = (("NFTA_TABLE_UNSPEC", "none"), ("NFTA_TABLE_NAME", "asciiz"))
+
+
+def encode(kind: Any, attributes: Sequence[tuple[str, object]] = (), **fields: int) -> bytes:
+    """Return the body of a message of a class."""
+    with _CODEC:
+        message = kind()
+        message.update(fields, attrs=[list(each) for each in attributes])
+        message.encode()
+        return bytes(message.data[_HEADER_SIZE:])
+
+
+def dump(
+    protocol: int,
+    request: int,
+    body: bytes,
+    answer: Any,
+    keep: Callable[[bytes], bool],
+    most: int | None = None,
+) -> list[Any]:
+    """Return at most `most` entries of a table, as messages of the class `answer`.
+
+    `keep` chooses them by their bodies.  The kernel selects, too, by the fields in `body`.
+    """
+    with _open(protocol) as kernel:
+        kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECK, 1)
+        found = netlink.dump(kernel, request, body, lambda each: keep(each.body), most)
+    return [_decode(answer, each) for each in found]
+
+
+def change(request: int, flags: int, body: bytes) -> None:
+    """Add or delete an object of the routing protocol, such as a filter."""
+    with _open(ROUTING) as kernel:
+        netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
+
+
+def delete_table(family: int, name: str) -> None:
+    """Delete a table of nftables.  Raises FileNotFoundError if there is none."""
+    mark = encode(nfgen_msg, res_id=NFNL_SUBSYS_NFTABLES)
+    table = encode(_Table, [("NFTA_TABLE_NAME", name)], nfgen_family=family)
+    batch = (_BATCH_BEGIN, 0, mark), (_DELETE_TABLE, netlink.ACK, table), (_BATCH_END, 0, mark)
+    with _open(netlink.NETFILTER) as kernel:
+        netlink.confirm(kernel, b"".join(netlink.encode(*each) for each in batch))
+
+
+def _open(protocol: int) -> socket.socket:
+    if not hasattr(socket, "AF_NETLINK"):  # the command also runs on macOS
+        raise OSError(errno.EAFNOSUPPORT, "only Linux has netlink")
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
+
+
+def _decode(kind: Any, found: netlink.Message) -> Any:
+    with _CODEC:
+        message = kind(netlink.encode(found.kind, found.flags, found.body))
+        message.decode()
+        return message
