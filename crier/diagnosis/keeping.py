@@ -16,6 +16,7 @@ _FIXES: Final = {
     "it needs Linux": "update the node's kernel",
     "(verifier: ": "report this message as a fault of Crier; docs/connections.md lists the tested kernels",
     REFUSAL: "use Linux 5.12 or newer, and a seccomp profile that allows bpf()",
+    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/connections.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
 }

@@ -23,6 +23,8 @@ class Position(enum.Enum):
     """Another program was in front of it.  Now it is first."""
     BEHIND = enum.auto()
     """Another program is in front of it, and there is no place before that one."""
+    WITHOUT_EGRESS = enum.auto()
+    """It is first, but cannot be attached to the egress.  So strays are not dropped, and no spare returns."""
 
 
 class Attachments:
@@ -37,10 +39,11 @@ class Attachments:
         """Attach the program, or move it to the front.  Raises OSError."""
         ingress = self._open_hook(interface, Direction.INGRESS)
         position = self._put_first(ingress, [copy.ingress for copy in self._copies])
-        # The program works without the egress, as it must beside a plugin that hides the server's packets.
-        with suppress(OSError):
+        try:
             egress = self._open_hook(interface, Direction.EGRESS)
             self._put_first(egress, [copy.egress for copy in self._copies])
+        except OSError:  # the program keeps connections all the same
+            position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
         if (
             not self.uses_tcx
             and has_tcx()

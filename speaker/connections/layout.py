@@ -15,6 +15,7 @@ class Bound(enum.IntEnum):
     ROWS_IN_BLOCK = 16
     HINT_BITS = 18
     TEST_PORTS = 65280
+    SPARE_ETHER_TYPE = 34997
 
 
 class Signal(enum.IntEnum):
@@ -25,6 +26,13 @@ class Signal(enum.IntEnum):
     NO_LAST = 13
     TEST = 14
     TESTED = 15
+    CONFIRM = 16
+
+
+class Answer(enum.IntEnum):
+    NONE = 0
+    PLAIN = 1
+    CONFIRMS = 2
 
 
 class Mode(enum.IntEnum):
@@ -94,6 +102,8 @@ class VipFlag(enum.IntFlag):
     PINGS_OF_SOME = 2
     SETTLED = 4
     FOR_TESTS = 8
+    ELSEWHERE = 16
+    DRAINED = 32
 
 
 VIP: Final = struct.Struct("<8s I 4x")
@@ -250,11 +260,13 @@ class Peer(NamedTuple):
         return cls(*PEER.unpack(data))
 
 
-ORDER: Final = struct.Struct("<512s")
+ORDER: Final = struct.Struct("<512s H B 5x")
 
 
 class Order(NamedTuple):
     nodes: bytes = bytes(512)
+    version: int = 0
+    confirms: int = 0
 
     def pack(self) -> bytes:
         return ORDER.pack(*self)
@@ -289,6 +301,7 @@ class FlowFlag(enum.IntFlag):
     SERVER_FIN = 8
     STALLED = 16
     ADOPTED = 32
+    RARELY_ANSWERED = 64
 
 
 FLOW: Final = struct.Struct("<8s I I I H H")
@@ -329,7 +342,7 @@ class Limits(NamedTuple):
         return cls(*LIMITS.unpack(data))
 
 
-COUNTERS: Final = struct.Struct("<Q Q Q Q Q Q Q Q Q Q Q Q Q")
+COUNTERS: Final = struct.Struct("<Q Q Q Q Q Q Q Q Q Q Q Q Q Q")
 
 
 class Counters(NamedTuple):
@@ -346,6 +359,7 @@ class Counters(NamedTuple):
     streams_full: int = 0
     clients_full: int = 0
     fragments_full: int = 0
+    rescued: int = 0
 
     def pack(self) -> bytes:
         return COUNTERS.pack(*self)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from crier.net.ebpf.calls import Map, Program
 from speaker.connections import hints, layout
 from speaker.connections.keys import Entries, number
-from speaker.connections.layout import Counters, Limits, Mode, Rate, Traffic
+from speaker.connections.layout import Answer, Counters, Limits, Mode, Rate, Traffic
 from speaker.connections.loader import Descriptors
 from speaker.connections.node_ids import node_id
 
@@ -18,7 +18,7 @@ SECOND: Final = 1_000_000_000
 SPEAKER_TIME: Final = 3
 """Seconds after the last `renew` at which the program begins to test the other nodes by itself."""
 WRITTEN: Final = (
-    *("members", "peers", "orders", "traffic", "links"),
+    *("members", "listening", "peers", "orders", "traffic", "links"),
     *("shares", "sharing", "ports", "ping_ranges", "vips"),
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
@@ -130,13 +130,17 @@ class KeepingProgram:
         """Let the program note the answer to the test with this number."""
         self.maps["tests"].put(test.to_bytes(4), b"\0")
 
-    def find_answered(self) -> set[int]:
+    def read_answers(self) -> dict[int, Answer]:
+        """Return the answers that have come, by the numbers of their tests."""
         return {
-            int.from_bytes(keys[4 * at : 4 * at + 4])
+            int.from_bytes(keys[4 * at : 4 * at + 4]): Answer(answer)
             for keys, values in self.maps["tests"].read_batches()
-            for at, is_answered in enumerate(values)
-            if is_answered
+            for at, answer in enumerate(values)
+            if answer != Answer.NONE
         }
+
+    def find_answered(self) -> set[int]:
+        return set(self.read_answers())
 
     def forget_tests(self, tests: Iterable[int]) -> None:
         for test in tests:

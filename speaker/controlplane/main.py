@@ -38,6 +38,7 @@ from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
 from speaker.controlplane.cluster.watches import Listeners, Watches
+from speaker.controlplane.connections.duties import find_duties
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
 from speaker.controlplane.kube_proxy import KubeProxyWatch
@@ -291,6 +292,14 @@ class ControlPlane:
             self._bgp_statuses.wake()
             self._node_reports.wake()
             if self._config.in_use is not None:
+                node = view.nodes.get(self._settings.node_name)
+                duties = find_duties(
+                    self._config.in_use,
+                    node,
+                    has_routers=self.bgp.has_peers(node),
+                    has_kube_proxy=self._kube_proxy.status.has_worked,
+                )
+                self._keeper.set_duties(duties)
                 self._keeper.set_plan(self.plan)
             self._send_desired_state()
             self._report_due.set()

@@ -271,7 +271,8 @@ static __always_inline struct translation *add_flow(struct __sk_buff *skb, struc
 SEC("tc") int from_netdev(struct __sk_buff *skb)
 {
     struct packet packet = {.key.hook = INGRESS};
-    if (skb->pkt_type != PACKET_HOST || !read_packet(skb, &packet))
+    /* As Cilium does, it serves a frame whatever its MAC address.  A switch may have flooded it. */
+    if (!read_packet(skb, &packet))
         return TC_ACT_OK;
     struct service_key port = {packet.key.tuple.target, packet.key.tuple.target_port, packet.key.protocol};
     struct service *service = bpf_map_lookup_elem(&services, &port);

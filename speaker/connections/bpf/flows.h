@@ -1,6 +1,8 @@
 /* Stores flows: those that this node serves, and where it has found others. */
 #pragma once
 
+#include <linux/errno.h>
+
 #include "frame.h"
 
 /* Seconds without a packet after which a flow is forgotten.  Those for UDP and SCTP are conntrack's. */
@@ -42,18 +44,17 @@ static __always_inline struct flow *find_flow(const struct frame *frame)
     return more ? find_in(more, key, frame) : NULL;
 }
 
-/* Adds or replaces an entry.  Returns false if there is no room. */
-static __noinline bool store_flow(const struct flow_key *key, const struct flow *flow)
+/* Returns 0, or a negative error.  `how`: BPF_ANY replaces an entry, and BPF_NOEXIST leaves it. */
+static __noinline long store_flow(const struct flow_key *key, const void *flow, __u64 how)
 {
     if (key->protocol == IPPROTO_UDP)
-        return bpf_map_update_elem(&streams, key, flow, BPF_ANY) == 0;
+        return bpf_map_update_elem(&streams, key, flow, how);
     void *more = only_entry(&overflow);
     /* A flow must not be in both tables, or the older entry would return when the newer one expires. */
     if (more && bpf_map_lookup_elem(more, key))
-        return bpf_map_update_elem(more, key, flow, BPF_ANY) == 0;
-    if (bpf_map_update_elem(&connections, key, flow, BPF_ANY) == 0)
-        return true;
-    return more && bpf_map_update_elem(more, key, flow, BPF_ANY) == 0;
+        return bpf_map_update_elem(more, key, flow, how);
+    int error = bpf_map_update_elem(&connections, key, flow, how);
+    return error && error != -EEXIST && more ? bpf_map_update_elem(more, key, flow, how) : error;
 }
 
 static __noinline void forget_flow(const struct flow_key *key)
@@ -71,10 +72,27 @@ static __noinline void forget_flow(const struct flow_key *key)
 /* Adds the frame's flow.  If there is no room, counts that in `full`, and returns false. */
 static __always_inline bool add_flow(struct frame *frame, const struct flow *flow, __u64 *full)
 {
-    bool has_room = store_flow(&frame->packet.key, flow);
+    bool has_room = store_flow(&frame->packet.key, flow, BPF_ANY) == 0;
     frame->counters->added += has_room;
     *full += !has_room;
     return has_room;
+}
+
+/* The client's packets and the server's come on different CPUs, so flags change in one atomic step.  The smallest
+ * unit for that has four bytes: `repeats` and `flags`. */
+#define FLAGS_SHIFT 16
+_Static_assert(__builtin_offsetof(struct flow, flags) % 4 == FLAGS_SHIFT / 8, "`flags` is the upper half of a word");
+
+static __always_inline void set_flags(struct flow *flow, __u16 flags)
+{
+    if ((flow->flags & flags) != flags)
+        __sync_fetch_and_or((__u32 *)(void *)&flow->repeats, (__u32)flags << FLAGS_SHIFT);
+}
+
+static __always_inline void clear_flags(struct flow *flow, __u16 flags)
+{
+    if (flow->flags & flags)
+        __sync_fetch_and_and((__u32 *)(void *)&flow->repeats, ~((__u32)flags << FLAGS_SHIFT));
 }
 
 /* After a table was full, an unknown connection may be this node's own. */

@@ -8,8 +8,9 @@
 
 #define SECOND 1000000000ULL
 
-/* The next program gets the frame, and after it the kernel.  TC_ACT_OK would skip the network plugin. */
+/* The next program gets the frame, and after it the kernel. */
 #define GO_ON TC_ACT_UNSPEC
+#define SKIP_PLUGIN TC_ACT_OK
 #define DROP TC_ACT_SHOT
 
 struct frame {
@@ -23,6 +24,8 @@ struct frame {
 
     /* A packet of a flow that this node serves does not need these. */
     struct ethhdr ethernet;
+    bool has_spare; /* see spares.h */
+    __u64 datagram; /* the key of its spare */
     const struct link *link;
     const struct vip *vip;
     struct port *port; /* NULL if the port has no entry */
@@ -76,6 +79,17 @@ static __always_inline bool is_for_this_node(const struct frame *frame)
 static __always_inline bool is_udp(const struct frame *frame)
 {
     return frame->packet.key.protocol == IPPROTO_UDP;
+}
+
+/* Returns false for a TTL that can only be a client's. */
+static __always_inline bool may_be_signal(__u8 ttl)
+{
+    return ttl <= SIGNAL_CONFIRM;
+}
+
+static __always_inline bool is_question(__u8 signal)
+{
+    return signal == SIGNAL_ASK || signal == SIGNAL_ASK_LAST || signal == SIGNAL_CONFIRM;
 }
 
 /* Counts an event and returns true, unless there have been too many.  `paid_until`: the time at which all earlier

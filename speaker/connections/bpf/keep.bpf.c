@@ -1,6 +1,7 @@
 /* Keeps each flow on the node that serves it.  docs/keeping.md explains the method.
  *
- *     a frame for no VIP, or for another MAC address   goes on unchanged
+ *     a frame for no VIP                               goes on unchanged
+ *     a frame for a VIP, but for another MAC address   skips the network plugin, and the kernel ignores or bridges it
  *     a packet of a flow that this node has            goes on to the network plugin and the kernel
  *     a first packet                                   the same, or with --balance to the node of its share
  *     any other packet                                 goes to another node, which serves it or returns it
@@ -33,7 +34,7 @@ static __always_inline int serve_as_new(struct frame *frame, node_t sender)
 {
     begin_flow(frame);
     serve(frame, sender);
-    note_unclaimed(frame);
+    note_unclaimed(frame, sender);
     return GO_ON;
 }
 
@@ -56,24 +57,25 @@ static __always_inline void forget_fragments(const struct frame *frame)
 static __always_inline struct step decide(struct frame *frame, struct flow *flow, node_t sender)
 {
     const struct packet *packet = &frame->packet;
-    const struct step here = {0, SIGNAL_TAKE};
+    const struct step here = make_step(0, SIGNAL_TAKE);
     bool is_no = sender && (packet->ip.ttl == SIGNAL_NO || packet->ip.ttl == SIGNAL_NO_LAST);
-    /* Another node may have passed it on already, and this node may not know that one yet. */
-    if (packet->ip.ttl <= SIGNAL_TESTED && !is_no)
-        return here;
+    /* Another node may have passed it on already, and this node may not know that one yet.  A reset would then end
+     * the connection of a third node, and a router would send a NO back for ever. */
+    if (may_be_signal(packet->ip.ttl) && !is_no)
+        return is_question(packet->ip.ttl) && packet->kind == KIND_SEGMENT ? make_step(0, DISCARD) : here;
     if (packet->ip.fragment == LATER_FRAGMENT && !is_no)
-        return (struct step){follow_fragments(frame), SIGNAL_TAKE};
+        return make_step(follow_fragments(frame), SIGNAL_TAKE);
     if (!belongs_to_flow(packet) || (is_no && packet->kind == KIND_FIRST))
         return here;
     node_t share = choose_share(frame);
-    return is_no ? ask(frame, find_next_question(frame, sender), share) : begin_search(frame, flow, share);
+    return is_no ? continue_search(frame, flow, sender, share) : begin_search(frame, flow, share);
 }
 
 /* Handles a packet of a client, which may come by way of another node. */
 static __noinline int handle_packet(struct frame *frame, struct flow *flow, node_t sender)
 {
     const struct packet *packet = &frame->packet;
-    bool is_question = sender && (packet->ip.ttl == SIGNAL_ASK || packet->ip.ttl == SIGNAL_ASK_LAST);
+    bool is_asked = sender && is_question(packet->ip.ttl);
     bool is_mine = false;
     if (belongs_to_flow(packet)) {
         frame->port = find_port(&packet->key);
@@ -85,19 +87,23 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
         forget_fragments(frame);
 
     if (is_mine) {
-        if (is_question)
+        if (is_asked)
             frame->counters->needed++;
         else if (!sender)
             count_traffic(frame, 0, false);
+        if (is_asked && packet->ip.ttl == SIGNAL_CONFIRM && !confirm(frame, sender))
+            return DROP;
         return serve(frame, sender);
     }
     /* A node that is asked never passes a packet on.  That is why no frame can circle. */
-    if (is_question && packet->kind != KIND_FIRST)
-        return return_to_sender(frame, packet->ip.ttl == SIGNAL_ASK ? SIGNAL_NO : SIGNAL_NO_LAST);
+    if (is_asked && packet->kind != KIND_FIRST)
+        return return_to_sender(frame, sender, packet->ip.ttl == SIGNAL_ASK ? SIGNAL_NO : SIGNAL_NO_LAST);
     if (packet->kind == KIND_PING && !sender && may_answer_ping(frame))
         return answer_ping(frame);
 
     struct step step = decide(frame, flow, sender);
+    if (step.signal == DISCARD)
+        return DROP;
     struct peer *peer = step.node ? find_peer(frame->link->interface, step.node) : NULL;
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
@@ -111,12 +117,12 @@ static __always_inline bool serve_at_once(struct frame *frame, struct flow *flow
         return false;
     if ((packet->kind != KIND_SEGMENT && packet->kind != KIND_DATAGRAM) || packet->ip.fragment != WHOLE)
         return false;
-    bool is_question = packet->ip.ttl == SIGNAL_ASK; /* if the kernel routes it on, it becomes TAKE */
-    if ((packet->ip.ttl <= SIGNAL_TESTED && !is_question) || frame->settings->mode != MODE_ACTIVE)
+    bool is_asked = packet->ip.ttl == SIGNAL_ASK; /* if the kernel routes it on, it becomes TAKE */
+    if ((may_be_signal(packet->ip.ttl) && !is_asked) || frame->settings->mode != MODE_ACTIVE)
         return false;
     if (!follow_client(frame, flow))
         return false;
-    if (is_question)
+    if (is_asked)
         frame->counters->needed++;
     else
         count_traffic(frame, 0, false);
@@ -141,23 +147,36 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
     const struct vip *vip = frame.vip = bpf_map_lookup_elem(&vips, &target);
     if (!vip)
         return check_for_accepted_syn(&frame.packet);
-    /* A switch floods the frames for a dead node.  If all nodes passed them on, they would multiply. */
-    if (!find_link(&frame) || !is_for_this_node(&frame))
+    if (!find_link(&frame))
         return GO_ON;
+    /* A switch floods the frames for a silent node.  If all nodes passed them on, they would multiply.  Cilium would
+     * serve them whatever their MAC address, and so reset their connections. */
+    if (!is_for_this_node(&frame))
+        return SKIP_PLUGIN;
+
+    if (frame.packet.kind == KIND_DATAGRAM)
+        frame.datagram = hash_datagram(&frame);
 
     /* A TTL is a signal only in the frame of a node that has a speaker. */
     __u8 ttl = frame.packet.ip.ttl;
-    node_t sender = ttl <= SIGNAL_TESTED ? find_member(frame.ethernet.h_source) : 0;
+    node_t sender = may_be_signal(ttl) ? find_member(frame.ethernet.h_source) : 0;
     if (sender)
         note_life(&frame, sender);
-    if (sender && frame.settings->mode != MODE_STANDBY) {
-        if (ttl == SIGNAL_TEST)
-            return return_to_sender(&frame, SIGNAL_TESTED);
-        if (ttl == SIGNAL_TESTED && !(vip->flags & VIP_FOR_TESTS)) /* the copy of a client's packet */
+    bool decides = frame.settings->mode != MODE_STANDBY;
+    if (decides && sender && ttl == SIGNAL_TEST)
+        return answer_test(&frame, sender);
+    if (vip->flags & VIP_FOR_TESTS)
+        return ttl == SIGNAL_TESTED ? note_answered_test(&frame.packet) : GO_ON;
+    if (decides && sender && ttl == SIGNAL_TESTED) { /* the copy of a client's packet */
+        if (frame.packet.kind == KIND_DATAGRAM)
+            note_confirmed(&frame, flow, sender);
+        return DROP;
+    }
+    if (decides && ttl == SIGNAL_NO_LAST && frame.packet.kind == KIND_DATAGRAM && (sender || is_spare(&frame))) {
+        sender = take_back(&frame, sender);
+        if (!sender)
             return DROP;
     }
-    if (vip->flags & VIP_FOR_TESTS)
-        return ttl == SIGNAL_TESTED ? note_answered_test(bpf_htonl(frame.packet.acknowledged)) : GO_ON;
     return handle_packet(&frame, flow, sender);
 }
 
@@ -180,9 +199,13 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     if (!open_frame(&frame, skb))
         return GO_ON;
     frame.vip = may_be_to_vip ? bpf_map_lookup_elem(&vips, &target) : NULL;
-    if (frame.vip && is_stray(&frame) && is_from_this_node(&frame)) {
-        forget_stray(&frame);
-        return DROP;
+    if (frame.vip && is_from_this_node(&frame)) {
+        if (is_spare(&frame))
+            return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
+        if (is_stray(&frame)) {
+            forget_stray(&frame);
+            return DROP;
+        }
     }
     /* With the TTL of a signal, this node only passes the packet on. */
     const struct packet *packet = &frame.packet;

@@ -1,6 +1,7 @@
 /* The maps.  The loader (../loader.py) gives the tables of flows the sizes that the pod's memory allows. */
 #pragma once
 
+#include <stdbool.h>
 #include <linux/bpf.h>
 #include <bpf/bpf_helpers.h>
 
@@ -29,6 +30,24 @@ struct hints {
     __u8 of_hash[1 << HINT_BITS]; /* enum hint_flag */
 };
 
+/* See spares.h. */
+struct spare {
+    node_t asked;  /* the node that was asked last */
+    __u32 second;  /* the time of this question */
+    __u32 waiting; /* how many datagrams with these bytes other nodes have at the moment */
+    __u16 version; /* of the order in which the nodes are asked */
+    __u8 begins_again; /* 1 if the question was a guess */
+    __u8 rounds;
+};
+
+/* See strays.h. */
+struct arrival {
+    __u32 interface;
+    __u32 second;
+    __u8 ttl;
+    bool may_be_routed;
+};
+
 /* Written by the speaker. */
 SINGLE(struct hints) hints SEC(".maps");
 SINGLE(struct settings) settings SEC(".maps");
@@ -38,11 +57,12 @@ TABLE(struct address, struct vip, 65536) vips SEC(".maps");
 TABLE(struct port_key, struct port, 65536) ports SEC(".maps");
 MAP(BPF_MAP_TYPE_LPM_TRIE, BPF_F_NO_PREALLOC, struct ping_range, __u8, 65536) ping_ranges SEC(".maps");
 TABLE(struct mac, node_t, 16384) members SEC(".maps"); /* all MAC addresses of other speakers' nodes */
+TABLE(struct mac, __u8, 4096) listening SEC(".maps");  /* those that answer tests, but are in no entry of `peers` */
 TABLE(struct peer_key, struct peer, 16384) peers SEC(".maps");
 TABLE(__u32, struct order, 4096) orders SEC(".maps"); /* for each LAN interface */
 TABLE(struct block_key, struct block, 32768) shares SEC(".maps");
 TABLE(struct sharing_key, __u8, 16384) sharing SEC(".maps");
-TABLE(__be32, __u8, 16384) tests SEC(".maps"); /* the speaker adds a number, and the answer sets it to 1 */
+TABLE(__be32, __u8, 16384) tests SEC(".maps"); /* the speaker adds a number, and the program an `enum answer` */
 
 /* Written by the speaker's data plane (../lost_nodes.py). */
 CACHE(node_t, __u64, 1024) lost SEC(".maps"); /* until when a node that has just failed counts as silent */
@@ -53,7 +73,8 @@ TABLE(struct flow_key, struct flow, 262144) streams SEC(".maps");     /* UDP */
 TABLE(struct flow_key, struct flow, 131072) clients SEC(".maps");     /* the node of each client with affinity */
 CACHE(struct flow_key, struct flow, 16384) recent SEC(".maps");       /* connections that begin or have ended */
 CACHE(struct flow_key, struct flow, 4096) fragments SEC(".maps");     /* the node of each first fragment */
-CACHE(struct flow_key, __u8, 4096) unclaimed SEC(".maps");            /* see strays.h */
+CACHE(struct flow_key, struct arrival, 4096) unclaimed SEC(".maps");
+CACHE(__u64, struct spare, 4096) spares SEC(".maps");                 /* by a hash of the datagram */
 SINGLE(struct limits) limits SEC(".maps");
 MAP(BPF_MAP_TYPE_PERCPU_ARRAY, 0, __u32, struct counters, 1) counters SEC(".maps");
 MAP(BPF_MAP_TYPE_PERCPU_HASH, BPF_F_NO_PREALLOC, node_t, struct traffic, 4096) traffic SEC(".maps");

@@ -46,7 +46,7 @@ static __always_inline __u32 find_expiry(const struct frame *frame, const struct
 /* Extends the life of a flow in `connections` or `streams`.  A closed one makes room at once. */
 static __always_inline void renew(struct frame *frame, struct flow *flow)
 {
-    flow->flags &= ~FLOW_ADOPTED;
+    clear_flags(flow, FLOW_ADOPTED);
     flow->expires = find_expiry(frame, flow);
     if (!is_closed(flow))
         return;
@@ -78,16 +78,44 @@ static __always_inline bool has_stalled(const struct frame *frame, struct flow *
         flow->repeats++;
     } else if (frame->second - flow->since > frame->settings->connection_wait) {
         /* This segment still goes to the pod, because its node may have returned during the client's last pause. */
-        flow->flags |= FLOW_STALLED;
+        set_flags(flow, FLOW_STALLED);
         flow->since = frame->second;
     }
     return false;
 }
 
+static __always_inline bool is_drained(const struct frame *frame)
+{
+    const struct vip *vip = bpf_map_lookup_elem(&vips, &frame->packet.key.vip);
+    return vip && vip->flags & VIP_DRAINED;
+}
+
+/* Returns true if a UDP flow that has moved should leave this node, because the pod does not answer.
+ *
+ * Not each datagram needs an answer.  So a flow leaves only if it has always got one in time, or if the node is drained.
+ */
+static __always_inline bool has_stalled_udp(const struct frame *frame, struct flow *flow)
+{
+    if (flow->repeats == 0)
+        flow->next_byte = frame->second;
+    else if (flow->expires == find_expiry(frame, flow)) /* a burst counts once */
+        return false;
+    if (flow->repeats < MIN_REPEATS) {
+        flow->repeats++;
+        return false;
+    }
+    if (frame->second - flow->next_byte < frame->settings->connection_wait)
+        return false;
+    set_flags(flow, FLOW_STALLED);
+    if (!is_question(frame->packet.ip.ttl))
+        return false;
+    return (flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED || is_drained(frame);
+}
+
 static __always_inline bool follow_client(struct frame *frame, struct flow *flow)
 {
     const struct packet *packet = &frame->packet;
-    if (has_stalled(frame, flow)) {
+    if (is_udp(frame) ? has_stalled_udp(frame, flow) : has_stalled(frame, flow)) {
         flow->expires = 0;
         return false;
     }
@@ -97,7 +125,7 @@ static __always_inline bool follow_client(struct frame *frame, struct flow *flow
         return true;
     }
     if (counts && packet->tcp_flags & FIN)
-        flow->flags |= FLOW_CLIENT_FIN;
+        set_flags(flow, FLOW_CLIENT_FIN);
     renew(frame, flow);
     return true;
 }
@@ -127,7 +155,7 @@ static __always_inline bool claim_recent(struct frame *frame)
     if (!is_in_sequence(flow, packet))
         return false;
     if (packet->tcp_flags & FIN)
-        flow->flags |= FLOW_CLIENT_FIN;
+        set_flags(flow, FLOW_CLIENT_FIN);
     flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
     if (packet->tcp_flags & RST)
         bpf_map_delete_elem(&recent, &packet->key);
@@ -179,14 +207,18 @@ static __always_inline void begin_flow(struct frame *frame)
 
 static __always_inline void note_answer(struct flow *flow, const struct packet *packet)
 {
-    flow->repeats = 0;
-    flow->flags = (flow->flags & ~FLOW_STALLED) | FLOW_ANSWERED;
+    __u16 flags = FLOW_ANSWERED;
+    if (packet->key.protocol == IPPROTO_UDP && flow->flags & FLOW_STALLED)
+        flags |= FLOW_RARELY_ANSWERED;
     if (packet->tcp_flags & FIN)
-        flow->flags |= FLOW_SERVER_FIN;
+        flags |= FLOW_SERVER_FIN;
     if (packet->tcp_flags & ACK) {
         flow->next_byte = packet->acknowledged;
-        flow->flags |= FLOW_KNOWS_NEXT_BYTE;
+        flags |= FLOW_KNOWS_NEXT_BYTE;
     }
+    flow->repeats = 0;
+    clear_flags(flow, FLOW_STALLED);
+    set_flags(flow, flags);
 }
 
 /* Follows a packet that this node sends from a VIP, if it is a usual one of a flow that the node serves.  Its key has

@@ -21,6 +21,17 @@ static __always_inline node_t find_member(const __u8 *mac)
     return node ? *node : 0;
 }
 
+/* Returns the MAC address at which the sender of a frame receives.  A bond in the mode balance-tlb also sends from
+ * ports that accept nothing. */
+static __always_inline const __u8 *find_return_address(const struct frame *frame, node_t sender)
+{
+    const __u8 *source = frame->ethernet.h_source;
+    const struct peer *peer = find_peer(frame->link->interface, sender);
+    if (!peer || is_same_mac(peer->mac, source) || find_member(peer->mac) != sender)
+        return source;
+    return peer->answers && !bpf_map_lookup_elem(&listening, source) ? peer->mac : source;
+}
+
 /* Returns true if gossip has just lost a node.  Its UDP flows must not wait until `peers` says so. */
 static __always_inline bool is_lost(node_t node, __u64 now)
 {
@@ -42,6 +53,13 @@ __noinline enum reach find_reach(__u32 link, node_t node)
         return peer->answers && !is_lost(node, now) ? REACH_ANSWERS : REACH_SILENT;
     /* Without a speaker, the connections of a dead node would wait for it until the lease ends. */
     return now - peer->first_test > chosen->connection_wait * SECOND ? REACH_DEAD : REACH_SILENT;
+}
+
+/* Returns a number that changes with the order of a search. */
+static __always_inline __u16 find_version(const struct frame *frame)
+{
+    const struct order *order = bpf_map_lookup_elem(&orders, &frame->link->interface);
+    return order ? order->version : 0;
 }
 
 /* Returns the place after a node in the order of a search; MAX_ASKED if it has none.  The last place of the node

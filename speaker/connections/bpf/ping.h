@@ -38,5 +38,5 @@ static __always_inline int answer_ping(struct frame *frame)
     bpf_skb_store_bytes(skb, ip->transport, &reply, sizeof(reply), 0);
     bpf_l4_csum_replace(skb, ip->transport + offsetof(struct icmp_header, checksum), bpf_htons(request << 8),
                         bpf_htons(reply << 8), sizeof(__be16));
-    return return_to_sender(frame, USUAL_TTL);
+    return send_to(frame, frame->ethernet.h_source, USUAL_TTL);
 }

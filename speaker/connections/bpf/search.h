@@ -2,53 +2,57 @@
  *
  * Only the node that has got the packet from the client searches.  It begins with a guess and asks the nodes after
  * it (ASK).  Then it asks the whole list once (ASK_LAST).  If no node has the flow, the packet goes where a first
- * packet would go.
+ * packet would go.  That resets a connection, so the last round counts only if the list has not changed meanwhile.
+ *
+ * For a datagram, each question is a CONFIRM, and a spare replaces a frame that gets lost (spares.h).
  */
 #pragma once
 
 #include "own.h"
 #include "shares.h"
+#include "spares.h"
+
+#define MAX_ROUNDS 3 /* of the search for one datagram */
 
 /* The result of a decision. */
 struct step {
-    node_t node; /* 0: this node's kernel gets the packet */
-    enum signal signal;
+    node_t node;      /* 0: this node's kernel gets the packet */
+    __u8 signal;      /* enum signal, or DISCARD */
+    bool begins_list; /* no node of the list has been asked in this round */
+    __u16 version;    /* of the list at the beginning of this round */
 };
 
-/* Ends a search.  `share`: see `choose_share`. */
-static __always_inline struct step give_up(struct frame *frame, node_t share)
+#define DISCARD 0
+
+static __always_inline struct step make_step(node_t node, __u8 signal)
 {
-    if (frame->packet.kind != KIND_ERROR)
+    return (struct step){.node = node, .signal = signal};
+}
+
+/* Ends a search.  `flow`: the result of `find_flow`.  `share`: see `choose_share`. */
+static __always_inline struct step give_up(struct frame *frame, const struct flow *flow, node_t share)
+{
+    /* An entry that has appeared since `find_flow` is that of another CPU, which serves the flow. */
+    if (flow && frame->packet.kind != KIND_ERROR)
         forget_flow(&frame->packet.key);
     if (frame->packet.kind == KIND_DATAGRAM && is_spread(frame))
         count_traffic(frame, share, true);
-    return (struct step){share, SIGNAL_TAKE};
+    return make_step(share, SIGNAL_TAKE);
 }
 
-/* Returns false in a flood of unknown packets.  Each would cause frames to all nodes. */
+/* Counts a question.  Returns false in a flood of unknown packets, because each would cause frames to all nodes. */
 static __always_inline bool may_ask(struct frame *frame)
 {
     if (is_udp(frame) && !is_quiet_port(frame))
         return false;
     __u64 *paid_until = is_udp(frame) ? &frame->limits->udp_questions : &frame->limits->questions;
-    if (is_within_rate(paid_until, &frame->settings->questions, frame->now))
-        return true;
-    frame->counters->not_asked++;
-    return false;
+    bool is_allowed = is_within_rate(paid_until, &frame->settings->questions, frame->now);
+    frame->counters->questions += is_allowed;
+    frame->counters->not_asked += !is_allowed;
+    return is_allowed;
 }
 
-/* The node that has the flow does not answer.  So this node remembers whom it has asked last. */
-static __always_inline struct step ask(struct frame *frame, struct step question, node_t share)
-{
-    if (!question.node || !may_ask(frame))
-        return give_up(frame, share);
-    frame->counters->questions++;
-    if (frame->packet.kind != KIND_ERROR) { /* an error may be forged, and is too rare to be worth an entry */
-        struct flow moved = {.node = question.node, .expires = after(frame, MOVED_TIME)};
-        add_flow(frame, &moved, &frame->counters->moved_full);
-    }
-    return question;
-}
+/* ---------------------------------------------------------------------------------------- whom to ask */
 
 /* A silent node swallows the packet, and the client repeats it until the node is back or dead.  UDP has no time for
  * that, and in doubt the connection may be this node's own. */
@@ -57,29 +61,110 @@ static __always_inline enum reach find_needed_reach(const struct frame *frame)
     return is_udp(frame) || frame->packet.kind == KIND_ERROR || is_in_doubt(frame) ? REACH_ANSWERS : REACH_SILENT;
 }
 
-static __always_inline struct step find_in_whole_list(const struct frame *frame, __u32 first_place)
+static __always_inline struct step begin_last_round(const struct frame *frame)
 {
-    return (struct step){find_next_node(frame->link->interface, first_place, find_needed_reach(frame)), SIGNAL_ASK_LAST};
+    __u16 version = find_version(frame);
+    node_t node = find_next_node(frame->link->interface, 0, find_needed_reach(frame));
+    return (struct step){node, SIGNAL_ASK_LAST, true, version};
 }
 
-/* Returns the question that follows the NO of a node. */
-static __always_inline struct step find_next_question(const struct frame *frame, node_t sender)
+static __always_inline struct step continue_last_round(const struct frame *frame, node_t asked)
 {
-    __u32 link = frame->link->interface, place = find_place_after(link, sender);
-    if (frame->packet.ip.ttl == SIGNAL_NO_LAST)
-        return find_in_whole_list(frame, place);
-    /* If the search began again at once, each packet of a fast flow would pull `moved` back to the first node. */
-    node_t node = find_next_node(link, place, REACH_ANSWERS);
-    return node ? (struct step){node, SIGNAL_ASK} : find_in_whole_list(frame, 0);
+    __u32 link = frame->link->interface;
+    return make_step(find_next_node(link, find_place_after(link, asked), find_needed_reach(frame)), SIGNAL_ASK_LAST);
+}
+
+/* If the search began again at once, each packet of a fast flow would pull the lead back to the first node. */
+static __always_inline struct step continue_first_round(const struct frame *frame, node_t asked)
+{
+    __u32 link = frame->link->interface;
+    node_t node = find_next_node(link, find_place_after(link, asked), REACH_ANSWERS);
+    return node ? make_step(node, SIGNAL_ASK) : begin_last_round(frame);
 }
 
 static __always_inline struct step find_first_question(const struct frame *frame)
 {
     node_t former = frame->vip->former;
     if (former && find_reach(frame->link->interface, former) >= find_needed_reach(frame))
-        return (struct step){former, SIGNAL_ASK};
-    return find_in_whole_list(frame, 0);
+        return make_step(former, SIGNAL_ASK);
+    return begin_last_round(frame);
 }
+
+/* ----------------------------------------------------------------------------------------- how to ask */
+
+/* The node that has the flow does not answer.  So this node remembers whom it has asked last. */
+static __always_inline void remember_question(struct frame *frame, struct flow *flow, const struct step *question)
+{
+    if (frame->packet.kind == KIND_ERROR) /* it may be forged, and is too rare to be worth an entry */
+        return;
+    struct lead *lead = set_lead(frame, flow, question->node);
+    if (lead && question->begins_list) {
+        lead->version = question->version;
+        lead->is_stale = false;
+    }
+}
+
+/* The node that has the flow will say so, and only that changes the lead. */
+static __noinline void prepare_spare(struct frame *frame, struct step *question)
+{
+    struct spare *spare = begin_waiting(frame, question->node);
+    if (spare) {
+        spare->begins_again = question->signal == SIGNAL_ASK;
+        spare->rounds += question->begins_list;
+        if (question->begins_list)
+            spare->version = question->version;
+    }
+    if (!frame->has_spare)
+        send_spare(frame);
+    question->signal = SIGNAL_CONFIRM;
+}
+
+static __always_inline struct step ask(struct frame *frame, struct flow *flow, struct step question, node_t share)
+{
+    if (!question.node || !may_ask(frame))
+        return give_up(frame, flow, share);
+    if (uses_spares(frame))
+        prepare_spare(frame, &question);
+    else
+        remember_question(frame, flow, &question);
+    return question;
+}
+
+/* ------------------------------------------------------------------------------------------ after a NO */
+
+static __always_inline struct step find_next_for_datagram(const struct frame *frame, node_t sender)
+{
+    if (frame->packet.ip.ttl == SIGNAL_NO)
+        return begin_last_round(frame);
+    struct step next = continue_last_round(frame, sender);
+    const struct spare *spare = find_spare(frame);
+    bool may_miss_nodes = spare && (spare->begins_again || spare->version != find_version(frame));
+    return may_miss_nodes && spare->rounds < MAX_ROUNDS ? begin_last_round(frame) : next;
+}
+
+/* Returns the step that follows the NO of a node.  `flow`: the result of `find_flow`. */
+static __always_inline struct step continue_search(struct frame *frame, struct flow *flow, node_t sender, node_t share)
+{
+    struct lead *lead = as_lead(flow);
+    struct step next;
+    if (uses_spares(frame)) {
+        next = find_next_for_datagram(frame, sender);
+    } else if (frame->packet.ip.ttl == SIGNAL_NO) {
+        next = continue_first_round(frame, sender);
+    } else {
+        next = continue_last_round(frame, sender);
+        if (lead && frame->packet.kind == KIND_SEGMENT) {
+            /* The NO of a node that has paused comes late.  By then, the node may have another place in the list. */
+            if (lead->node != sender || lead->version != find_version(frame))
+                lead->is_stale = true;
+            if (!next.node && lead->is_stale) /* the client repeats the segment, and that begins a new search */
+                return make_step(0, DISCARD);
+        }
+    }
+    return ask(frame, flow, next, share);
+}
+
+/* ----------------------------------------------------------------------------------- a client's packet */
 
 /* Returns false if a search cannot find the flow, or would harm it. */
 static __always_inline bool is_worth_a_search(const struct frame *frame)
@@ -102,7 +187,7 @@ static __always_inline struct step pass_on(struct frame *frame, node_t node)
 {
     count_traffic(frame, node, false);
     frame->counters->needed++;
-    return (struct step){node, SIGNAL_ASK};
+    return make_step(node, SIGNAL_ASK);
 }
 
 /* Places the first packet of a connection.  `flow`: the entry of an earlier one with the same ports, or NULL. */
@@ -117,7 +202,39 @@ static __always_inline struct step place_connection(struct frame *frame, const s
     if (share)
         bpf_map_delete_elem(&recent, &frame->packet.key);
     count_traffic(frame, share, true);
-    return (struct step){share, SIGNAL_TAKE};
+    return make_step(share, SIGNAL_TAKE);
+}
+
+/* Returns false if a new search might end before it comes to a node.  That would reset a connection of this node. */
+static __always_inline bool would_reach(const struct frame *frame, node_t node)
+{
+    bool has_half_of_limit = frame->limits->questions < frame->now + frame->settings->questions.burst / 2;
+    return has_half_of_limit && !is_in_doubt(frame) && find_place_after(frame->link->interface, node) < MAX_ASKED;
+}
+
+/* Sends a packet where the last one of its flow has gone.  That node may not have the flow, and only have lost its NO.
+ * So the search goes on if the node has fallen silent, or if it seems to swallow a segment. */
+static __always_inline struct step follow_lead(struct frame *frame, struct flow *flow, enum reach reach, node_t share)
+{
+    struct lead *lead = (struct lead *)flow;
+    /* Nodes with nftables rules do not look into an error, and would say NO. */
+    if (frame->packet.kind == KIND_ERROR)
+        return make_step(lead->node, SIGNAL_TAKE);
+    lead->expires = after(frame, MOVED_TIME);
+
+    struct step question = {};
+    if (reach == REACH_SILENT) {
+        if (lead->version != find_version(frame))
+            question = begin_last_round(frame);
+    } else if (count_repeats(frame, lead) >= REPEATS_UNTIL_DOUBT) {
+        if (has_waited_in_vain(frame, lead))
+            return give_up(frame, flow, share);
+        question = continue_first_round(frame, lead->node);
+    }
+    if (!question.node || !would_reach(frame, lead->node) || !may_ask(frame))
+        return pass_on(frame, lead->node);
+    remember_question(frame, flow, &question);
+    return question;
 }
 
 /* Returns the first step for a client's packet.  `flow`: the result of `find_flow`. */
@@ -127,18 +244,14 @@ static __always_inline struct step begin_search(struct frame *frame, struct flow
     if (packet->kind == KIND_FIRST)
         return place_connection(frame, flow, share);
 
-    node_t moved = flow ? flow->node : 0;
-    if (flow && moved && find_reach(frame->link->interface, moved) >= (is_udp(frame) ? REACH_ANSWERS : REACH_SILENT)) {
-        /* Nodes with nftables rules do not look into an error, and would say NO. */
-        if (packet->kind == KIND_ERROR)
-            return (struct step){moved, SIGNAL_TAKE};
-        flow->expires = after(frame, MOVED_TIME);
-        return pass_on(frame, moved);
-    }
+    const struct lead *lead = as_lead(flow);
+    enum reach reach = lead ? find_reach(frame->link->interface, lead->node) : REACH_DEAD;
+    if (lead && reach >= (is_udp(frame) ? REACH_ANSWERS : REACH_SILENT))
+        return follow_lead(frame, flow, reach, share);
     if (!is_worth_a_search(frame))
-        return give_up(frame, packet->tcp_flags & SYN ? 0 : share);
+        return give_up(frame, flow, packet->tcp_flags & SYN ? 0 : share);
     /* The share is nearly always right, so the owner remembers only the exceptions. */
     if (share)
         return pass_on(frame, share);
-    return ask(frame, find_first_question(frame), share);
+    return ask(frame, flow, find_first_question(frame), share);
 }

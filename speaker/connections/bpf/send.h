@@ -4,7 +4,7 @@
 #include "flows.h"
 #include "peers.h"
 
-static __always_inline void set_ttl(struct frame *frame, __u8 ttl)
+static __noinline void set_ttl(struct frame *frame, __u8 ttl)
 {
     struct __sk_buff *skb = frame->skb;
     if (frame->packet.is_ipv6) {
@@ -31,12 +31,27 @@ static __always_inline bool readdress(struct frame *frame, const __u8 *mac)
     return bpf_skb_store_bytes(frame->skb, 0, addresses, sizeof(addresses), 0) == 0;
 }
 
-static __always_inline int return_to_sender(struct frame *frame, __u8 ttl)
+static __always_inline int send_to(struct frame *frame, const __u8 *mac, __u8 ttl)
 {
-    if (!readdress(frame, frame->ethernet.h_source))
+    if (!readdress(frame, mac))
         return DROP;
     set_ttl(frame, ttl);
     return bpf_redirect(frame->link->interface, 0);
+}
+
+static __always_inline int return_to_sender(struct frame *frame, node_t sender, enum signal signal)
+{
+    return send_to(frame, find_return_address(frame, sender), signal);
+}
+
+/* Tells the sender that this node serves the packet.  Returns false if the frame is no longer of use. */
+static __always_inline bool confirm(struct frame *frame, node_t sender)
+{
+    if (readdress(frame, find_return_address(frame, sender))) {
+        set_ttl(frame, SIGNAL_TESTED);
+        bpf_clone_redirect(frame->skb, frame->link->interface, 0);
+    }
+    return bpf_skb_store_bytes(frame->skb, 0, &frame->ethernet, 2 * ETH_ALEN, 0) == 0;
 }
 
 static __always_inline int send_to_peer(struct frame *frame, node_t node, struct peer *peer, enum signal signal)

@@ -19,6 +19,7 @@ enum bound {
     ROWS_IN_BLOCK = 16,  /* rows of a table of shares in one entry of `shares` */
     HINT_BITS = 18,      /* of the hash of an address in `hints` */
     TEST_PORTS = 0xFF00, /* the lowest source port of the SYNs with which speakers test each other's nodes */
+    SPARE_ETHER_TYPE = 0x88B5, /* of a spare on its way to the speaker; IEEE 802 reserves it for local use */
 };
 
 /* The TTL of a frame between two nodes.  Speakers of all releases agree on these numbers. */
@@ -29,7 +30,15 @@ enum signal {
     SIGNAL_ASK_LAST = 12, /* ASK on the way through the whole list.  The first way begins at a guess. */
     SIGNAL_NO_LAST = 13,  /* The answer to ASK_LAST. */
     SIGNAL_TEST = 14,     /* Return this frame with TESTED. */
-    SIGNAL_TESTED = 15,   /* The answer to TEST. */
+    SIGNAL_TESTED = 15,   /* The answer to TEST, and the yes to CONFIRM. */
+    SIGNAL_CONFIRM = 16,  /* ASK_LAST for a datagram.  If you serve it, also return a copy with TESTED. */
+};
+
+/* The values of the map `tests`. */
+enum answer {
+    ANSWER_NONE = 0,
+    ANSWER_PLAIN = 1,
+    ANSWER_CONFIRMS = 2, /* from a node that knows the signal CONFIRM */
 };
 
 /* ----------------------------------------------------------------------------- written by the speaker */
@@ -76,6 +85,8 @@ enum vip_flag {
     VIP_PINGS_OF_SOME = 2, /* answers pings of the clients in `ping_ranges` */
     VIP_SETTLED = 4,       /* this node has had it for so long that no other has UDP flows that it lacks */
     VIP_FOR_TESTS = 8,     /* is no Service's address, but the target of test frames */
+    VIP_ELSEWHERE = 16,    /* this node does not announce it, so a client that sends here wants a router */
+    VIP_DRAINED = 32,      /* this node is drained of it, and the program would see each answer of a pod */
 };
 
 struct vip {
@@ -154,6 +165,9 @@ struct peer {
 /* The nodes that a search asks, in their order.  Unused places have 0. */
 struct order {
     node_t nodes[MAX_ASKED];
+    __u16 version; /* a hash of `nodes` */
+    __u8 confirms; /* 1 if all nodes on this LAN know the signal CONFIRM */
+    __u8 unused[5];
 };
 
 /* ----------------------------------------------------------------------------- written by the program */
@@ -176,14 +190,16 @@ enum flow_flag {
     FLOW_SERVER_FIN = 8,
     FLOW_STALLED = 16, /* the server has not answered for longer than `connection_wait` */
     FLOW_ADOPTED = 32, /* comes from conntrack, and the program has seen none of its packets */
+    FLOW_RARELY_ANSWERED = 64, /* UDP: an answer has come after the flow had stalled */
 };
 
+/* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
 struct flow {
     node_t node;     /* 0 if this node serves the flow; otherwise the node that was asked last */
     __u32 expires;   /* CLOCK_MONOTONIC in seconds */
     __u32 since;     /* UDP: the time of the first packet.  TCP: since then the server has not answered */
-    __u32 next_byte; /* the sequence number that the server expects from the client */
-    __u16 repeats;   /* how often the client has sent this byte without an answer */
+    __u32 next_byte; /* TCP: the sequence number that the server expects.  UDP: since then it has not answered */
+    __u16 repeats;   /* TCP: how often the client has sent this byte in vain.  UDP: in how many seconds it has sent */
     __u16 flags;     /* enum flow_flag */
 };
 
@@ -212,6 +228,7 @@ struct counters {
     __u64 streams_full;
     __u64 clients_full;
     __u64 fragments_full;
+    __u64 rescued;        /* datagrams that a search has lost, and that a spare has replaced */
 };
 
 /* With --balance: what this node has given to another one.  Each CPU has its own. */

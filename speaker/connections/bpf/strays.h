@@ -1,21 +1,35 @@
-/* Drops a packet for a VIP that no Service has taken, before it returns to the LAN.
+/* Drops a packet for a VIP that no Service has taken, before it returns to the LAN from which it has come.
  *
  * The kernel would route it to the VIP's owner or to the router, and these would send it back.  The drop comes last,
- * so the firewall and kube-proxy can refuse the packet first.  It hits only a packet that leaves as it has come, so
- * a node can still forward a port to a VIP.
+ * so the firewall and kube-proxy can refuse the packet first.  A node can still forward a port to a VIP, and route to
+ * one.  A packet that it has routed is a stray if it comes back.
  */
 #pragma once
 
 #include "flows.h"
 
-/* Notes a packet of no known flow that the kernel gets now. */
-static __always_inline void note_unclaimed(const struct frame *frame)
+/* Returns true if a packet of the same flow has just arrived with a higher TTL. */
+static __always_inline bool has_come_back(const struct frame *frame, const struct arrival *first, __u8 arrived_with)
+{
+    return !may_be_signal(arrived_with - 1) && arrived_with < first->ttl && frame->second - first->second <= 1;
+}
+
+/* Notes a packet of no known flow that the kernel gets now.  `sender`: the node that has sent it, or 0. */
+static __always_inline void note_unclaimed(const struct frame *frame, node_t sender)
 {
     __u8 ttl = frame->packet.ip.ttl;
     /* One less would be a signal, and this node's own questions would look like the packet's return. */
-    if (ttl > SIGNAL_TAKE && ttl <= SIGNAL_TESTED)
+    if (ttl > SIGNAL_TAKE && may_be_signal(ttl - 1))
         return;
-    bpf_map_update_elem(&unclaimed, &frame->packet.key, &ttl, BPF_ANY);
+    const struct arrival *first = bpf_map_lookup_elem(&unclaimed, &frame->packet.key);
+    if (first && has_come_back(frame, first, ttl))
+        return;
+    struct arrival arrival = {};
+    arrival.interface = frame->link->interface;
+    arrival.second = frame->second;
+    arrival.ttl = ttl;
+    arrival.may_be_routed = !sender && frame->vip->flags & VIP_ELSEWHERE;
+    bpf_map_update_elem(&unclaimed, &frame->packet.key, &arrival, BPF_ANY);
 }
 
 /* Judges a packet for a VIP that leaves this node. */
@@ -26,8 +40,13 @@ static __always_inline bool is_stray(const struct frame *frame)
         return false;
     if (frame->vip->flags & VIP_FOR_TESTS)
         return packet->ip.ttl != SIGNAL_TESTED;
-    const __u8 *arrived_with = bpf_map_lookup_elem(&unclaimed, &packet->key);
-    return arrived_with && *arrived_with == packet->ip.ttl + 1;
+    const struct arrival *arrival = bpf_map_lookup_elem(&unclaimed, &packet->key);
+    if (!arrival)
+        return false;
+    __u8 arrived_with = packet->ip.ttl + 1;
+    if (arrived_with != arrival->ttl)
+        return has_come_back(frame, arrival, arrived_with);
+    return arrival->interface == frame->link->interface && !arrival->may_be_routed;
 }
 
 /* Without this, the next packet would count as one of a known flow, and escape. */

@@ -1,16 +1,33 @@
-/* Notes the answers to the speaker's tests.  It tests paths with frames of its own, and Services with SYNs. */
+/* Answers the tests of other speakers, and notes the answers to the own ones.  A speaker tests paths with frames of
+ * its own, and Services with SYNs. */
 #pragma once
 
-#include "frame.h"
 #include "hints.h"
+#include "send.h"
+
+/* The test of a path has the sequence number 0.  A node that knows the signal CONFIRM returns it with this one. */
+#define KNOWS_CONFIRM 1
+
+static __always_inline int answer_test(struct frame *frame, node_t sender)
+{
+    const struct packet *packet = &frame->packet;
+    if (frame->vip->flags & VIP_FOR_TESTS && packet->tcp_flags == RST && packet->sequence == 0) {
+        __be32 mark = bpf_htonl(KNOWS_CONFIRM);
+        __u32 tcp = packet->ip.transport;
+        bpf_skb_store_bytes(frame->skb, tcp + offsetof(struct tcp_header, sequence), &mark, sizeof(mark), 0);
+        bpf_l4_csum_replace(frame->skb, tcp + sizeof(struct tcp_header), 0, mark, sizeof(mark));
+    }
+    return return_to_sender(frame, sender, SIGNAL_TESTED);
+}
 
 /* An unknown number belongs to a real connection, or to another speaker on this node. */
-static __always_inline int note_answered_test(__be32 number)
+static __always_inline int note_answered_test(const struct packet *packet)
 {
-    __u8 *is_answered = bpf_map_lookup_elem(&tests, &number);
-    if (!is_answered)
+    __be32 number = bpf_htonl(packet->acknowledged);
+    __u8 *answer = bpf_map_lookup_elem(&tests, &number);
+    if (!answer)
         return GO_ON;
-    *is_answered = 1;
+    *answer = packet->sequence == KNOWS_CONFIRM ? ANSWER_CONFIRMS : ANSWER_PLAIN;
     return DROP;
 }
 
@@ -29,5 +46,5 @@ static __always_inline int check_for_accepted_syn(const struct packet *packet)
         return GO_ON;
     if (!bpf_map_lookup_elem(&vips, &packet->ip.source))
         return GO_ON;
-    return note_answered_test(bpf_htonl(packet->acknowledged));
+    return note_answered_test(packet);
 }

@@ -164,6 +164,12 @@ class BgpController:
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
 
+    def has_peers(self, node: Node | None) -> bool:
+        """Return whether a BGPPeer selects a node."""
+        return (
+            node is not None and self._config.active is not None and bool(self._config.active.peers_of(node))
+        )
+
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
         if not self._serving:
             return Substitutes()

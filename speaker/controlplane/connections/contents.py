@@ -15,6 +15,7 @@ from speaker.connections.keys import Contents, Entries, address_key, number, por
 from speaker.connections.layout import PortFlag, VipFlag
 from speaker.connections.node_ids import NO_NODE
 from speaker.controlplane.connections import probes, vips
+from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.vips import KeptServices, SettledVips
 from speaker.controlplane.l2.plan import L2Plan
@@ -43,10 +44,23 @@ def list_links(links: Iterable[LanLink]) -> Entries:
     }
 
 
-def list_vips(kept: KeptServices, former: Mapping[str, bytes], settled: AbstractSet[str]) -> Entries:
+def list_vips(
+    kept: KeptServices,
+    former: Mapping[str, bytes],
+    settled: AbstractSet[str],
+    announced: AbstractSet[str] | None = None,
+    duties: Duties | None = None,
+) -> Entries:
+    """`announced`: the VIPs that this node attracts, in layer 2 or by BGP; None for all."""
     entries = {widen(probes.TARGET): layout.Vip(flags=VipFlag.FOR_TESTS).pack()}
     for address, flags in islice(kept.vips.items(), MAX_VIPS - 1):
-        all_flags = flags | VipFlag.SETTLED if address in settled else flags
+        all_flags = int(flags)
+        if address in settled:
+            all_flags |= VipFlag.SETTLED.value
+        if announced is not None and address not in announced:
+            all_flags |= VipFlag.ELSEWHERE.value
+        if duties is not None and duties.is_drained_of(address):
+            all_flags |= VipFlag.DRAINED.value
         entries.setdefault(address_key(address), layout.Vip(former.get(address, NO_NODE), all_flags).pack())
     return entries
 
@@ -107,14 +121,16 @@ class WantedContents:
             self._kept = await trio.to_thread.run_sync(self._read_services, plan)
             self.maps["ping_ranges"] = self._kept.ping_ranges
 
-    async def update_vips(self, shared: Iterable[str], now: float) -> None:
-        """List the VIPs.  `shared`: those whose flows other nodes get, too, although this node has them."""
+    async def update_vips(
+        self, routed: AbstractSet[str], spread: Iterable[str], duties: Duties | None, now: float
+    ) -> None:
+        """List the VIPs.  `routed`: those that this node announces by BGP.  `spread`: those with shares."""
         self._update_owners(now)
         if alone := self._owned & self._kept.udp_vips:
-            alone = alone.difference(shared)
+            alone = alone.difference(routed, spread)
         working = {each.name for each in self._dataplane.member_statuses if each.reachable or each.away}
         settled = self._settled.update(alone, working, now)
-        if self._of_vips != (inputs := (self._kept, self._former, settled)):
+        if self._of_vips != (inputs := (self._kept, self._former, settled, self._owned | routed, duties)):
             self._of_vips = inputs
             self.maps["vips"] = await trio.to_thread.run_sync(list_vips, *inputs)
 

@@ -42,4 +42,6 @@ class HookResults:
                 return f"another program gets the frames of {link.name} before Crier's"
             if link not in reached:
                 return f"a test frame does not reach the BPF program on {link.name}"
+            if position is Position.WITHOUT_EGRESS:
+                return f"the BPF program does not see the frames that leave {link.name}"
         return None

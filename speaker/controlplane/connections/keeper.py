@@ -26,9 +26,11 @@ from speaker.connections.program import KeepingProgram, make_settings
 from speaker.connections.state_file import StateFile
 from speaker.controlplane.connections import cleaning
 from speaker.controlplane.connections.contents import list_hooks
+from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.hook_results import HookResults
 from speaker.controlplane.connections.hook_watch import HookWatch
 from speaker.controlplane.connections.lifecycle import Attract, Lifecycle
+from speaker.controlplane.connections.spares import SpareHolder
 from speaker.controlplane.connections.writer import MapWriter
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
@@ -114,6 +116,9 @@ class Keeper:
         self._lifecycle.note_plan(trio.current_time())
         self._writer.set_plan(plan)
 
+    def set_duties(self, duties: Duties) -> None:
+        self._writer.set_duties(duties)
+
     def update(self) -> None:
         """Apply the newest reports of the data plane."""
         self._writer.update_links()
@@ -125,7 +130,7 @@ class Keeper:
     def _begin(self) -> None:
         self._has_begun = True
         if self.program is not None:
-            self.paths.restore(self._state_file.state.paths)
+            self._writer.restore_paths()
             self._lifecycle.note_first_interface()
             self._tell()
 
@@ -213,6 +218,7 @@ class Keeper:
         self._hooks = hooks = HookWatch(program, attachments, changed=self._renew, restored=restored)
         writer.wake()
         nursery.start_soon(hooks.run)
+        nursery.start_soon(SpareHolder(lambda: list_hooks(writer.links)).run)
         await self._wait_until(lambda: hooks.results.works and writer.knows_members)
 
         nursery.start_soon(writer.path_tests.run, program)

@@ -10,6 +10,7 @@ import trio
 
 from crier.net.frame_counters import count_received
 from crier.ops.pacing import Wakeup
+from speaker.connections.layout import Answer
 from speaker.connections.program import KeepingProgram
 from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.probes import ProbeSocket
@@ -63,7 +64,9 @@ class PathTests:
     def _read_answers(self, program: KeepingProgram, probes: ProbeSocket) -> None:
         if not self._expected:
             return
-        for test in self._paths.answered(program.find_answered(), trio.current_time()):
+        answers = program.read_answers()
+        confirming = {number for number, answer in answers.items() if answer is Answer.CONFIRMS}
+        for test in self._paths.answered(answers, trio.current_time(), confirming):
             probes.send(test, self._dataplane.own_addresses, ends=True)
         program.forget_tests(self._expected - self._paths.awaited)
         self._expected &= self._paths.awaited

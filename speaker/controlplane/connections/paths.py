@@ -4,12 +4,17 @@ A *path* leads from one interface of this node to another node.  It exists when 
 a test frame with a foreign source address, as a client's packets have.  So no MAC address is guessed, and a
 switch that drops such frames is noticed.  With `--balance`, a node gets new connections only while it also
 accepts a SYN for a Service over this path.
+
+A switch sends the frames for a MAC address to the port where it has last seen it.  So no test leaves from an
+address that other hosts have, too, and none asks for an answer from one.
 """
 
 from __future__ import annotations
 
 import math
 import random
+import zlib
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -25,6 +30,8 @@ from speaker.ipc.messages import LanLink, MemberStatus
 
 MAX_ASKED: Final = int(Bound.MAX_ASKED)
 """Largest number of nodes in a search."""
+MAX_LISTENING: Final = 4096
+"""The size of the map `listening`."""
 MISSES: Final = 2
 """Number of unanswered tests in a row after which a path is silent, or its node does not serve."""
 RETRY: Final = 0.2
@@ -41,6 +48,8 @@ MAX_TESTS: Final = 256
 """Number of tests after which a call of `tick` begins no more."""
 _LATE: Final = 2.0
 """Seconds after which an answer no longer counts."""
+_VIRTUAL_ROUTERS: Final = (bytes.fromhex("00005e0001"), bytes.fromhex("00005e0002"))
+"""The beginnings of the MAC addresses of VRRP and CARP (RFC 9568, section 7.3)."""
 
 
 class Probe(NamedTuple):
@@ -69,6 +78,10 @@ class _Path:
     silent_since: float | None = None
     frames: int = 0
     """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
+    listening: frozenset[bytes] = frozenset()
+    """All MAC addresses of the node that have answered.  It may have several interfaces on one LAN."""
+    confirms: bool = False
+    """True if the node's program knows the signal CONFIRM."""
     serves: bool = False
     turn: int = 0
     """Chooses the port for the SYN.  It grows with each miss, so that one broken Service takes no share."""
@@ -85,6 +98,9 @@ class Paths:
         """`wait`: seconds after which a silent node counts as dead."""
         self._me, self._wait, self._rng = node_id(node), wait, rng
         self._links: dict[int, LanLink] = {}
+        self._used: AbstractSet[str] | None = None
+        self._shared: AbstractSet[bytes] = frozenset()
+        """The MAC addresses that several working nodes report."""
         self._members: dict[bytes, MemberStatus] = {}
         self._macs: dict[bytes, tuple[bytes, ...]] = {}
         self._ports: Mapping[bytes, Sequence[Port]] = {}
@@ -98,22 +114,34 @@ class Paths:
 
     def restore(self, known: Iterable[KnownPath]) -> None:
         """Go on with the paths of an earlier speaker.  Gossip may not know a node without a speaker."""
+        tested = self._list_tested_links()
         for each in known:
-            if each.link in self._links and each.node != self._me:
+            if each.link in tested and each.node != self._me:
                 self._paths[each.link, each.node] = _Path(each.mac, serves=each.serves)
         self.version += 1
 
     def set_links(self, links: Iterable[LanLink]) -> None:
         self._links = {link.index: link for link in links}
-        self._paths = {key: path for key, path in self._paths.items() if key[0] in self._links}
-        self._add_paths()
+        self._update_paths()
+
+    def use_only(self, interfaces: AbstractSet[str] | None) -> None:
+        """Test only the interfaces with these names, because no other gets packets for VIPs.  None: all."""
+        if interfaces != self._used:
+            self._used = interfaces
+            self._update_paths()
 
     def set_members(
         self, members: Iterable[MemberStatus], macs: Mapping[str, tuple[bytes, ...]], now: float
     ) -> None:
         before, old_macs = self._members, self._macs
-        self._members = {node: each for each in members if (node := node_id(each.name)) != self._me}
-        self._macs = {node: macs.get(each.name, ()) for node, each in self._members.items()}
+        everyone = {node_id(each.name): each for each in members}
+        uses = Counter(mac for each in everyone.values() if _runs(each) for mac in macs.get(each.name, ()))
+        self._shared = {mac for mac, count in uses.items() if count > 1}
+        self._members = {node: each for node, each in everyone.items() if node != self._me}
+        self._macs = {
+            node: tuple(mac for mac in macs.get(each.name, ()) if not self._is_shared(mac))
+            for node, each in self._members.items()
+        }
         for (_, node), path in self._paths.items():
             old, new = before.get(node), self._members.get(node)
             if _runs(old) and not _runs(new) and path.answers:
@@ -122,11 +150,27 @@ class Paths:
                 path.frame = _Trial()
             if new is not None and not new.balances:
                 path.serves, path.syn = False, _Trial()
-        self._add_paths()
+        self._update_paths()
 
-    def _add_paths(self) -> None:
+    def _is_shared(self, mac: bytes) -> bool:
+        return mac in self._shared or mac.startswith(_VIRTUAL_ROUTERS)
+
+    def _list_tested_links(self) -> list[int]:
+        return [
+            index
+            for index, link in self._links.items()
+            if (self._used is None or link.name in self._used) and not self._is_shared(link.mac)
+        ]
+
+    def _update_paths(self) -> None:
+        tested = self._list_tested_links()
+        self._paths = {
+            key: path
+            for key, path in self._paths.items()
+            if key[0] in tested and not self._is_shared(path.mac)
+        }
         for node, member in self._members.items():
-            for index in self._links if member.keeps and _runs(member) else ():
+            for index in tested if member.keeps and _runs(member) else ():
                 self._paths.setdefault((index, node), _Path())
         self.version += 1
 
@@ -142,8 +186,13 @@ class Paths:
             self._recent = {node: at for node, at in (self._recent | found).items() if node in self._members}
             self.version += 1
 
-    def answered(self, numbers: Iterable[int], now: float) -> list[Probe]:
-        """Apply the numbers of answered tests.  Return the SYNs among them, whose connections must end."""
+    def answered(
+        self, numbers: Iterable[int], now: float, confirming: AbstractSet[int] = frozenset()
+    ) -> list[Probe]:
+        """Apply the numbers of answered tests.  Return the SYNs among them, whose connections must end.
+
+        `confirming`: those whose answers say that the node knows the signal CONFIRM.
+        """
         heard, accepted = set(numbers), []
         for test, path, sent_at in [each for key, each in self._sent.items() if key in heard]:
             del self._sent[test.number]
@@ -156,7 +205,12 @@ class Paths:
                 if not path.answers:
                     path.mac, path.silent_since, path.frames = test.mac, None, 0
                     self.version += 1
-                path.frame = _Trial(self._later(now, INTERVAL), sent_at=sent_at)
+                if test.mac not in path.listening or path.confirms != (test.number in confirming):
+                    path.listening |= {test.mac}
+                    path.confirms = test.number in confirming
+                    self.version += 1
+                if test.mac == path.mac:
+                    path.frame = _Trial(self._later(now, INTERVAL), sent_at=sent_at)
         return accepted
 
     def _later(self, now: float, interval: float) -> float:
@@ -224,7 +278,8 @@ class Paths:
             return []
         pause = RETRY if path.mac else min(RETRY / 4 * 2 ** min(trial.unanswered, 20), LONGEST_INTERVAL)
         path.frame = _Trial(now + pause, trial.unanswered + 1, now)
-        macs = dict.fromkeys((path.mac, *(() if path.answers else self._macs.get(node, ()))))
+        is_known = path.answers and trial.sent_at > -math.inf  # and the node has not changed since
+        macs = dict.fromkeys((path.mac, *(() if is_known else self._macs.get(node, ()))))
         return [self._send(index, mac, path, now) for mac in macs if mac]
 
     def _test_service(self, index: int, ports: Sequence[Port], path: _Path, now: float) -> Probe:
@@ -253,6 +308,8 @@ class Paths:
 
     def find_unreached(self) -> list[str]:
         """Return the nodes that keep connections and run, but to which there is no path."""
+        if not self._list_tested_links():
+            return []
         reached = {node for (_, node), path in self._paths.items() if path.mac}
         return sorted(
             each.name
@@ -298,15 +355,28 @@ class Paths:
         members = {mac: node for node, macs in self._macs.items() for mac in macs}
         peers = {}
         counted = {}
+        listening: dict[bytes, bytes] = {}
         for (index, node), path in self._paths.items():
             if not path.mac:
                 continue
             members[path.mac] = node
             counted[node] = b""
+            others = (path.listening - {path.mac}).intersection(self._macs.get(node, ()))
+            listening |= dict.fromkeys(others if len(listening) < MAX_LISTENING - len(others) else (), b"")
             takes_new = path.answers and self._serves(node, path) and _runs(self._members[node])
             peers[PeerKey(node, index).pack()] = Peer(path.mac, path.answers, takes_new).pack()
-        orders = {number(index): Order(b"".join(self._order(index))).pack() for index in self._links}
-        return {"members": members, "peers": peers, "orders": orders, "traffic": counted}
+        return {
+            "members": members,
+            "listening": listening,
+            "peers": peers,
+            "orders": {number(index): self._describe_order(index).pack() for index in self._links},
+            "traffic": counted,
+        }
+
+    def _describe_order(self, link: int) -> Order:
+        nodes = b"".join(self._order(link))
+        paths = (path for (index, _), path in self._paths.items() if index == link and path.answers)
+        return Order(nodes, zlib.crc32(nodes) & 0xFFFF, all(path.confirms for path in paths))
 
     def _order(self, link: int) -> list[bytes]:
         """Return the nodes that a search asks.  A silent one swallows the packet, so those come last."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
 import socket
+import struct
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -20,6 +22,9 @@ TARGET: Final = socket.inet_aton("198.51.100.0")
 _DISCARD: Final = 9
 _ETHER_TYPES: Final = {4: b"\x08\x00", 16: b"\x86\xdd"}
 """By the length of an address."""
+_SIOCGIFMTU: Final = 0x8921
+_MTU_REQUEST: Final = struct.Struct("16si20x")
+"""`struct ifreq`, with the name of an interface and its MTU."""
 
 
 def find_source(addresses: Sequence[InterfaceAddress], interface: str, vip: str) -> bytes:
@@ -68,4 +73,11 @@ class ProbeSocket:
     def send(self, probe: Probe, addresses: Sequence[InterfaceAddress], *, ends: bool = False) -> None:
         kind, packet = encode(probe, addresses, ends=ends)
         with suppress(OSError):  # the test is repeated
+            if probe.port is not None and not ends:
+                # A node that would lose a client's large packets must get no share.
+                packet = packet.ljust(self._read_mtu(probe.link.name), b"\0")
             self._socket.sendto(packet, (probe.link.name, int.from_bytes(kind), 0, 0, probe.mac))
+
+    def _read_mtu(self, interface: str) -> int:
+        answer = fcntl.ioctl(self._socket, _SIOCGIFMTU, _MTU_REQUEST.pack(interface.encode(), 0))
+        return int(_MTU_REQUEST.unpack(answer)[1])

@@ -97,6 +97,11 @@ class Report:
             "Searches for a connection that ended because there were too many.",
             lambda: self._read_counters().not_asked,
         )
+        yield reading(
+            "crier_keep_spares_used_total",
+            "Datagrams whose search went on with their spare, because a node that was asked did not answer.",
+            lambda: self._read_counters().rescued,
+        )
         yield Reported(
             "crier_keep_set_full_total",
             "Packets whose flow did not fit into a table of the kernel.",

@@ -15,6 +15,7 @@ from crier.ops.pacing import Wakeup
 from speaker.connections.program import KeepingProgram
 from speaker.connections.state_file import StateFile
 from speaker.controlplane.connections.contents import WantedContents, list_hooks
+from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.path_tests import PathTests
 from speaker.controlplane.connections.paths import Paths
 from speaker.controlplane.connections.spreading import Spreading
@@ -48,6 +49,7 @@ class MapWriter:
         self.spreading = Spreading(dataplane, self.paths, self.wake) if settings.balance else None
         self._wanted = WantedContents(self.paths, dataplane, answers_pings=settings.answer_pings)
         self._plan: L2Plan | None = None
+        self._duties: Duties | None = None
         self._members: Members | None = None
         self.links: tuple[LanLink, ...] = ()
 
@@ -60,9 +62,32 @@ class MapWriter:
         self._plan = plan
         self.wake()
 
+    def set_duties(self, duties: Duties) -> None:
+        if duties.interfaces == frozenset() and self._duties is not None:
+            # The last advertisement is gone, but clients still send the packets of open connections.
+            duties = duties._replace(interfaces=self._duties.interfaces)
+        if duties != self._duties:
+            self._duties = duties
+            self._choose_interfaces()
+            self.wake()
+            self.path_tests.wake()
+
+    def _choose_interfaces(self) -> None:
+        if self._duties is not None:
+            self.paths.use_only(self._duties.choose_interfaces(link.name for link in self.links))
+
+    def restore_paths(self) -> None:
+        """Go on with the last control plane's paths, and with its interfaces until the duties are known."""
+        known = self._state_file.state.paths
+        if known and self._duties is None:
+            indexes = {each.link for each in known}
+            self.paths.use_only({link.name for link in self.links if link.index in indexes} or None)
+        self.paths.restore(known)
+
     def update_links(self) -> None:
         if self._dataplane.links != self.links:
             self.links = self._dataplane.links
+            self._choose_interfaces()
             self.paths.set_links(self.links)
 
     def update_members(self) -> None:
@@ -118,10 +143,9 @@ class MapWriter:
     async def _list_services(self, plan: L2Plan) -> None:
         version = self.paths.version
         await self._wanted.update_services(plan)
-        shared = (
-            self._find_routed() if self.spreading is None else (each.address for each in plan.grouped.vips)
-        )
-        await self._wanted.update_vips(shared, trio.current_time())
+        spread = () if self.spreading is None else (each.address for each in plan.grouped.vips)
+        routed = frozenset(self._find_routed())
+        await self._wanted.update_vips(routed, spread, self._duties, trio.current_time())
         if self.spreading is None:
             await self._wanted.update_ports({}, trio.current_time())
         elif self.knows_members:

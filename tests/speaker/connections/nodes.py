@@ -149,6 +149,14 @@ class Cluster:
 
         return send
 
+    def open_stream(self, vip):
+        sock = self.stack.enter_context(open_socket(self.client, vip, socket.SOCK_DGRAM))
+        sock.connect((vip, PORT))
+        return sock
+
+    def has_datagram(self):
+        return bool(select.select(list(self._receivers), [], [], 0)[0])
+
     def receive(self, size):
         """Return the node that gets the next datagram."""
         receiver = wait_for_one(self._receivers)
@@ -156,9 +164,9 @@ class Cluster:
         return self._receivers[receiver]
 
     @contextmanager
-    def silence(self, name):
-        """Let the switch lose the frames for a node."""
-        rule = f'oifname "{name}-eth0" drop'
+    def silence(self, names):
+        """Let the switch lose the frames for some nodes."""
+        rule = "; ".join(f'oifname "{name}-eth0" drop' for name in names)
         netns.nft(
             self.client.lan.bridge,
             f"table bridge cut {{ chain every {{ type filter hook forward priority 0; {rule}; }}; }}",
@@ -175,7 +183,11 @@ class Cluster:
             socks = {
                 stack.enter_context(node.station.packet_socket()): name for name, node in self.nodes.items()
             }
-            yield Wire(self, stack.enter_context(self.client.packet_socket()), socks)
+            try:
+                yield Wire(self, stack.enter_context(self.client.packet_socket()), socks)
+            finally:
+                for sock, name in socks.items():  # a forged source has misled the switch
+                    sock.send(self.client_mac + self[name].mac + b"\x88\xb6" + bytes(46))
 
 
 class Wire:

@@ -13,7 +13,7 @@ from speaker.ipc.messages import LanLink
 from tests.speaker.connections.packets import PORTS, back, to
 from tests.speaker.connections.programs import NODES, PORT, SMALL, Loaded
 
-GO_ON, DROP, REDIRECT = -1, 2, 7
+GO_ON, SKIP_PLUGIN, DROP, REDIRECT = -1, 0, 2, 7
 CLIENT_MAC = b"\x02client"[:6]
 MACS = {name: b"\x02node" + name.encode() for name in NODES}
 NAMES = {mac: name for name, mac in MACS.items()} | {CLIENT_MAC: "client"}

@@ -27,7 +27,7 @@ SMALL = Sizes(4096, 4096, 4096, 4096)
 NO_BPFFS = Path("/nonexistent/pins")
 EXTRA_TIME = 3600
 """The kernel forgets nothing during a test, so a pause of the machine changes no result."""
-_FILLED = ("connections", "streams", "clients", "recent", "fragments", "unclaimed", "overflow")
+_FILLED = ("connections", "streams", "clients", "recent", "fragments", "unclaimed", "spares", "overflow")
 
 
 class Loaded:
@@ -74,9 +74,9 @@ class Loaded:
         self.settings = self.settings._replace(**settings)
         self.program.write_settings(self.settings)
 
-    def write_vips(self, former="", settled=()):
+    def write_vips(self, former="", settled=(), announced=None, duties=None):
         owners = dict.fromkeys(VIPS, node_id(former)) if former else {}
-        self.program.write({"vips": contents.list_vips(self.kept, owners, set(settled))})
+        self.program.write({"vips": contents.list_vips(self.kept, owners, set(settled), announced, duties)})
 
     def write_shares(self, wanted):
         tables = shares.Tables()
@@ -101,8 +101,11 @@ class Loaded:
         self.kept.ports |= {Port(vip, kind, PORT): PortFlag.GONE for vip in VIPS for kind in ("TCP", "UDP")}
         self.write_shares(self._shares)
 
-    def know(self, others, silent=(), ready=NODES):
-        """Write the entries that `Paths` makes if these nodes have answered its tests."""
+    def know(self, others, silent=(), ready=NODES, *, confirm=False, first=()):
+        """Write the entries that `Paths` makes if these nodes have answered its tests.
+
+        `confirm`: they know the signal CONFIRM.  `first`: the nodes that a search asks first, in this order.
+        """
         paths = Paths(self.name, 5.0, random.Random(1))
         paths.set_links([self.link])
         macs = {each.name: (each.mac,) for each in others}
@@ -116,7 +119,10 @@ class Loaded:
             ]
 
         paths.set_members(members(()), macs, 0.0)
-        paths.answered([test.number for test in paths.tick(0.0, {})], 0.0)
+        tests = {test.number for test in paths.tick(0.0, {})}
+        paths.answered(tests, 0.0, tests if confirm else set())
+        for at, name in enumerate(first):
+            paths.prefer([node_id(name)], -at)
         paths.set_members(members(silent), macs, 1.0)
         self.program.write(paths.list_entries())
         self.choose(takes_new=self.name in ready)

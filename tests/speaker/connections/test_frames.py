@@ -16,13 +16,21 @@ from scapy.layers.l2 import ARP, Dot1Q, Ether
 from scapy.layers.sctp import SCTP, SCTPChunkCookieEcho, SCTPChunkHeartbeatReq, SCTPChunkInit
 
 from speaker.connections import lost_nodes
-from speaker.connections.keys import address_key, widen
-from speaker.connections.layout import Mode, PingRange, Signal, VipFlag
+from speaker.connections.keys import address_key, number, widen
+from speaker.connections.layout import Link, Mode, PingRange, Signal, VipFlag
 from speaker.connections.node_ids import node_id
 from speaker.connections.program import limit_rate
 from speaker.controlplane.connections import probes
 from tests.speaker.connections.packets import PORTS, back, both_versions, echo, stray, to, too_big
-from tests.speaker.connections.played import CLIENT_MAC, DROP, GO_ON, MACS, make_frame
+from tests.speaker.connections.played import (
+    CLIENT_MAC,
+    DROP,
+    GO_ON,
+    MACS,
+    NO_INTERFACE,
+    SKIP_PLUGIN,
+    make_frame,
+)
 from tests.speaker.connections.programs import IDLE_VIPS, PORT, VIPS
 
 pytestmark = pytest.mark.netns
@@ -74,8 +82,7 @@ LEFT_ALONE = {
     "ARP": bytes(
         Ether(dst="ff:ff:ff:ff:ff:ff", src="02:00:00:00:00:01") / ARP(psrc=IPV4, pdst=IPV4, hwsrc="")
     ),
-    "for a dead node": make_frame(stray(IPV4), b"\x02dead!"),
-    "broadcast": make_frame(stray(IPV4), b"\xff" * 6),
+    "no VIP, for another host": make_frame(stray("10.77.0.9"), b"\x02dead!"),
     "VLAN": MACS["a"] + CLIENT_MAC + b"\x81\0" + bytes(Dot1Q(vlan=7, type=0x800) / stray(IPV4)),
     "another protocol": make_frame(IP(src="10.77.0.1", dst=IPV4, proto=47) / bytes(20), MACS["a"]),
     "too many extension headers": make_frame(many_headers(), MACS["a"]),
@@ -91,6 +98,13 @@ LEFT_ALONE = {
 @pytest.mark.parametrize("frame", LEFT_ALONE.values(), ids=LEFT_ALONE)
 def test_the_own_kernel_gets_all_other_frames_unchanged(played, frame):
     assert played["a"].receive(frame)[:2] == (GO_ON, frame)
+
+
+@both_versions
+@pytest.mark.parametrize("receiver", [b"\x02dead!", MACS["b"], b"\xff" * 6])
+def test_the_network_plugin_does_not_get_a_flooded_frame(played, vip, receiver):
+    frame = make_frame(stray(vip), receiver)
+    assert played["a"].receive(frame)[:2] == (SKIP_PLUGIN, frame)
 
 
 @pytest.mark.parametrize(("vip", "header"), HEADERS.values(), ids=HEADERS)
@@ -175,8 +189,10 @@ def test_later_packets_go_to_the_node_at_once_and_a_wrong_memory_corrects_itself
 @pytest.mark.parametrize("ttl", [1, *Signal])
 @both_versions
 def test_a_client_cannot_send_signals(played, vip, ttl):
+    """A question may also come from a node that this one does not know yet.  So it gets no reset."""
     packet = stray(vip, ttl=ttl)
-    assert played.send(packet) == ("a", [], make_frame(packet, MACS["a"]))
+    end = "dropped" if ttl in (Signal.ASK, Signal.ASK_LAST, Signal.CONFIRM) else "a"
+    assert played.send(packet) == (end, [], make_frame(packet, MACS["a"]))
 
 
 @pytest.mark.parametrize("ttl", list(Signal))
@@ -322,6 +338,24 @@ def test_a_packet_that_leaves_as_it_has_come_is_dropped(played, vip, payload):
             "a bridge passes it on"
         )
         assert played["a"].transmit(to(vip, 63) / payload) == DROP
+
+
+@both_versions
+def test_a_node_routes_to_a_vip_that_it_does_not_announce_until_the_packet_comes_back(played, vip):
+    played["a"].write_vips(announced=set())
+    syn = TCP(sport=next(PORTS), dport=77)
+    played.send(to(vip) / syn)
+    assert played["a"].transmit(to(vip, 63) / syn) == GO_ON
+    played.send(to(vip, 62) / syn)
+    assert played["a"].transmit(to(vip, 61) / syn) == DROP
+
+
+@both_versions
+def test_the_owner_routes_a_packet_to_another_lan(played, vip):
+    syn = TCP(sport=next(PORTS), dport=77)
+    played.send(to(vip) / syn)
+    played["a"].program.write({"links": {number(1): Link(NO_INTERFACE + 1, MACS["a"]).pack()}})
+    assert played["a"].transmit(to(vip, 63) / syn) == GO_ON
 
 
 @both_versions

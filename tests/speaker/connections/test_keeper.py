@@ -6,6 +6,7 @@ import errno
 import functools
 import json
 import os
+import re
 import socket
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -33,6 +34,7 @@ from speaker.controlplane.connections.report import Report
 from speaker.controlplane.l2.plan import plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ConnectionRules, Hello, LanLink, Members, MemberStatus, NodeAddresses
+from tests.image.image import CHECKOUT
 from tests.speaker.connections.bpffs import open_bpffs
 from tests.speaker.connections.nodes import TRACKING, ask
 from tests.speaker.connections.programs import PORT, SMALL, VIPS
@@ -54,9 +56,9 @@ WITHOUT_KEEPING = ConnectionRules(ready=True, keeps=False, spreads=False)
 OLD_TABLES = "add table netdev crier; add table inet crier; add table netdev crier-balance"
 
 
-def make_plan():
+def make_plan(protocol="TCP"):
     """Return a plan with one Service, which has the addresses of the nodes' servers."""
-    web = replace(service("web", "10.20.30.1"), ports=(ServicePort("TCP", PORT),))
+    web = replace(service("web", "10.20.30.1"), ports=(ServicePort(protocol, PORT),))
     seen = view([web], [slice_of("web", endpoint("a"))], nodes("a"), configuration(ad_object()))
     made = plan(seen, "a", ServiceOptions())
     (planned,) = made.services.values()
@@ -348,6 +350,43 @@ async def test_a_new_classic_filter_is_overtaken_at_once(node, cluster):
         await trio.testing.wait_all_tasks_blocked()
         assert (node.list_programs()[1:], trio.current_time()) == ([plugin.id], began)
         await trio.to_thread.run_sync(hook.detach, hook.list_programs()[1])
+
+
+@on_node_a
+async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_program(node, cluster):
+    manual = (CHECKOUT / "docs/connections.md").read_text("utf-8")
+    commands = re.findall(r"^tc .*", manual, re.MULTILINE)
+    assert len(commands) == 3
+    async with node.speaker("--bpf-hook=tc") as speaker:
+        await speaker.take_over()
+        for command in commands:
+            node.station.run("sh", "-ec", command)
+            await trio.sleep(2 * hook_watch.TEST_INTERVAL)
+            assert (speaker.problem, speaker.events) == ("", [])
+
+
+@on_node_a
+async def test_a_node_says_that_the_older_qdisc_hides_the_egress(node, cluster):
+    node.station.run("sh", "-c", "tc qdisc del dev eth0 clsact; tc qdisc add dev eth0 ingress")
+    try:
+        async with node.speaker("--bpf-hook=tc") as speaker:
+            await speaker.take_over()
+            await until(lambda: speaker.problem == "the BPF program does not see the frames that leave eth0")
+    finally:
+        node.station.run("tc", "qdisc", "del", "dev", "eth0", "ingress")
+
+
+@on_node_a
+async def test_the_speaker_returns_the_spare_of_a_datagram_that_another_node_has_lost(node, cluster):
+    async with node.speaker() as speaker:
+        speaker.keeper.set_plan(make_plan("UDP"))
+        await speaker.take_over()
+        await trio.sleep(1.0)
+        with cluster.silence("bc"):
+            cluster.open_stream(VIPS[0]).send(b"?")
+            await until(cluster.has_datagram)
+        assert cluster.receive(1) == "a"
+        assert speaker.metric("crier_keep_spares_used_total") == {(): 2}
 
 
 @on_node_a

@@ -41,7 +41,7 @@ class Lan:
         self.paths.set_links(self.links)
         self.macs = {name: (mac(name),) for name in self.names}
         self.answering = {(link.index, mac(name)) for link in self.links for name in self.names}
-        self.refused, self.sent = set(), []
+        self.refused, self.sent, self.confirming = set(), [], set()
         self.gossip()
 
     def gossip(self, unreachable="", away="", **more):
@@ -72,7 +72,8 @@ class Lan:
                 for t in tests
                 if (t.link.index, t.mac) in self.answering and (t.mac, t.port) not in self.refused
             )
-            self.paths.answered([test.number for test in heard], due)
+            confirming = {test.number for test in tests if test.mac in self.confirming}
+            self.paths.answered([test.number for test in heard], due, confirming)
             assert self.paths.version != before[0] or self.elements() == before[1]
         self.now = end
 
@@ -284,3 +285,49 @@ def test_the_list_has_an_end_whatever_mac_addresses_the_nodes_report(reported):
     lan.gossip()
     lan.run(1.0)
     assert len(lan.order()) <= 3
+
+
+ETH1 = LanLink(3, "eth1", b"a:eth1")
+
+
+def test_no_test_leaves_by_an_interface_that_no_advertisement_uses():
+    lan = Lan(links=(ETH0, ETH1))
+    lan.paths.use_only({"eth1"})
+    lan.run(30.0)
+    assert ({test.link for test in lan.sent}, lan.paths.find_unreached()) == ({ETH1}, [])
+    lan.paths.use_only(None)
+    lan.run(1.0)
+    assert sorted(lan.order(ETH0)) == ["b", "c"]
+
+
+@pytest.mark.parametrize(
+    ("shared", "users"), [(b"shared", "abc"), (b"shared", "ab"), (bytes.fromhex("00005e000133"), "a")]
+)
+def test_no_frame_has_a_mac_address_that_other_hosts_use_too(shared, users):
+    lan = Lan(links=(ETH0, LanLink(3, "vrrp.51", shared)))
+    lan.macs = {name: (shared,) * (name in users) + (mac(name),) for name in "abc"}
+    lan.gossip()
+    lan.run(30.0)
+    assert {(test.link, test.mac) for test in lan.sent} == {(ETH0, mac("b")), (ETH0, mac("c"))}
+    assert shared not in lan.elements()["members"]
+
+
+def test_a_second_interface_on_the_lan_listens_and_a_port_of_a_bond_does_not():
+    lan = Lan(["b"])
+    lan.macs["b"] += (mac("eth1"), mac("port"))
+    lan.answering.add((ETH0.index, mac("eth1")))
+    lan.gossip()
+    lan.run(1.0)
+    assert (lan.order(), list(lan.elements()["listening"])) == (["b"], [mac("eth1")])
+
+
+def test_datagrams_get_spares_only_if_all_nodes_that_answer_would_say_yes():
+    lan = Lan()
+
+    def confirms():
+        return Order.unpack(lan.elements()["orders"][number(ETH0.index)]).confirms
+
+    for knowing, expected in (("b", False), ("bc", True), ("c", False)):
+        lan.confirming = {mac(name) for name in knowing}
+        lan.run(11.0)
+        assert confirms() == expected

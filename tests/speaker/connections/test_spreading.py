@@ -250,6 +250,29 @@ def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip)
             assert cluster["c"].read("recent") == {}
 
 
+def test_a_node_with_a_smaller_mtu_does_not_pass_the_test_for_a_share(cluster):
+    share(cluster, ALL)
+    node, port = cluster["a"], Port(VIPS[0], "TCP", PORT)
+    own = [InterfaceAddress(node.station.ipv4, "eth0")]
+    tests = [Probe(1, node.link, cluster["b"].mac, port), Probe(2, node.link, cluster["c"].mac, port)]
+    for name in "bc":
+        cluster[name].station.ip(
+            "neighbour", "replace", own[0].address, "lladdr", node.mac.hex(":"), "dev", "eth0"
+        )
+    cluster["b"].station.ip("link", "set", "eth0", "mtu", "1400")
+    try:
+        with closing(node.inside(ProbeSocket)) as probes:
+            for test in tests:
+                node.program.expect_answer(test.number)
+            node.inside(lambda: [probes.send(test, own) for test in tests])
+            for attempt in eventually():
+                with attempt:
+                    assert node.program.find_answered() == {2}
+            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
+    finally:
+        cluster["b"].station.ip("link", "set", "eth0", "mtu", "1500")
+
+
 def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(cluster):
     """Each connected socket counts by itself, so a busy client uses the same number for several flows."""
     with cluster.watch() as wire:
