@@ -19,7 +19,7 @@ from speaker.connections.shares import Port
 from speaker.controlplane.connections.paths import Probe
 from speaker.controlplane.connections.probes import ProbeSocket
 from speaker.ipc.messages import InterfaceAddress
-from tests.speaker.connections.nodes import ask, follow
+from tests.speaker.connections.nodes import ask, follow, wait_for_one
 from tests.speaker.connections.packets import both_versions, stray, too_big
 from tests.speaker.connections.programs import NODES, PORT, VIPS
 from tests.waiting import eventually
@@ -250,27 +250,14 @@ def test_only_a_node_that_serves_over_the_real_path_answers_a_test(cluster, vip)
             assert cluster["c"].read("recent") == {}
 
 
-def test_a_node_with_a_smaller_mtu_does_not_pass_the_test_for_a_share(cluster):
-    share(cluster, ALL)
-    node, port = cluster["a"], Port(VIPS[0], "TCP", PORT)
-    own = [InterfaceAddress(node.station.ipv4, "eth0")]
-    tests = [Probe(1, node.link, cluster["b"].mac, port), Probe(2, node.link, cluster["c"].mac, port)]
-    for name in "bc":
-        cluster[name].station.ip(
-            "neighbour", "replace", own[0].address, "lladdr", node.mac.hex(":"), "dev", "eth0"
-        )
-    cluster["b"].station.ip("link", "set", "eth0", "mtu", "1400")
-    try:
-        with closing(node.inside(ProbeSocket)) as probes:
-            for test in tests:
-                node.program.expect_answer(test.number)
-            node.inside(lambda: [probes.send(test, own) for test in tests])
-            for attempt in eventually():
-                with attempt:
-                    assert node.program.find_answered() == {2}
-            node.inside(lambda: [probes.send(test, own, ends=True) for test in tests])
-    finally:
-        cluster["b"].station.ip("link", "set", "eth0", "mtu", "1500")
+def test_the_syn_for_a_share_fills_the_mtu(cluster):
+    """So a node that would lose a client's large packets gets no share."""
+    node = cluster["a"]
+    test = Probe(1, node.link, b"\x02nohost"[:6], Port(VIPS[0], "TCP", PORT))
+    with node.station.packet_socket() as sock, closing(node.inside(ProbeSocket)) as probes:
+        node.inside(lambda: probes.send(test, [InterfaceAddress(node.station.ipv4, "eth0")]))
+        frames = iter(lambda: wait_for_one([sock]).recv(2000), b"")
+        assert len(next(frame for frame in frames if frame.startswith(test.mac))) == 1514
 
 
 def test_fragments_do_not_follow_an_earlier_packet_with_the_same_identification(cluster):
