@@ -18,6 +18,7 @@ from tests.e2e.client import Client, open_client
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.system
+CUT_TIME = 2.0
 
 
 def list_owners_of_programs(cluster: Cluster, node: str) -> list[str]:
@@ -70,8 +71,10 @@ async def drain(client: Client) -> None:
 
 
 async def hiccup(client: Client) -> None:
-    """Cut the owner off until another node has its VIPs."""
+    """Cut the owner off until another node has its VIPs.  The switch floods its frames to the third node."""
     cluster, owner = client.cluster, await connect(client)
+    cluster.lan.flood(True)
+    cut_at = trio.current_time()
     cluster.lan.cut(owner, silent=True)
     async for attempt in eventually():
         with attempt:
@@ -79,8 +82,10 @@ async def hiccup(client: Client) -> None:
             taken = [vip for status in others if status for vip in status["vips"] if vip["answering"]]
             assert len(taken) == len(client.vips)
     client.send()
+    await trio.sleep_until(cut_at + CUT_TIME)
     cluster.lan.heal(owner)
     client.receive()
+    cluster.lan.flood(False)
 
 
 async def restart_plugins(client: Client) -> None:
