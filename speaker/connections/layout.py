@@ -302,6 +302,7 @@ class FlowFlag(enum.IntFlag):
     STALLED = 16
     ADOPTED = 32
     RARELY_ANSWERED = 64
+    AFTER_SYN = 128
 
 
 FLOW: Final = struct.Struct("<8s I I I H H")
@@ -323,7 +324,7 @@ class Flow(NamedTuple):
         return cls(*FLOW.unpack(data))
 
 
-LIMITS: Final = struct.Struct("<Q Q Q Q Q Q")
+LIMITS: Final = struct.Struct("<Q Q Q Q Q Q Q")
 
 
 class Limits(NamedTuple):
@@ -333,6 +334,7 @@ class Limits(NamedTuple):
     pings: int = 0
     flood_until: int = 0
     full_until: int = 0
+    sees_answers: int = 0
 
     def pack(self) -> bytes:
         return LIMITS.pack(*self)

@@ -293,12 +293,7 @@ class ControlPlane:
             self._node_reports.wake()
             if self._config.in_use is not None:
                 node = view.nodes.get(self._settings.node_name)
-                duties = find_duties(
-                    self._config.in_use,
-                    node,
-                    has_routers=self.bgp.has_peers(node),
-                    has_kube_proxy=self._kube_proxy.status.has_worked,
-                )
+                duties = find_duties(self._config.in_use, node, has_routers=self.bgp.has_peers(node))
                 self._keeper.set_duties(duties)
                 self._keeper.set_plan(self.plan)
             self._send_desired_state()

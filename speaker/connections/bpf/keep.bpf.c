@@ -76,17 +76,20 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
 {
     const struct packet *packet = &frame->packet;
     bool is_asked = sender && is_question(packet->ip.ttl);
-    bool is_mine = false;
+    enum claim claimed = CLAIM_NO;
     if (belongs_to_flow(packet)) {
         frame->port = find_port(&packet->key);
-        is_mine = packet->kind != KIND_FIRST && claim(frame, flow);
+        if (packet->kind != KIND_FIRST)
+            claimed = claim(frame, flow);
     }
     if (frame->settings->mode == MODE_STANDBY)
         return GO_ON;
     if (packet->ip.fragment == FIRST_FRAGMENT)
         forget_fragments(frame);
 
-    if (is_mine) {
+    if (claimed == CLAIM_UNSURE)
+        return DROP;
+    if (claimed == CLAIM_YES) {
         if (is_asked)
             frame->counters->needed++;
         else if (!sender)

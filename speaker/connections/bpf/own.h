@@ -14,6 +14,8 @@
 #define MIN_REPEATS 3
 #define STREAM_AFTER 2 /* seconds; a resolver sends two queries at once, and that is no stream */
 
+enum claim { CLAIM_NO, CLAIM_YES, CLAIM_UNSURE };
+
 /* Returns false for a segment of another connection with the same ports, and for most forged ones. */
 static __always_inline bool is_in_sequence(const struct flow *flow, const struct packet *packet)
 {
@@ -109,7 +111,9 @@ static __always_inline bool has_stalled_udp(const struct frame *frame, struct fl
     set_flags(flow, FLOW_STALLED);
     if (!is_question(frame->packet.ip.ttl))
         return false;
-    return (flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED || is_drained(frame);
+    if ((flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED)
+        return true;
+    return frame->limits->sees_answers && is_drained(frame);
 }
 
 static __always_inline bool follow_client(struct frame *frame, struct flow *flow)
@@ -134,6 +138,7 @@ static __always_inline bool follow_client(struct frame *frame, struct flow *flow
 static __always_inline void establish(struct frame *frame, const struct flow *opening)
 {
     struct flow flow = *opening;
+    flow.flags &= ~FLOW_AFTER_SYN;
     if (!(flow.flags & FLOW_ANSWERED)) /* only the server's packets keep `next_byte` up to date */
         flow.flags &= ~FLOW_KNOWS_NEXT_BYTE;
     flow.expires = find_expiry(frame, &flow);
@@ -143,17 +148,26 @@ static __always_inline void establish(struct frame *frame, const struct flow *op
         frame->limits->full_until = frame->now + DOUBT_TIME * SECOND;
 }
 
-static __always_inline bool claim_recent(struct frame *frame)
+/* Returns true if the client has sent bytes after its SYN that this node has not seen.  They may be lost.  Or the
+ * client has repeated its SYN, and another node has accepted that one. */
+static __always_inline bool has_missed_first_bytes(const struct flow *flow, const struct packet *packet)
+{
+    return (flow->flags & (FLOW_AFTER_SYN | FLOW_ANSWERED)) == FLOW_AFTER_SYN && packet->sequence - flow->next_byte > 1;
+}
+
+static __always_inline enum claim claim_recent(struct frame *frame)
 {
     const struct packet *packet = &frame->packet;
     struct flow *flow = find_in(&recent, &packet->key, frame);
     if (!flow)
-        return false;
+        return CLAIM_NO;
     if (packet->kind == KIND_ERROR)
-        return true;
+        return CLAIM_YES;
     /* Otherwise a forged SYN would pull a connection away from the node that has it. */
     if (!is_in_sequence(flow, packet))
-        return false;
+        return CLAIM_NO;
+    if (has_missed_first_bytes(flow, packet)) /* the client repeats them, or the entry expires */
+        return CLAIM_UNSURE;
     if (packet->tcp_flags & FIN)
         set_flags(flow, FLOW_CLIENT_FIN);
     flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
@@ -161,7 +175,7 @@ static __always_inline bool claim_recent(struct frame *frame)
         bpf_map_delete_elem(&recent, &packet->key);
     else if (!is_closed(flow))
         establish(frame, flow);
-    return true;
+    return CLAIM_YES;
 }
 
 static __always_inline bool has_lost_its_pods(const struct frame *frame)
@@ -169,15 +183,15 @@ static __always_inline bool has_lost_its_pods(const struct frame *frame)
     return frame->port && frame->port->flags & PORT_GONE;
 }
 
-/* Returns true if this node has the packet's flow, and can serve it.  `flow`: the result of `find_flow`. */
-static __always_inline bool claim(struct frame *frame, struct flow *flow)
+/* Returns whether this node has the packet's flow, and can serve it.  `flow`: the result of `find_flow`. */
+static __always_inline enum claim claim(struct frame *frame, struct flow *flow)
 {
     /* The packets would vanish.  The client needs a reset, so that it connects to another pod. */
     if (has_lost_its_pods(frame))
-        return false;
+        return CLAIM_NO;
     if (flow && !flow->node)
-        return frame->packet.kind == KIND_ERROR || follow_client(frame, flow);
-    return !is_udp(frame) && claim_recent(frame);
+        return frame->packet.kind == KIND_ERROR || follow_client(frame, flow) ? CLAIM_YES : CLAIM_NO;
+    return is_udp(frame) ? CLAIM_NO : claim_recent(frame);
 }
 
 /* Returns false if a UDP port gets so many new flows, as DNS does, that they would harm those of other ports. */
@@ -202,11 +216,16 @@ static __always_inline void begin_flow(struct frame *frame)
     }
     /* After a late FIN, the server's ACK must not look like the sign of an open connection. */
     __u16 flags = packet->tcp_flags & FIN ? FLOW_CLIENT_FIN : 0;
+    if (packet->kind == KIND_FIRST)
+        flags |= FLOW_AFTER_SYN;
     expect(frame, packet->sequence, packet->key.protocol == IPPROTO_TCP ? flags | FLOW_KNOWS_NEXT_BYTE : 0);
 }
 
-static __always_inline void note_answer(struct flow *flow, const struct packet *packet)
+static __always_inline void note_answer(struct frame *frame, struct flow *flow)
 {
+    const struct packet *packet = &frame->packet;
+    if (!frame->limits->sees_answers)
+        frame->limits->sees_answers = true;
     __u16 flags = FLOW_ANSWERED;
     if (packet->key.protocol == IPPROTO_UDP && flow->flags & FLOW_STALLED)
         flags |= FLOW_RARELY_ANSWERED;
@@ -228,7 +247,7 @@ static __always_inline bool follow_server(struct frame *frame)
     struct flow *flow = frame->packet.tcp_flags & (RST | SYN) ? NULL : find_flow(frame);
     if (!flow || flow->node)
         return false;
-    note_answer(flow, &frame->packet);
+    note_answer(frame, flow);
     renew(frame, flow);
     return true;
 }
@@ -250,7 +269,7 @@ static __always_inline void learn_from_server(struct frame *frame)
         expect(frame, 0, 0);
     struct flow *flow = bpf_map_lookup_elem(&recent, &packet->key);
     if (flow) {
-        note_answer(flow, packet);
+        note_answer(frame, flow);
         flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
     }
 }

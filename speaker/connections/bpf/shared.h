@@ -191,6 +191,7 @@ enum flow_flag {
     FLOW_STALLED = 16, /* the server has not answered for longer than `connection_wait` */
     FLOW_ADOPTED = 32, /* comes from conntrack, and the program has seen none of its packets */
     FLOW_RARELY_ANSWERED = 64, /* UDP: an answer has come after the flow had stalled */
+    FLOW_AFTER_SYN = 128,      /* only in `recent`: the client's SYN is all that this node has seen */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */
@@ -211,6 +212,7 @@ struct limits {
     __u64 pings;
     __u64 flood_until; /* so long, `recent` may lack connections of this node */
     __u64 full_until;  /* so long, `connections` may lack some */
+    __u64 sees_answers; /* 1 if any server's packet has passed the program; a network plugin may hide all */
 };
 
 /* Each CPU has its own. */

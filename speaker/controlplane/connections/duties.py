@@ -28,14 +28,11 @@ class Duties(NamedTuple):
         return vip in self.drained or ALL_ADDRESSES in self.drained
 
 
-def find_duties(
-    configuration: Configuration, node: Node | None, *, has_routers: bool, has_kube_proxy: bool
-) -> Duties:
+def find_duties(configuration: Configuration, node: Node | None, *, has_routers: bool) -> Duties:
     """`has_routers`: there is a BGP peer, which may send on any interface."""
     ads = [ad for of_pool in configuration.attached.values() for ad in of_pool]
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
     return Duties(
         frozenset(name for ad in ads for name in ad.interfaces) if is_limited else None,
-        # A plugin that replaces kube-proxy may hide the answers, so that each flow would seem to have none.
-        node.drained if node is not None and has_kube_proxy else frozenset(),
+        frozenset() if node is None else node.drained,
     )

@@ -13,7 +13,7 @@ from speaker.connections.node_ids import node_id
 from speaker.controlplane.connections import spares
 from tests.speaker.connections.nodes import wait_for_one
 from tests.speaker.connections.packets import both_versions, stray, to
-from tests.speaker.connections.played import MACS, make_frame, read_ttl
+from tests.speaker.connections.played import MACS, PlayedConnection, make_frame, read_ttl
 from tests.speaker.connections.programs import PORT, VIPS
 from tests.waiting import wait_until
 
@@ -85,6 +85,22 @@ def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(played):
     assert {played.send(packet, silent="b").end for _ in range(9)} == {"lost"}
     played["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
     assert played.send(packet, silent="b").end == "a"
+
+
+def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played):
+    """The client has repeated its SYN, and node c has accepted that one."""
+    connection = played.connect(VIPS[0], "c")
+    assert connection.send("S", "b", offset=-1).end == "b"
+    arrange(played, "bc")
+    assert connection.send(offset=100).end == "dropped"
+    played["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
+    assert connection.send(offset=100).end == "c"
+
+
+def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(played):
+    connection = PlayedConnection(played, VIPS[0], 9)
+    connection.send("S", offset=-1)
+    assert [connection.send(offset=offset).end for offset in (100, 0, 100)] == ["dropped", "a", "a"]
 
 
 def test_repeated_keepalives_cause_no_search(played):

@@ -22,20 +22,13 @@ INTERFACES = ("eth0", "eth1", "vrrp.51")
 )
 def test_only_the_interfaces_of_advertisements_are_used(lists, has_routers, chosen):
     ads = [ad_object(f"ad-{number}", interfaces=names) for number, names in enumerate(lists)]
-    duties = find_duties(configuration(*ads), node("a"), has_routers=has_routers, has_kube_proxy=True)
+    duties = find_duties(configuration(*ads), node("a"), has_routers=has_routers)
     assert duties.choose_interfaces(INTERFACES) == chosen
 
 
 @pytest.mark.parametrize(
-    ("drain", "has_kube_proxy", "drained"),
-    [
-        ("", True, [False, False]),
-        ("10.20.30.1", True, [True, False]),
-        ("*", True, [True, True]),
-        ("*", False, [False, False]),
-    ],
+    ("drain", "drained"), [("", [False, False]), ("10.20.30.1", [True, False]), ("*", [True, True])]
 )
-def test_a_drain_counts_only_where_the_program_sees_the_answers(drain, has_kube_proxy, drained):
-    own = node("a", drain=drain)
-    duties = find_duties(configuration(ad_object()), own, has_routers=False, has_kube_proxy=has_kube_proxy)
+def test_a_node_is_drained_of_some_vips_or_of_all(drain, drained):
+    duties = find_duties(configuration(ad_object()), node("a", drain=drain), has_routers=False)
     assert [duties.is_drained_of(vip) for vip in ("10.20.30.1", "10.20.30.2")] == drained

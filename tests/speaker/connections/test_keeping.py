@@ -152,7 +152,10 @@ def test_no_frame_circles_among_nodes_that_disagree(cluster, vip):
         cluster[name].share({following: 1})
     with cluster.watch() as wire:
         for name in NODES:
-            assert len(follow(wire, stray(vip), name)) == 1
+            packet = stray(vip)
+            wire.send(packet, name)
+            follow(wire, stray(vip, ttl=1), name)  # no node passes this one on, so it gets a reset
+            assert len(wire.hops(packet)) == 1
 
 
 @pytest.mark.parametrize(

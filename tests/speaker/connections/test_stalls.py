@@ -73,12 +73,19 @@ def test_a_burst_after_a_pause_gives_the_pod_time_to_answer(played):
 @pytest.mark.parametrize("answers", ["never", "rarely"])
 @pytest.mark.parametrize(("drained", "end"), [((), "b"), (VIPS[1:], "b"), (VIPS[:1], "a"), (["*"], "a")])
 def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(played, answers, drained, end):
+    played.connect(VIPS[0], "b")  # the program sees the answers of other flows
     stream = Stream(played, VIPS[0], is_answered=False)
     played["b"].write_vips(duties=Duties(drained=frozenset(drained)))
     assert stream.try_for(9, owner="b") == "b"
     if answers == "rarely":
         stream.answer()
     assert stream.try_for(9) == end
+
+
+def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_all_answers(played):
+    stream = Stream(played, VIPS[0], is_answered=False)
+    played["b"].write_vips(duties=Duties(drained=frozenset("*")))
+    assert stream.try_for(9) == "b"
 
 
 def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(played):
