@@ -14,7 +14,7 @@ import trio
 from lab.cluster import STOP_PATIENCE
 from lab.host import netns
 from lab.nemesis.events import RULES, Event, Kind
-from lab.nemesis.history import Act
+from lab.nemesis.history import Act, Restart
 from lab.nemesis.network import SERVICES
 from lab.nemesis.stage import Stage
 from lab.services import NAMESPACE
@@ -55,6 +55,7 @@ class Actions:
         for part, lock in locks.items():
             if part == "programs":  # the last part, so other events can hit a speaker that starts
                 await self._stage.wait_for_speaker(event.node)
+                self._stage.history.restarts.append(Restart(begin, time.monotonic(), event))
             lock.release()
 
     async def _cause(self, event: Event) -> None:

@@ -59,6 +59,10 @@ class Health:
         acts = (act for act in self._history.acts if act.event.node == node and act.event.kind in kinds)
         return [Span(act.begin, act.end) for act in acts]
 
+    def list_restarts(self, node: str, *kinds: Kind) -> list[Span]:
+        found = (each for each in self._history.restarts if each.event.node == node)
+        return [Span(each.begin, each.end) for each in found if each.event.kind in kinds]
+
     def has_act(self, node: str, kind: Kind, begin: float, end: float) -> bool:
         return any(span.meets(begin, end) for span in self.list_acts(node, kind))
 

@@ -29,6 +29,14 @@ class Start(NamedTuple):
     """True for the speaker of the last release."""
 
 
+class Restart(NamedTuple):
+    """From the beginning of an event that restarts programs, until the node's speaker keeps connections."""
+
+    begin: float
+    end: float
+    event: Event
+
+
 class Opened(NamedTuple):
     at: float
     port: int
@@ -142,6 +150,7 @@ class History:
     """The VIPs whose flows can have their pod on any node."""
     acts: list[Act] = field(default_factory=list)
     starts: list[Start] = field(default_factory=list)
+    restarts: list[Restart] = field(default_factory=list)
     opened: list[Opened] = field(default_factory=list)
     served: list[Served] = field(default_factory=list)
     lost: list[Lost] = field(default_factory=list)

@@ -6,35 +6,82 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import PASSING_TIME, TAKE
+from lab.nemesis.flows import PASSING_TIME, TAKE, Flow
 from lab.nemesis.harm import Breach, Harm
 from lab.nemesis.health import Health
-from lab.nemesis.history import History
+from lab.nemesis.history import Frame, History
 
 REACTION: Final = 2.0
-"""Seconds in which a speaker moves its filter to the front, also on a busy machine."""
+"""Seconds in which a speaker moves its filter to the front, or tests its paths, also on a busy machine."""
 STREAM_TIME: Final = 120.0
 """Seconds for which a node remembers a UDP flow."""
 
 
-def _list_handlers(harm: Harm) -> set[str]:
-    """Return the nodes that have got the packet."""
-    if harm.flow is None or harm.request is None:
-        return set()
-    return {frame.receiver for frame in (harm.request, *harm.flow.list_hops(harm.request))}
+def _list_handlers(flow: Flow, request: Frame) -> list[str]:
+    """Return the nodes that have got the packet, in their order."""
+    return [frame.receiver for frame in (request, *flow.list_hops(request))]
 
 
-def _has_new_filter(harm: Harm, history: History, health: Health) -> bool:
+def _list_actors(flow: Flow, request: Frame, harm: Harm) -> set[str]:
+    """Return the nodes that have got the packet, or have answered since.  A switch may have flooded it."""
+    answers = (each for each in flow.frames if not each.to_vip and request.at <= each.at <= harm.at)
+    return {*_list_handlers(flow, request), *(each.sender for each in answers)}
+
+
+def _meets_lossy_node(flow: Flow, request: Frame, history: History, health: Health) -> bool:
+    """Return True if a node that was asked for the packet could lose it."""
+    return any(
+        not health.is_healthy(node, request.at, request.at + PASSING_TIME)
+        or request.size > history.network.mtu_of(node)
+        for node in _list_handlers(flow, request)[1:]
+    )
+
+
+def _is_repeated(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    is_segment = not flow.is_udp and "S" not in request.flags
+    return harm.breach is Breach.LOST and is_segment and _meets_lossy_node(flow, request, history, health)
+
+
+def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    if harm.breach is not Breach.LOST or not flow.is_udp:
+        return False
+    restarts = health.list_restarts(request.receiver, Kind.UPGRADE, Kind.CRASH, Kind.POWER)
+    is_away = any(span.meets(request.at - REACTION, request.at + REACTION / 2) for span in restarts)
+    is_mixed = any(health.runs_old_program(node, request.at) for node in history.network.nodes)
+    return (is_away or is_mixed) and _meets_lossy_node(flow, request, history, health)
+
+
+def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    nodes = history.network.nodes
+    has_trouble = not all(health.is_healthy(node, request.at - REACTION, harm.at) for node in nodes)
+    floods = health.has_act("", Kind.FLOOD, request.at - REACTION, harm.at)
+    return (has_trouble or floods or bool(history.network.small_node)) and any(
+        health.runs_old_program(node, request.at) for node in _list_actors(flow, request, harm)
+    )
+
+
+def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
+    # It learns no path to a node that is silent.
+    silence = max((health.measure_silence(node, request.at, harm.at) for node in harm.needs), default=0.0)
+    return any(
+        span.meets(request.at - silence - REACTION, harm.at)
+        for node in _list_actors(flow, request, harm)
+        for span in health.list_restarts(node, Kind.POWER)
+    )
+
+
+def _has_new_filter(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     if not history.network.plugin or history.network.hook != "tc":
         return False
-    return any(health.has_act(node, Kind.PROXY, harm.at - REACTION, harm.at) for node in _list_handlers(harm))
+    actors = _list_actors(flow, request, harm)
+    return any(health.has_act(node, Kind.PROXY, harm.at - REACTION, harm.at) for node in actors)
 
 
-def _returns_to_former_node(harm: Harm, _: History, health: Health) -> bool:
-    if harm.breach is not Breach.MOVED or harm.flow is None or harm.request is None:
+def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
+    if not flow.is_udp:
         return False
-    flow, request = harm.flow, harm.request
-    server = flow.list_answers(harm.at)[-1].sender
+    is_moved = harm.breach is Breach.MOVED
+    server = flow.list_answers(harm.at)[-1].sender if is_moved else _list_handlers(flow, request)[-1]
     earlier = [frame for frame in flow.frames if harm.at - STREAM_TIME < frame.at < request.at]
     has_answered = any(frame.sender == server and not frame.to_vip for frame in earlier)
     # A node whose pods or whose answers fail has the flow all the same.
@@ -43,12 +90,21 @@ def _returns_to_former_node(harm: Harm, _: History, health: Health) -> bool:
     return server not in flow.find_servers(request.at) and (has_answered or has_tried)
 
 
-LIMITS: Final[Mapping[str, Callable[[Harm, History, Health], bool]]] = {
-    "new-filter": _has_new_filter,
+LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
+    "repeat": _is_repeated,
+    "no-spare": _has_no_spare,
     "former-node": _returns_to_former_node,
+    "booting": _is_booting,
+    "new-filter": _has_new_filter,
+    "old-program": _has_old_program,
 }
 
 
 def find_limit(harm: Harm, history: History, health: Health) -> str:
     """Return the name of the limit that allows a harm, or an empty string."""
-    return next((name for name, allows in LIMITS.items() if allows(harm, history, health)), "")
+    if harm.flow is None or harm.request is None:
+        return ""
+    allowing = (
+        name for name, allows in LIMITS.items() if allows(harm.flow, harm.request, harm, history, health)
+    )
+    return next(allowing, "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from lab.nemesis.checker import check
 from lab.nemesis.events import Event, Kind
-from lab.nemesis.history import Act, Ended, Frame, Heard, History, Lost, Opened, Served
+from lab.nemesis.history import Act, Ended, Frame, Heard, History, Lost, Opened, Restart, Served
 from lab.nemesis.network import Network
 
 VIP = "192.0.2.1"
@@ -28,6 +28,9 @@ class Story:
 
     def act(self, kind, node, begin, end):
         self.history.acts.append(Act(begin, end, Event(0.0, kind, node)))
+
+    def restart(self, kind, node, begin, end):
+        self.history.restarts.append(Restart(begin, end, Event(0.0, kind, node)))
 
     def fail(self, node, begin, end, kind=Kind.CUT):
         self.act(kind, node, begin, end)

@@ -9,10 +9,12 @@ import pytest
 
 from lab.nemesis.events import Kind
 from lab.nemesis.harm import Breach
+from lab.nemesis.history import Start
 from lab.nemesis.limits import LIMITS
 from tests.lab.nemesis.story import A, B, C, Story
 
 DOCUMENT = Path(__file__).parents[3] / "docs/connections.md"
+ASK = 10
 
 
 def test_the_manual_names_each_exception_and_no_other():
@@ -46,4 +48,57 @@ def test_former_node(node, found):
     story.exchange(10.5, B)
     story.exchange(19, B)
     story.exchange(20, node)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(("failed", "found"), [(C, "repeat"), (None, Breach.LOST)])
+def test_repeat(failed, found):
+    story = Story("TCP")
+    story.exchange(9, A)
+    if failed:
+        story.fail(failed, 10, 11)
+    story.send(10.1, B, (B, C, ASK))
+    story.exchange(10.4, A, owner=B)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("restarts", "at", "found"), [(B, 10, "no-spare"), (A, 10, Breach.LOST), (B, 2, Breach.LOST)]
+)
+def test_no_spare(restarts, at, found):
+    story = Story("UDP")
+    story.exchange(9, A)
+    story.restart(Kind.UPGRADE, restarts, at, at + 2)
+    story.fail(C, 10, 11)
+    story.lose(10.1, B, (B, C, ASK))
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "at", "found"),
+    [
+        (Kind.POWER, B, 11, "booting"),
+        (Kind.UPGRADE, B, 11, Breach.ENDED),
+        (Kind.POWER, C, 11, Breach.ENDED),
+        (Kind.POWER, B, 20, Breach.ENDED),
+    ],
+)
+def test_booting(kind, node, at, found):
+    story = Story("TCP")
+    story.exchange(9, A)
+    story.restart(kind, node, 5, 12)
+    story.reset(at, B)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("old", "fails", "found"), [(B, True, "old-program"), (C, True, Breach.ENDED), (B, False, Breach.ENDED)]
+)
+def test_old_program(old, fails, found):
+    story = Story("TCP")
+    story.history.starts.append(Start(0.0, old, is_old=True))
+    story.exchange(9, A)
+    if fails:
+        story.fail(C, 10, 11)
+    story.reset(11, B)
     assert story.judge() == [found]
