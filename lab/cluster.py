@@ -331,7 +331,7 @@ class Cluster:
         kube, directory = self._plane.kube, self.run.directory / "pods" / pod
         account = directory / "account"
         account.mkdir(parents=True, exist_ok=True)
-        (account / "token").write_text(kube.token(SYSTEM, component), encoding="utf-8")
+        (account / "token").write_text(kube.token(SYSTEM, component, pod=pod), encoding="utf-8")
         (account / "ca.crt").write_bytes(kube.keys.authority.read_bytes())
         (account / "namespace").write_text(SYSTEM, encoding="utf-8")
         place = PodPlacement(

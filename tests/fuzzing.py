@@ -1,6 +1,6 @@
 """A fuzzer: changes valid inputs at random until a decoder raises an exception that it must not raise.
 
-The fuzzers of memberlist and bgp_lite use it.  If an input has a new result, such as another error, the
+The tests of the decoders use it.  If an input has a new result, such as another error, the
 fuzzer continues with changes of this input.  `--save` adds such inputs to the corpus, which the tests decode
 again.
 """
@@ -8,11 +8,12 @@ again.
 from __future__ import annotations
 
 import argparse
+import json
 import random
 import re
 import sys
 import time
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -90,11 +91,10 @@ class Fuzzer:
                     del result[at:]
         return bytes(result[: self.longest])
 
-    def some(self, name: str, count: int) -> None:
-        """Decode `count` changed inputs.  They are the same in each test run."""
+    def some(self, name: str, count: int) -> list[tuple[str, Hashable]]:
+        """Decode `count` changed inputs, and return the outcomes.  They are the same in each test run."""
         rng, seeds = random.Random(name), self.seeds(name)
-        for _ in range(count):
-            self.outcome(name, self.mutate(rng, seeds))
+        return [self.outcome(name, self.mutate(rng, seeds)) for _ in range(count)]
 
     def run(self, name: str, seconds: float, rng: random.Random) -> tuple[int, list[tuple[str, bytes]]]:
         """Return the number of inputs, and those with a new result."""
@@ -132,3 +132,31 @@ class Fuzzer:
             if args.save and found:
                 with (self.corpus / f"{name}.txt").open("a") as file:
                     file.writelines(f"{kind} {data.hex()}\n" for kind, data in found)
+
+
+_JSON_VALUES: Final[tuple[object, ...]] = (None, True, -1, 2**64, 1e308, "", "\x00", "\ud800", [], [None], {})
+
+
+def _replace_each_value(document: object) -> Iterator[object]:
+    """Yield copies of a JSON document in which one value is missing, or is one of `_JSON_VALUES`."""
+    yield from _JSON_VALUES
+    if isinstance(document, dict):
+        for name, value in document.items():
+            yield {other: kept for other, kept in document.items() if other != name}
+            yield from (document | {name: changed} for changed in _replace_each_value(value))
+    elif isinstance(document, list) and document:
+        yield from ([changed, *document[1:]] for changed in _replace_each_value(document[0]))
+
+
+def fuzz_json(decode: Callable[[bytes], object], error: type[Exception], valid: bytes) -> None:
+    """Change the values and the bytes of a valid document.  `decode` may raise only `error`.
+
+    Random bytes would not get past the JSON parser.
+    """
+    decode(valid)
+    changed = [json.dumps(each).encode() for each in _replace_each_value(json.loads(valid))]
+    targets = {"json": lambda data: type(decode(data))}
+    tokens = (b'"', b"\\", b"{", b"[" * 64, b"null", b"\xff")
+    fuzzer = Fuzzer(Path("no corpus"), targets, (error,), lambda _: [valid], tokens, 4 * len(valid))
+    assert {fuzzer.outcome("json", data)[0] for data in changed} == {"ok", "error"}
+    assert {kind for kind, _ in fuzzer.some("json", 1000)} == {"ok", "error"}

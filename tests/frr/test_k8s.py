@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from ipaddress import ip_address
@@ -13,8 +14,6 @@ from typing import Any
 import pytest
 import trio
 import yaml
-from hypothesis import given
-from hypothesis import strategies as st
 
 from bgp_lite.wire.attributes import Path as RoutePath
 from crier.kube import resources
@@ -29,6 +28,7 @@ from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.k8s import FrrK8sBackend
 from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CONFIGURATIONS, FRR_NODE_STATES
 from tests.frr.rig import NODE, paths, peer
+from tests.fuzzing import fuzz_json
 from tests.shared_api import at_rest
 from tests.speaker.controlplane import lab
 from tests.virtual.api import open_embedded
@@ -117,11 +117,23 @@ def test_a_secret_is_referred_to_if_frr_k8s_can_read_it() -> None:
     assert neighbor(secrets=False) == {"password": "geheim"}
 
 
-@given(st.binary(max_size=60))
-def test_any_octets_are_decoded_or_raise_decode_error(data: bytes) -> None:
-    for decode in (document.Existing.decode, document.SessionState.decode, document.decode_node_problem):
-        with suppress(DecodeError):
-            decode(data)
+@pytest.mark.parametrize(
+    ("decode", "fields"),
+    [
+        (document.Existing.decode, {"spec": yaml.safe_load(EVERY_FIELD)}),
+        (
+            document.SessionState.decode,
+            {"status": {"peer": "10.9.0.1", "vrf": "red", "bgpStatus": "Established", "bfdStatus": "Up"}},
+        ),
+        (
+            document.decode_node_problem,
+            {"status": {"lastConversionResult": "success", "lastReloadResult": "failed"}},
+        ),
+    ],
+)
+def test_a_damaged_object_is_decoded_or_raises_decode_error(decode: Any, fields: dict[str, Any]) -> None:
+    metadata = {"name": NAME, "namespace": SPACE, "resourceVersion": "7", "labels": {"node": "node-2"}}
+    fuzz_json(decode, DecodeError, json.dumps({"metadata": metadata, **fields}).encode())
 
 
 # ------------------------------------------------------------------------------------- with an API

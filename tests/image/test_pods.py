@@ -165,6 +165,19 @@ async def stop_speaker(stage: Stage, owners: dict[str, str]) -> None:
     assert await stage.owners() == owners
 
 
+async def until_statuses_are_written(stage: Stage, owners: Mapping[str, str]) -> None:
+    """Wait for the speakers' objects.  The admission policy refuses a token that names no node."""
+    api, ours = stage.cluster.kubelet.api, "namespaces/metallb-system"
+    async for attempt in eventually():
+        with attempt:
+            for node in stage.cluster.lan.nodes:
+                assert api.get(f"/apis/coordination.k8s.io/v1/{ours}/leases/speaker-{node}")
+                state = api.get(f"/apis/metallb.io/v1beta1/{ours}/configurationstates/speaker-{node}") or {}
+                assert state.get("status", {}).get("result") == "Valid"
+            statuses = api.request("GET", f"/apis/metallb.io/v1beta1/{ours}/servicel2statuses")["items"]
+            assert {each.get("status", {}).get("node") for each in statuses} == set(owners.values())
+
+
 async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, tmp_path: Path) -> None:
     workloads = Workloads(kustomize(), image)
     services = (CATALOGUE["web"], CATALOGUE["web6"])
@@ -176,6 +189,7 @@ async def test_the_base_manifests_run(image: Path, kube_programs: KubePrograms, 
         for node in stage.cluster.lan.nodes:
             check_speaker(stage.cluster.speaker(node))
             await until_joined(stage, node)
+        await until_statuses_are_written(stage, owners)
         await until_keeping(stage)
         pages = await settled_pages(stage, next(iter(owners.values())))
         check_page(pages["controller"], CONTROLLER)

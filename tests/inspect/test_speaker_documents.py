@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import msgspec
 import pytest
 import trio
-from hypothesis import given
-from hypothesis import strategies as st
 
 from crier.cli._election import elect
 from crier.inspect import speaker_documents
@@ -28,6 +26,8 @@ from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
 from tests.cli.builders import NODES, cluster
+from tests.diagnosis.builders import with_host
+from tests.fuzzing import fuzz_json
 from tests.speaker.controlplane.lab import settings
 from tests.virtual.steady import on_steady_clock
 from tests.waiting import PATIENCE
@@ -37,11 +37,16 @@ pytestmark = on_steady_clock
 VIP = "10.20.30.1"
 
 
-@given(st.binary())
-def test_any_bytes_decode_or_raise_bad_answer(data: bytes) -> None:
-    for form in (SpeakerDocument, WhyDocument, HostDocument):
-        with suppress(BadAnswer):
-            speaker_documents.decode(data, form)
+def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
+    state = with_host(cluster(), "iris1", routes=(speaker_documents.KernelRoute("10.20.30.0/24", "eth0"),))
+    snapshot = Snapshot(DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1)), elect(state).plan)
+    valid = {
+        SpeakerDocument: msgspec.json.encode(state.speakers[0].document),
+        WhyDocument: b"".join(snapshot.why(WhyDocument("iris1"), Routes(), {})),
+        HostDocument: msgspec.json.encode(state.speakers[0].host),
+    }
+    for form, data in valid.items():
+        fuzz_json(partial(speaker_documents.decode, form=form), BadAnswer, data)
 
 
 def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
