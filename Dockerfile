@@ -1,4 +1,4 @@
-# Crier's image: controller, speaker and the `crier` command.  docker build --build-arg SOURCE_DATE_EPOCH=... -t crier:0.2.0 .
+# Crier's image: controller, speaker and the `crier` command.  docker build --target crier --build-arg SOURCE_DATE_EPOCH=... -t crier:0.2.0 .
 # hack/rootfs.py does all of the work.  The tests run it, too.
 # The target `demo` is the failover demo (docs/demo.md).
 
@@ -25,5 +25,5 @@ RUN apt-get -q update && apt-get -q install -y --no-install-recommends ca-certif
 WORKDIR /
 ENTRYPOINT ["/src/.venv/bin/crier", "demo", "--report-dir", "/report"]
 
-# Without --target, the result is Crier's image.
+# Without --target, the result is Crier's image, too.  But without BuildKit, Docker then builds the demo on the way.
 FROM crier

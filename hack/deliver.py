@@ -77,7 +77,7 @@ def build(made: Release, arch: str, scratch: Path) -> Path:
     else:
         run(
             "docker", "build", f"--platform=linux/{arch}", f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
-            f"--tag={made.reference}", str(made.source),
+            "--target=crier", f"--tag={made.reference}", str(made.source),
         )  # fmt: skip
         run("docker", "save", f"--output={made.archive(arch)}", made.reference)
     return made.archive(arch)
