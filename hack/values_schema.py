@@ -1,16 +1,18 @@
 #!/usr/bin/env python3
-"""Writes the Helm chart's values.schema.json and files/defaults.json from its values.yaml.
+"""Writes the generated files of the Helm chart from its values.yaml and its CRDs.
 
     hack/values_schema.py            writes
     hack/values_schema.py --check    exits with 1 if one of them is out of date
 
 The schema has the type of each value and refuses unknown names.  The templates read files/defaults.json,
-because Helm removes the default of a value that is null.
+because Helm removes the default of a value that is null.  templates/crds.yaml says why charts/crds has a copy
+of some CRDs.
 """
 
 from __future__ import annotations
 
 import argparse
+import hashlib
 import json
 import sys
 from collections.abc import Iterator
@@ -23,9 +25,17 @@ CHECKOUT: Final = Path(__file__).resolve().parents[1]
 CHART: Final = CHECKOUT / "manifests" / "chart"
 WIDTH: Final = 110
 
+CONFIGURATION: Final = (
+    "ipAddressPools", "l2Advertisements", "bgpAdvertisements", "bgpPeers", "bfdProfiles", "communities",
+)  # fmt: skip
+"""Values with objects by their names.  In lower case, each is the plural of its kind."""
+USUAL_RELEASE: Final = {
+    "meta.helm.sh/release-name": "metallb",
+    "meta.helm.sh/release-namespace": "metallb-system",
+}
 FREE: Final = {
     "resources", "nodeSelector", "affinity", "podAnnotations", "labels", "annotations", "additionalLabels",
-    "securityContext", "strategy", "tlsConfig", "updateStrategy",
+    "securityContext", "strategy", "tlsConfig", "updateStrategy", *CONFIGURATION,
 }  # fmt: skip
 """Values that the chart copies into manifests.  Kubernetes checks them."""
 FAILOVER_TIME: Final = (
@@ -78,6 +88,7 @@ def main() -> int:
     values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
     described = schema(values)
     described["properties"] |= IGNORED
+    described["properties"]["crds"]["properties"]["global"] = IGNORED["global"]
     for path in UNUSED:
         *sections_of_path, name = path.split(".")
         section = described
@@ -86,8 +97,13 @@ def main() -> int:
         section["properties"][name] = {}
     described = {"$schema": "http://json-schema.org/draft-07/schema#", **described}
     wrong = 0
-    for name, content in (("values.schema.json", described), ("files/defaults.json", dict(sections(values)))):
-        path, text = CHART / name, compact(content) + "\n"
+    files = {
+        "values.schema.json": compact(described) + "\n",
+        "files/defaults.json": compact(dict(sections(values))) + "\n",
+        "charts/crds/crds/configuration.yaml": "".join(copy_crds()),
+    }
+    for name, text in files.items():
+        path = CHART / name
         if path.exists() and path.read_text(encoding="utf-8") == text:
             continue
         if not check:
@@ -95,6 +111,33 @@ def main() -> int:
         print(f"{path.relative_to(CHECKOUT)}: {'out of date' if check else 'written'}")
         wrong = int(check)
     return wrong
+
+
+def read_crd(value: str) -> bytes:
+    return (CHART / "files" / "crds" / f"metallb.io_{value.lower()}.yaml").read_bytes()
+
+
+def copy_crds() -> Iterator[str]:
+    """Yield the lines of a file with the CRDs of the configuration, marked for Helm."""
+    yield "# Written by hack/values_schema.py from files/crds.\n"
+    for text in map(read_crd, CONFIGURATION):
+        crd = yaml.safe_load(text)
+        crd["metadata"]["labels"] = {"app.kubernetes.io/managed-by": "Helm"}
+        crd["metadata"]["annotations"] = USUAL_RELEASE | {
+            "helm.sh/resource-policy": "keep",
+            "crier.dev/checksum": hashlib.sha256(text).hexdigest(),
+        }
+        yield f"---\n{json.dumps(crd)}\n"
+
+
+def describe_objects(value: str) -> dict[str, Any]:
+    """Return the schema of a value in `CONFIGURATION`.  The API server would drop an unknown field."""
+    versions = yaml.safe_load(read_crd(value))["spec"]["versions"]
+    stored = next(version for version in versions if version["storage"])
+    fields = stored["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
+    known = {name: {} for name in fields} | {"labels": {"type": "object"}, "annotations": {"type": "object"}}
+    one = {"type": "object", "additionalProperties": False, "properties": known}
+    return {"type": "object", "additionalProperties": one}
 
 
 def sections(values: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
@@ -118,6 +161,8 @@ def compact(value: Any, indent: str = "") -> str:
 def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
     if name == "thresholds":
         return {"type": "array", "items": THRESHOLD}
+    if path in CONFIGURATION:
+        return describe_objects(name)
     if name in CHOICES:
         return {"enum": CHOICES[name]}
     if name in NULLABLE:

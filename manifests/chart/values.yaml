@@ -7,6 +7,17 @@ nameOverride: ""
 fullnameOverride: ""
 loadBalancerClass: ""
 
+# The configuration: for each kind, the name of an object and its spec (docs/configuration.md). `labels` and
+# `annotations` beside the fields of the spec go into its metadata.
+#   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
+#   l2Advertisements: {lan: {}}
+ipAddressPools: {}
+l2Advertisements: {}
+bgpAdvertisements: {}
+bgpPeers: {}
+bfdProfiles: {}
+communities: {}
+
 rbac:
   create: true
 
@@ -250,6 +261,7 @@ podFailover:
   # do nothing while more nodes, or more than a third of all nodes, are down
   maxNodesDown: 3
 
+# `helm uninstall` leaves the CRDs, and so the objects that the release has not created
 crds:
   enabled: true
 

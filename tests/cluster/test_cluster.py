@@ -122,15 +122,13 @@ def test_the_uninstallation_leaves_the_services_their_addresses(shell: Shell) ->
 def test_helm_installs_crier(shell: Shell) -> None:
     before = address_of("web")
     run_installation(shell, "helm install")
-    (block,) = (block for block in BLOCKS if block.document == "README.md" and block.mode == "kube")
-    pool, _, _ = block.body.partition("kubectl apply -f -")[2].partition("\nEOF\n")
-    shell(f"kubectl apply -f -{pool}\nEOF\n", KUBECONFIG)
     cluster.crier("verify")
     assert address_of("web") == before, "the new installation continues with the same addresses"
 
 
 def test_helm_uninstalls_crier(shell: Shell) -> None:
     run_installation(shell, "helm uninstall")
+    shell("kubectl delete -k dist/manifests/crds", KUBECONFIG)
     kubectl("delete", "namespace", "metallb-system")
     kubectl("delete", "service", "web", "hello")
     kubectl("delete", "service", "after-crier-controller", "after-kube-apiserver", "after-processor")
