@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import chain
+from math import inf
 from typing import Final
 
 import trio
@@ -18,6 +20,7 @@ from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import Allocator, StatusWrite
 from allocator.addresses.table import Reservation
+from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
 from allocator.events import ServiceEvent
 from allocator.placement import Placement
 from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
@@ -31,16 +34,19 @@ from crier.kube.events import Recorder, Reference
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.announcement import WHY
 from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.cluster_networks import find_cluster_networks
 from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import SELECTOR, NodeFacts, combine
+from crier.kube.model.node_subnets import find_node_subnets
 from crier.kube.model.other_hosts import find_other_hosts
 from crier.kube.model.pool import PoolObject, read_pools
 from crier.kube.model.selector import label_keys
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
+from crier.kube.model.taken_addresses import find_taken
 from crier.kube.resources import (
     BGP_PEERS,
     CONFIGURATION_STATES,
@@ -121,6 +127,9 @@ class Controller:
         self._namespaces_seen: dict[str, Namespace] | None = None
         self._nodes_changed = False
         self._node_addresses = ReservedNodeAddresses()
+        self._taken_until = inf
+        """Unix time at which the first taken address is free again."""
+        self._had_peers = False
         self._placement = Placement(options)
         self._advertisements_seen: tuple[object, ...] | None = None
 
@@ -197,7 +206,7 @@ class Controller:
             if self.reconciliations == 1:
                 task_status.started()
             timers = self.allocator.next_at, self._placement.next_at, self._node_addresses.next_at
-            next_at = min(*timers, *self._paused.values())
+            next_at = min(*timers, self.allocator.trials.next_at, self._taken_until, *self._paused.values())
             await self._wakeup.wait(trio.current_time() + max(0.0, next_at - self._now()))
 
     async def _repeat_warnings(self) -> None:
@@ -221,17 +230,15 @@ class Controller:
         seen = (changed | moved) - busy
         if self._read_pools(now) | self._read_namespaces():
             changed |= services.keys() | self.allocator.table.assignments.keys()
-        if self._nodes_changed or self._node_addresses.next_at <= now:
-            self._nodes_changed = False
-            nodes, states = self.nodes.objects, self.states.objects.values()
-            records = combine(self.node_records.objects.values(), states)
-            hosts = find_other_hosts(records, self.peers.objects.values())
-            own = self._node_addresses.update(nodes.values(), records, now)
-            self.allocator.set_node_addresses({**hosts, **own})
-            self._placement.set_nodes(nodes, states, records)
-        self._read_advertisements()
+        if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
+            self._read_nodes(now)
+        has_other_ways = self._read_advertisements() | self._read_peers()
         self._placement.observe(seen, services, now)
+        trials = self.allocator.trials
+        trials.expects_probes = bool(self.l2_advertisements.objects) or not self._had_peers
+        changed.update(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
         plan = self.allocator.reconcile(services, changed, busy, now=now)
+        trials.set_ends(trials.services if has_other_ways else changed | moved, self._find_trial_time, now)
         for event in plan.events:
             self._report(event)
         placed = (self._placement.place(write, services[write.service]) for write in plan.writes)
@@ -244,6 +251,36 @@ class Controller:
         if former != self._former_seen:
             self._former_seen = former
             self._former_changed.set()
+
+    def _read_nodes(self, now: float) -> None:
+        """Use the newest nodes, and what their speakers publish."""
+        self._nodes_changed = False
+        nodes, states = self.nodes.objects, self.states.objects.values()
+        records = combine(self.node_records.objects.values(), states)
+        hosts = find_other_hosts(records, self.peers.objects.values())
+        own = self._node_addresses.update(nodes.values(), records, now)
+        self.allocator.set_node_addresses({**hosts, **own})
+        subnets = chain.from_iterable(find_node_subnets(nodes, records).values())
+        self.allocator.set_cluster_networks(find_cluster_networks(nodes.values(), subnets))
+        taken = find_taken((record.taken for record in records), now)
+        self._taken_until = min((each.until for each in taken.values()), default=inf)
+        self.allocator.set_taken(taken)
+        self._placement.set_nodes(nodes, states, records)
+
+    def _read_peers(self) -> bool:
+        """Return True if the cluster has got its first BGPPeer."""
+        before, self._had_peers = self._had_peers, bool(self.peers.objects)
+        return self._had_peers and not before
+
+    def _find_trial_time(self, key: str) -> float:
+        """Return the seconds for which the addresses of a Service may still count as untried."""
+        if self._placement.is_announced(key):
+            return ANNOUNCED_TIME
+        service, assignment = self.services.objects.get(key), self.allocator.table.get(key)
+        if service is None or assignment is None or self._had_peers:
+            return UNSEEN_TIME
+        # A Service may wait long for its first pod, and no speaker sends a probe before.
+        return inf if self._placement.is_advertised(service, assignment.pool) else UNSEEN_TIME
 
     def _send(self, writes: Iterable[StatusWrite], received: Mapping[str, float], now: float) -> None:
         """Put writes into the queue, except those that another client undoes again and again.
@@ -286,17 +323,18 @@ class Controller:
             self.allocator.reject(sorted(set(map(find_object, self.problems))))
         return True
 
-    def _read_advertisements(self) -> None:
-        """Use the newest L2Advertisements and pools for new VIPs, as far as they are valid."""
+    def _read_advertisements(self) -> bool:
+        """Use the newest L2Advertisements and pools, as far as they are valid.  Return True if new."""
         objects = sorted(self.l2_advertisements.objects.values(), key=lambda found: found.name)
         pools = self.allocator.table.pools
         seen = (pools, *objects)
         selected = (key for each in objects for key in label_keys(each.spec.service_selectors))
         if seen == self._advertisements_seen or not self._labels.need(selected):
-            return
+            return False
         self._advertisements_seen = seen
         advertisements, _ = self._valid_advertisements.read(objects)  # the ConfigurationState has the errors
         self._placement.configure(pools.pools.values(), advertisements)
+        return True
 
     def _read_namespaces(self) -> bool:
         """Return True if a namespace or its labels changed."""

@@ -47,6 +47,16 @@ def additional_failed(service: str, reason: str) -> ServiceEvent:
     return ServiceEvent(service, "Normal", "AdditionalAssignFailed", message)
 
 
+def taken_replaced(service: str, address: Address, mac: str, addresses: Sequence[Address]) -> ServiceEvent:
+    message = f'the host with the MAC address {mac} has "{address}", so the Service gets {quoted(addresses)}'
+    return ServiceEvent(service, "Normal", "AddressTaken", message)
+
+
+def taken_kept(service: str, address: Address, mac: str, why: str) -> ServiceEvent:
+    message = f'the host with the MAC address {mac} has "{address}", but the Service gets it: {why}'
+    return ServiceEvent(service, "Warning", "TakenAddressAssigned", message)
+
+
 def cleared(service: str, reason: str) -> ServiceEvent:
     message = (
         f'current IP for "{service}" not allowed by config, will attempt for new IP assignment: {reason}'

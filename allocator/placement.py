@@ -48,7 +48,7 @@ from crier.election.own_addresses import with_own_addresses
 from crier.election.shared_addresses import SharedAddresses
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.advertisement import L2Advertisement
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
+from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION, UNTRIED_ANNOTATION
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts, combine
 from crier.kube.model.node_subnets import NodeSubnet, find_node_subnets
@@ -241,6 +241,14 @@ class Placement:
             service = with_own_addresses(service, self._configuration.pools)
         return canonical_texts(addresses_in(service))
 
+    def is_announced(self, service: str) -> bool:
+        """Return whether a node announces the Service in layer 2."""
+        return bool(self._statuses.groups.get(service))
+
+    def is_advertised(self, service: Service, pool: str) -> bool:
+        """Return whether an L2Advertisement selects the Service with an address of this pool."""
+        return bool(self._find_advertisements(service, pool))
+
     def _announcing_node(self, service: str) -> str:
         """Return the node that announces a Service; "" if that is not clear.
 
@@ -349,6 +357,7 @@ class Placement:
                     pool=service.annotations.get(ALLOCATED_FROM, ""),
                     former=service.annotations.get(FORMER_ADDRESSES, ""),
                     node=node,
+                    untried=service.annotations.get(UNTRIED_ANNOTATION, ""),
                     events=self._explain(key, annotated, node),
                     document=service.document,
                 )

@@ -14,6 +14,7 @@ from types import NoneType, UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
 from crier.cli import check, doctor, drain, rebalance, simulate, undrain, verify, why
+from crier.cli.pools import TakenLine
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.overview import Overview
 from crier.inspect.objects import Event
@@ -35,6 +36,7 @@ class Address:
 class Pools:
     pools: list[PoolLine]
     addresses: list[Address]
+    taken: list[TakenLine]
     gaps: dict[str, str]
     """The resources that could not be read, each with the reason."""
 

@@ -18,7 +18,7 @@ EVENTS: Final = (
     "took_over", "handed_over", "withdrew", "stands_in", "member_joined", "member_left", "member_died",
     "member_unreachable", "member_reachable", "interface_added", "interface_removed", "conflict",
     "contradicted", "name_conflict", "unanswered", "answered_twice", "answered_by_wrong_host",
-    "answered_well", "rules_restored",
+    "answered_well", "rules_restored", "taken",
 )  # fmt: skip
 """Events whose counters exist from the start, with the value 0.  If a counter first appeared with the value
 1, Prometheus would see no increase."""

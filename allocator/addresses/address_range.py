@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import heapq
+from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address
 
-from crier.kube.model.addresses import Address
+from crier.kube.model.addresses import Address, Network
 from crier.kube.model.pool import Pool
 
 
@@ -29,6 +30,21 @@ class AddressRange:
         self._heap: list[int] = []
         self._on_heap: set[int] = set()
         self._taken: set[int] = set()
+        self._skipped: list[Network] = []
+        """The networks whose addresses are never free, sorted."""
+
+    def skip(self, networks: Iterable[Network]) -> None:
+        """Leave out the addresses of these networks.  Call this before the first search."""
+        own = (network for network in networks if network.version == self.version)
+        self._skipped = sorted(own, key=lambda network: int(network.network_address))
+
+    def _pass_skipped(self, number: int) -> int:
+        """Return the lowest number from this one on that is in no skipped network."""
+        for network in self._skipped:
+            if int(network.network_address) > number:
+                break
+            number = max(number, int(network.broadcast_address) + 1)
+        return number
 
     def address(self, number: int) -> Address:
         return IPv4Address(number) if self.version == 4 else IPv6Address(number)
@@ -38,7 +54,7 @@ class AddressRange:
 
     def free(self, number: int) -> None:
         self._taken.discard(number)
-        if number < self._frontier and number not in self._on_heap:
+        if number < self._frontier and number not in self._on_heap and self._pass_skipped(number) == number:
             self._on_heap.add(number)
             heapq.heappush(self._heap, number)
 
@@ -48,7 +64,8 @@ class AddressRange:
             if self._heap[0] not in self._taken:
                 return self._heap[0]
             self._on_heap.remove(heapq.heappop(self._heap))
-        while self._frontier <= self.end:
+        while (frontier := self._pass_skipped(self._frontier)) <= self.end:
+            self._frontier = frontier
             buggy = self.skip_buggy and self._frontier & 0xFF in (0x00, 0xFF)
             if self._frontier not in self._taken and not buggy:
                 return self._frontier

@@ -5,13 +5,13 @@ Does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
-from allocator.addresses.table import AllocationTable
+from allocator.addresses.table import AllocationTable, Assignment
 from allocator.events import NO_POOL
 from crier.kube.model.addresses import Address, Family, family_of_all, quoted
 from crier.kube.model.pool import Pool
@@ -113,9 +113,35 @@ def choose(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
         return former
     if request.addresses:
         return _choose_named(request, table)
-    if request.pool:
-        return _choose_from_named_pool(request, table)
-    return _choose_any(request, table)
+    choice = _choose_unnamed(request, table)
+    if isinstance(choice, Refusal) and table.taken:  # forged answers must not use up a pool
+        return _choose_unnamed(replace(request, accepts_taken=True), table)
+    return choice
+
+
+def _choose_unnamed(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
+    return _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
+
+
+def choose_instead(
+    held: Assignment, taken: Collection[Address], request: AddressRequest, table: AllocationTable
+) -> Choice | None:
+    """Return the Service's addresses with free ones in place of the taken ones; None if there are none.
+
+    A Service that loses all its addresses may get another pool.
+    """
+    if all(address in taken for address in held.addresses):
+        choice = _choose_unnamed(request, table)
+        return choice if isinstance(choice, Choice) else None
+    addresses: list[Address] = []
+    for address in held.addresses:
+        if address not in taken:
+            addresses.append(address)
+        elif free := table.lowest(held.pool, address.version, request.service, request.ports, request.key):
+            addresses.append(free)
+        else:
+            return None
+    return Choice(held.pool, tuple(addresses))
 
 
 def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | None:
@@ -218,7 +244,9 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
 
 
 def _find_sole_obstacle(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
-    """Return why a pool's only address is not free although no Service has it, such as a node's address."""
+    """Return why a pool has no free address although no Service has it, such as a node's address."""
+    if skipped := table.explain_skipped(pool):
+        return f"no free address, and {skipped}"
     if len(pool.networks) != 1 or pool.networks[0].num_addresses != 1:
         return ""
     return table.find_obstacle(pool.networks[0].network_address, request.service)
@@ -296,7 +324,14 @@ def _choose_from(
 ) -> Choice | None:
     addresses: list[Address] = []
     for version in versions_of(family):
-        address = table.lowest(pool.name, version, request.service, request.ports, request.key)
+        address = table.lowest(
+            pool.name,
+            version,
+            request.service,
+            request.ports,
+            request.key,
+            may_be_taken=request.accepts_taken,
+        )
         if address is None:
             return None
         addresses.append(address)

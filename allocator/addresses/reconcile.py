@@ -29,6 +29,7 @@ from allocator.addresses.choose import (
     check_held,
     choose,
     choose_former,
+    choose_instead,
     exhausted,
     versions_of,
 )
@@ -36,12 +37,14 @@ from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import FormerAddresses, is_assignable
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable, Assignment, Reservation
+from allocator.addresses.trials import MAX_MOVES, Trials
 from allocator.events import ReportedEvents, ServiceEvent
-from crier.kube.model.addresses import Address, Family, family_of_all, valid_addresses
-from crier.kube.model.annotations import ALLOCATED_FROM, deprecated
+from crier.kube.model.addresses import Address, Family, Network, family_of_all, valid_addresses
+from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
 from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
+from crier.kube.model.taken_addresses import Taken
 
 NamespaceLabels: TypeAlias = Mapping[str, Mapping[str, str]]
 """The labels of every namespace, by its name."""
@@ -63,6 +66,8 @@ class StatusWrite:
     """Value of the annotation `crier.dev/former-addresses`; "" removes it."""
     node: str = ""
     """Value of the annotation `crier.dev/node`; "" removes it.  `Placement` sets it."""
+    untried: str = ""
+    """Value of the annotation `UNTRIED_ANNOTATION`; "" removes it."""
     others: frozenset[str] = frozenset()
     """Addresses of another load balancer that stay in the status; "" for host names."""
     events: tuple[ServiceEvent, ...] = ()
@@ -73,7 +78,7 @@ class StatusWrite:
     @property
     def content(self) -> tuple[object, ...]:
         """The fields that another client could undo."""
-        return self.addresses, self.pool, self.node
+        return self.addresses, self.pool, self.node, self.untried
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +116,7 @@ class _KeepWithoutPool:
 
 _Decision: TypeAlias = _Keep | _Allocate | _Release | _KeepWithoutPool
 
+_NONE_FREE: Final = "no other address is free"
 _RELEASES_MAY_HELP: Final = frozenset({RefusalReason.EXHAUSTED, RefusalReason.IN_USE})
 _OTHER_POOLS_MAY_HELP: Final = frozenset(RefusalReason) - {
     RefusalReason.IN_USE, RefusalReason.WRONG_FAMILY, RefusalReason.INVALID,
@@ -129,6 +135,8 @@ class _Case:
     """Its request, or why its cluster addresses are invalid; "" if it needs no address."""
     decision: _Decision = field(default_factory=_Keep)
     refusal: Refusal | None = None
+    resolved: AddressRequest | None = None
+    """The request with the addresses of spec.externalIPs that count."""
     deferred: bool = False
     """True if the Service's new address is still in the status of another Service."""
     events: list[ServiceEvent] = field(default_factory=list)
@@ -158,6 +166,9 @@ class Allocator:
         """The requests of the unserved Services.  To read a large Service takes milliseconds."""
         self._external = ExternalAddresses()
         self.reported = ReportedEvents()
+        self.trials = Trials()
+        self._on_taken: set[str] = set()
+        """The Services whose addresses have turned out to be taken since the last reconciliation."""
         self._faulty_pools: tuple[str, ...] = ()
         """Names of the pools with errors.  Their last valid version is in use, or only what is valid."""
         self._held_since: dict[str, tuple[tuple[Address, ...], int]] = {}
@@ -206,6 +217,16 @@ class Allocator:
         """Replace the addresses of nodes and other hosts.  No Service gets such an address from now on."""
         self._capacity_changed |= self.table.set_node_addresses(node_addresses)
 
+    def set_cluster_networks(self, networks: Mapping[Network, str]) -> None:
+        """Replace the networks of which a Service gets an address only if it asks for it."""
+        self._capacity_changed |= self.table.set_cluster_networks(networks)
+
+    def set_taken(self, taken: Mapping[Address, Taken]) -> None:
+        """Replace the addresses at which a probe has found another host."""
+        for address in taken.keys() - self.table.taken.keys():
+            self._on_taken.update(self.table.holders(address))
+        self._capacity_changed |= self.table.set_taken(taken)
+
     def restore(self, reservations: Iterable[Reservation], now: float) -> None:
         """Use the reservations of a previous controller.  Call this before the first `reconcile`."""
         self._former.now = now
@@ -240,13 +261,17 @@ class Allocator:
             now: Unix time.
         """
         self._former.now = now
+        for key in changed:
+            cluster_ips = tuple(valid_addresses(services[key].cluster_ips)) if key in services else ()
+            self._capacity_changed |= self.table.set_cluster_ips(key, cluster_ips)
         if not self.configured:
             waiting = self._explain_missing_pools(services, changed) if self._faulty_pools else ()
             return AllocationPlan(events=tuple(waiting))
         due, freed = self._former.end_timers()
         self._capacity_changed |= freed
         cases: dict[str, _Case] = {}
-        self._assess_all(services, {*changed, *due} - {*busy}, cases)
+        self._assess_all(services, {*changed, *due, *self._on_taken} - {*busy}, cases)
+        self._on_taken.clear()
         self._serve_all(cases)
         while self._capacity_changed:
             self._capacity_changed = False
@@ -299,11 +324,44 @@ class Allocator:
             cases[key] = case
             if self._restoring:
                 self._former.restore(case.service)
+                self.trials.restore(case.service)
             case.decision = self._assess(case)
             if isinstance(case.decision, (_Allocate, _Release)) and case.before is not None:
                 self._former.reserve_released(key, case.before.addresses)
             self._update_leaving(case)
             self._record_change(case.before, self.table.get(key))
+            self._review_trial(case)
+        for case in present:  # now all Services have their addresses again, so none of these counts as free
+            self._leave_taken(case)
+
+    def _review_trial(self, case: _Case) -> None:
+        """End the trial of the addresses that the Service has lost, or asks for by name."""
+        if isinstance(case.decision, _KeepWithoutPool):
+            return
+        assignment, request = self.table.get(case.service.key), case.resolved
+        is_chosen = request is not None and not request.addresses and not request.invalid
+        self.trials.keep_only(case.service.key, assignment.addresses if assignment and is_chosen else ())
+
+    def _leave_taken(self, case: _Case) -> None:
+        """Replace the Service's untried addresses that another host has."""
+        key, request = case.service.key, case.resolved
+        untried, held = self.trials.addresses(key), self.table.get(key)
+        taken = {address: self.table.taken[address].mac for address in untried if address in self.table.taken}
+        if not taken or held is None or request is None:
+            return
+        may_move = self.trials.may_move(key)
+        choice = choose_instead(held, taken, request, self.table) if may_move else None
+        if choice is None or self.table.is_leaving(choice.addresses, key):
+            why = _NONE_FREE if may_move else f"hosts have answered for {MAX_MOVES} other addresses, too"
+            case.events += [events.taken_kept(key, *found, why) for found in taken.items()]
+            self.trials.keep_only(key, set(untried) - taken.keys())
+            return
+        self._record_change(held, self._assign(request, choice.pool, choice.addresses))
+        self._update_leaving(case)
+        tried = set(held.addresses) - set(untried)
+        self.trials.begin(key, (each for each in choice.addresses if each not in tried), is_move=True)
+        case.events += [events.taken_replaced(key, *found, choice.addresses) for found in taken.items()]
+        case.events_after_write = [events.assigned(key, choice.addresses)]
 
     def _read(self, service: Service) -> AddressRequest | str:
         """Return the value of `_Case.request`."""
@@ -350,6 +408,7 @@ class Allocator:
         self.reported.replace(key, ())
         self._held_since.pop(key, None)
         self._external.forget(key)
+        self.trials.keep_only(key, ())
         self._capacity_changed |= self._former.forget(key)
 
     def _assess(self, case: _Case) -> _Decision:
@@ -371,7 +430,7 @@ class Allocator:
         if isinstance(request, str):
             case.events.append(events.no_service_family(key, service.cluster_ips, request))
             return _Release()
-        request = self._external.resolve(
+        request = case.resolved = self._external.resolve(
             service, request, self.table, case.recorded, starting=self._restoring
         )
         assignment = self._keep_held(case, request)
@@ -474,10 +533,25 @@ class Allocator:
         if isinstance(choice, Choice):
             case.deferred = self.table.is_leaving(choice.addresses, request.service)
             if not case.deferred:
+                self._begin_trial(case, request, choice.addresses)
                 self._record_change(None, self._assign(request, choice.pool, choice.addresses))
                 case.events_after_write.append(events.assigned(request.service, choice.addresses))
                 leaving -= set(choice.addresses)
         self.table.set_leaving(request.service, leaving)
+
+    def _begin_trial(self, case: _Case, request: AddressRequest, addresses: Iterable[Address]) -> None:
+        """Begin the trial of new addresses, except those that the Service asks for, or has had before."""
+        if request.addresses:
+            return
+        key, reservation = request.service, self.table.reservation(request.service)
+        had = (*case.recorded, *(reservation.addresses if reservation else ()))
+        untried = list(self.trials.addresses(key))
+        for address in addresses:
+            if taken := self.table.taken.get(address):
+                case.events_after_write.append(events.taken_kept(key, address, taken.mac, _NONE_FREE))
+            elif address not in had:
+                untried.append(address)
+        self.trials.begin(key, untried if self.trials.expects_probes else ())
 
     def _top_up(self, case: _Case, request: AddressRequest) -> None:
         """Add an address of the missing family, from the pool of the address that the Service has."""
@@ -493,6 +567,7 @@ class Allocator:
         case.refusal = None
         case.deferred = self.table.is_leaving((address,), request.service)
         if not case.deferred:
+            self._begin_trial(case, request, (address,))
             more = self._assign(request, assignment.pool, (*assignment.addresses, address))
             self._record_change(assignment, more)
             case.events_after_write.append(events.assigned_additional(request.service, address))
@@ -556,7 +631,10 @@ class Allocator:
         pool = assignment.pool if assignment is not None else ""
         # Compare addresses, not texts: an address has several spellings, and the API adds fields.
         same = wanted == case.recorded and len(case.recorded) == len(service.ingress_ips)
-        if same and service.annotations.get(ALLOCATED_FROM, "") == pool:
+        untried = ",".join(map(str, self.trials.addresses(service.key)))
+        # If a client has removed this annotation, the controller does not insist on it.
+        is_marked_well = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
+        if same and is_marked_well and service.annotations.get(ALLOCATED_FROM, "") == pool:
             return None
         old_names = () if same else deprecated(service.annotations)
         warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
@@ -567,6 +645,7 @@ class Allocator:
             addresses=service.ingress_ips if same else tuple(str(address) for address in wanted),
             pool=pool,
             former=self._former.annotation(service.key),
+            untried=untried,
             events=(*case.events_after_write, *warnings),
             document=service.document,
         )

@@ -57,6 +57,8 @@ class AddressRequest:
     key: SharingKey = NO_KEY
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
+    accepts_taken: bool = False
+    """True if the Service gets an address at which a probe has found another host, rather than none."""
 
     def accepts(self, family: Family) -> bool:
         """Return whether the Service may have addresses of this family."""

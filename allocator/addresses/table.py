@@ -13,11 +13,12 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from allocator.addresses.address_range import AddressRange, make_ranges
-from crier.kube.model.addresses import Address, family_of_all, quoted
+from crier.kube.model.addresses import Address, Network, family_of_all, quoted
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.other_hosts import AddressUser, OtherHost
 from crier.kube.model.pool import Pool, PoolIndex
 from crier.kube.model.service import ServicePort
+from crier.kube.model.taken_addresses import Taken
 
 
 class AssignmentError(ValueError):
@@ -113,6 +114,13 @@ class AllocationTable:
         """For each address, its reservations by Service.  If several Services shared the address, each can
         have one."""
         self._node_addresses: Mapping[Address, AddressUser] = {}
+        self._taken: Mapping[Address, Taken] = {}
+        self._cluster_networks: Mapping[Network, str] = {}
+        self._skipped: dict[Network, str] = {}
+        """Those of `_cluster_networks` that overlap a pool."""
+        self._cluster_ips: dict[Address, str] = {}
+        """The Service of each cluster IP."""
+        self._cluster_ips_of: dict[str, tuple[Address, ...]] = {}
         self._leaving: dict[Address, set[str]] = {}
         """Addresses that are still in the status of Services that have lost them, with these Services."""
         self._lost: dict[str, frozenset[Address]] = {}
@@ -200,18 +208,43 @@ class AllocationTable:
             return f'"{address}" is reserved for {_some(reservations)}, which had it a few minutes ago'
         return ""
 
+    @property
+    def taken(self) -> Mapping[Address, Taken]:
+        """The addresses at which a probe has found another host."""
+        return self._taken
+
+    def _is_of_cluster(self, address: Address) -> bool:
+        return address in self._cluster_ips or any(address in network for network in self._skipped)
+
+    def explain_skipped(self, pool: Pool) -> str:
+        """Return an example of the pool's addresses that the cluster uses otherwise; "" if there is none."""
+        for network, what in self._skipped.items():
+            if any(network.overlaps(own) for own in pool.networks):
+                return f"{network.network_address if network.num_addresses == 1 else network} is {what}"
+        return ""
+
     def lowest(
-        self, pool: str, version: int, service: str, ports: frozenset[ServicePort], key: SharingKey
+        self,
+        pool: str,
+        version: int,
+        service: str,
+        ports: frozenset[ServicePort],
+        key: SharingKey,
+        *,
+        may_be_taken: bool = False,
     ) -> Address | None:
         """Choose an address of the pool for the Service; None if there is none.
 
         The first choice is the address that the Service had before.  The second choice is the lowest address
         that is free or can be shared, in the order of the pool's networks.  The last choice is an address
         that is reserved for another Service, but not exclusively, or that is still in another one's status.
+        With `may_be_taken`, a taken address comes after these.  An address of the cluster's networks is
+        never chosen.
         """
         reservation = self._reservations.get(service)
         for address in reservation.addresses if reservation else ():
-            if address.version == version and self._is_available(address, pool, service, ports, key):
+            is_free = address.version == version and address not in self._taken
+            if is_free and self._is_available(address, pool, service, ports, key):
                 return address
         for address_range in self._ranges.get(pool, ()):
             if address_range.version != version:
@@ -223,9 +256,11 @@ class AllocationTable:
             if best <= address_range.end:
                 return address_range.address(best)
         # The pool is full, except for addresses that other Services have lost.
+        lost = [address for address in (*self._reserved, *self._leaving) if address not in self._taken]
+        oldest_taken = sorted(self._taken, key=lambda each: self._taken[each].at) if may_be_taken else ()
         available = (
             address
-            for address in (*self._reserved, *self._leaving)
+            for address in (*lost, *oldest_taken)
             if address.version == version and self._is_available(address, pool, service, ports, key)
         )
         return next(available, None)
@@ -236,7 +271,7 @@ class AllocationTable:
         owner = self._index.locate(address)
         if owner is None or owner.name != pool or self.find_obstacle(address, service):
             return False
-        return not self.find_conflict(address, service, ports, key)
+        return not self._is_of_cluster(address) and not self.find_conflict(address, service, ports, key)
 
     def _lowest_shareable(
         self,
@@ -259,7 +294,8 @@ class AllocationTable:
                 break
             address = address_range.address(number)
             if self._ports[address].keys().isdisjoint(ports):
-                if not self.find_obstacle(address, service):
+                is_avoided = address in self._taken or self._is_of_cluster(address)
+                if not is_avoided and not self.find_obstacle(address, service):
                     return number
                 only_conflicts = False
             if only_conflicts and len(shareable.conflict_below) < MAX_PORT_SETS:
@@ -314,7 +350,10 @@ class AllocationTable:
         self._ordered_ranges = {4: [], 6: []}
         for address_range in sorted(itertools.chain(*self._ranges.values()), key=lambda item: item.start):
             self._ordered_ranges[address_range.version].append(address_range)
-        for address in (*self._reserved, *self._leaving, *self._node_addresses):
+        self._skipped = self._find_skipped()
+        for address_range in itertools.chain(*self._ranges.values()):
+            address_range.skip(self._skipped)
+        for address in itertools.chain(*self._unfree):
             self._update_range(address)
         removed: list[Assignment] = []
         for assignment in assignments.values():
@@ -365,6 +404,42 @@ class AllocationTable:
             self._update_range(address)
         return not before.items() <= node_addresses.items()
 
+    def set_taken(self, taken: Mapping[Address, Taken]) -> bool:
+        """Replace the taken addresses.  Return whether one is no longer taken."""
+        before, self._taken = self._taken, taken
+        for address in before.keys() ^ taken.keys():
+            self._update_range(address)
+        return not before.keys() <= taken.keys()
+
+    def set_cluster_networks(self, networks: Mapping[Network, str]) -> bool:
+        """Replace the result of `find_cluster_networks`.  Return whether that matters for a pool."""
+        if networks == self._cluster_networks:
+            return False
+        self._cluster_networks = networks
+        if self._find_skipped() == self._skipped:
+            return False
+        self.configure(tuple(self._index.pools.values()))
+        return True
+
+    def _find_skipped(self) -> dict[Network, str]:
+        own = [network for pool in self._index.pools.values() for network in pool.networks]
+        return {each: what for each, what in self._cluster_networks.items() if any(map(each.overlaps, own))}
+
+    def set_cluster_ips(self, service: str, addresses: tuple[Address, ...]) -> bool:
+        """Replace the cluster IPs of a Service.  Return whether an address of a pool is no longer one."""
+        before = self._cluster_ips_of.pop(service, ())
+        if addresses:
+            self._cluster_ips_of[service] = addresses
+        if before == addresses:
+            return False
+        for address in before:
+            if self._cluster_ips.get(address) == service:  # a new Service may have it already
+                del self._cluster_ips[address]
+        self._cluster_ips.update(dict.fromkeys(addresses, service))
+        for address in (*before, *addresses):
+            self._update_range(address)
+        return any(map(self._index.containing, before))
+
     def is_leaving(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
         return any(self._leaving.get(address, set()) - {service} for address in addresses)
@@ -390,6 +465,11 @@ class AllocationTable:
         return not before <= after
 
     # ---------------------------------------------------------------------- indexes
+
+    @property
+    def _unfree(self) -> tuple[Mapping[Address, object], ...]:
+        """The addresses that are not free even if no Service has them."""
+        return self._reserved, self._leaving, self._node_addresses, self._taken, self._cluster_ips
 
     def _scoped(self, address: Address, service: str, key: SharingKey) -> SharingKey:
         """Return the sharing key for this address.
@@ -440,9 +520,7 @@ class AllocationTable:
         if index < 0 or number > ranges[index].end:
             return
         ranges[index].in_use += used
-        if any(
-            address in kept for kept in (self._holders, self._reserved, self._leaving, self._node_addresses)
-        ):
+        if address in self._holders or any(address in each for each in self._unfree):
             ranges[index].take(number)
         else:
             ranges[index].free(number)

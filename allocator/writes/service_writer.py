@@ -11,7 +11,12 @@ from allocator.addresses.reconcile import StatusWrite
 from allocator.writes.overwrites import name_last_writer
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import ApiError, Conflict, NotFound, TooManyRequests, Unavailable
-from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION, OLD_ALLOCATED_FROM
+from crier.kube.model.annotations import (
+    ALLOCATED_FROM,
+    NODE_ANNOTATION,
+    OLD_ALLOCATED_FROM,
+    UNTRIED_ANNOTATION,
+)
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.service import Service
 from crier.kube.model.wire import MetaWire, decode_meta
@@ -93,6 +98,7 @@ def is_in_place(write: StatusWrite, service: Service) -> bool:
         and notes.get(ALLOCATED_FROM, "") == write.pool
         and notes.get(ANNOTATION, "") == write.former
         and notes.get(NODE_ANNOTATION, "") == write.node
+        and notes.get(UNTRIED_ANNOTATION, write.untried) == write.untried
     )
 
 
@@ -135,6 +141,7 @@ def _change_annotations(annotations: dict[str, str], write: StatusWrite) -> dict
         OLD_ALLOCATED_FROM: "",  # from MetalLB before 0.14.9, and perhaps wrong since
         ANNOTATION: write.former,
         NODE_ANNOTATION: write.node,
+        UNTRIED_ANNOTATION: write.untried,
     }
     others = {name: value for name, value in annotations.items() if name not in ours}
     return {**others, **{name: value for name, value in ours.items() if value}}

@@ -450,6 +450,8 @@ class ControlPlane:
             for key, announced in sorted(self._announced.services.items()):
                 if event.subject in announced.addresses and key in services:
                     self._record(events.conflict(services[key], event.subject, event.why))
+        if event.what == "taken":
+            self._node_record.add_taken(event.subject, event.mac)
         if event.what == "stands_in":
             for vip in self.plan.find_vips(event.subject):
                 for service in self._find_services(vip):

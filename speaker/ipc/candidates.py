@@ -33,6 +33,7 @@ def add_candidates(
         tiers,
         vip.in_subnet,
         group.subnets,
+        vip.untried,
     )
 
 

@@ -85,6 +85,8 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     subnets: tuple[str, ...] = ()
     """The subnets on the LAN of the Service's addresses, the best ones first.  Empty: all that contain the
     VIP."""
+    untried: bool = False
+    """True if the controller has chosen the address, and replaces it if a probe finds another host."""
 
 
 class NodeGroup(msgspec.Struct, frozen=True):
@@ -115,6 +117,7 @@ class GroupedVip(msgspec.Struct, frozen=True, gc=False, array_like=True):
     not_on: tuple[str, ...] = ()
     """Nodes of the group that are no candidates."""
     in_subnet: bool = False
+    untried: bool = False
 
 
 class GroupedVips(msgspec.Struct, frozen=True):
@@ -469,7 +472,8 @@ class DataPlaneEvent(_Message, frozen=True):
     `interface_removed`, `conflict` (another host uses the VIP), `contradicted` (another speaker announced a
     VIP of this node), `unanswered`, `answered_twice`, `answered_by_wrong_host`, `answered_well` (changed
     results of queries), `unheard` (other speakers get no answers from this node), `cut_off` and
-    `connected` (this node gets none from them, or gets some again), `name_conflict`, ..."""
+    `connected` (this node gets none from them, or gets some again), `taken` (another host has an untried
+    VIP), `name_conflict`, ..."""
     subject: str
     """The VIP, member, interface or router that the event is about."""
     why: str = ""

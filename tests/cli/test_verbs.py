@@ -7,12 +7,16 @@ import json
 import os
 import subprocess
 import tarfile
+import time
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from crier.cli._command import Exit
+from crier.kube.model.node_facts import record_document
+from crier.kube.model.taken_addresses import TAKEN_TIME, Taken
 from tests.cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier, document
 from tests.cli.conftest import NODES, SECRETS, Stage
 
@@ -52,6 +56,21 @@ def test_pools_and_events(stage: Stage) -> None:
     output = document(stage, "events", "web", status=Exit.OK)
     assert [event["reason"] for event in output["events"]] == ["nodeAssigned"]
     assert document(stage, "events", "--warnings", status=Exit.OK)["events"] == []
+
+
+def test_pools_shows_the_addresses_of_other_hosts(stage: Stage) -> None:
+    mac, now = "02:00:00:00:00:3c", time.time()
+    taken = {ip_address("192.0.2.2"): Taken(mac, now), ip_address("192.0.2.3"): Taken(mac, now - TAKEN_TIME)}
+    leases = "/apis/coordination.k8s.io/v1/namespaces/metallb-system/leases"
+    stage.rest.create(leases, record_document("prober", "uid", {}, {}, (), taken=taken))
+    try:
+        (line,) = document(stage, "pools", status=Exit.OK)["taken"]
+        assert (line["address"], line["pool"], line["mac"]) == ("192.0.2.2", "one", mac)
+        assert ["192.0.2.2", "one", mac] in [
+            row.split()[:3] for row in crier(stage.kubeconfig, "pools").stdout.splitlines()
+        ]
+    finally:
+        stage.rest.delete(f"{leases}/speaker-prober")
 
 
 def test_simulate(stage: Stage) -> None:

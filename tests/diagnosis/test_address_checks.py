@@ -147,3 +147,15 @@ def test_the_anycast_address_of_an_ipv6_subnet_in_a_pool() -> None:
 def test_a_cidr_that_does_not_start_on_its_boundary() -> None:
     state = cluster(pools={"p": pool_object("p", "172.30.1.200/28")}, services={})
     assert "172.30.1.192" in only(examine(state), "pools").text
+
+
+def test_a_pool_in_the_networks_of_the_cluster() -> None:
+    state = cluster()
+    assert not [check for check in examine(state) if check.name == "cluster-networks"]
+    nodes = {**state.nodes, "iris2": replace(state.nodes["iris2"], pod_ranges=("10.20.30.128/25",))}
+    inner = replace(state.services["default/web"], name="db", type="ClusterIP", cluster_ips=("10.20.30.9",))
+    state = replace(state, nodes=nodes, services={**state.services, "default/db": inner})
+    check = only(examine(state), "cluster-networks")
+    assert "the pod range 10.20.30.128/25 of iris2" in check.text
+    assert "the cluster IP 10.20.30.9 of default/db" in check.text
+    assert "edit ipaddresspool" in check.command

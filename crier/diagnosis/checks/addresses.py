@@ -13,11 +13,13 @@ from crier.diagnosis.sentences import read_remedy
 from crier.diagnosis.spread import uneven_vips
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
+from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX
+from crier.kube.model.cluster_networks import find_pod_ranges
 from crier.kube.model.common_mistakes import shared_across_namespaces
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import SHARE_ACROSS_NAMESPACES
-from crier.ops.remedies import Remedy, edit_service, kubectl, shell
+from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
 
 UNEVEN_SHARE: Final = 10
@@ -91,6 +93,25 @@ def _other_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
                 host = other_host(mac, vip.address, routers, survey.namespace)
                 if verdict.cause is None or verdict.cause.about != host.about:
                     yield vip.address, replace(host, text=str(host))
+
+
+@check("cluster-networks", "", "services")
+def cluster_networks(survey: Survey) -> Iterator[Finding]:
+    """Find pools that overlap the range of the pods, or that of the cluster IPs."""
+    cluster, pools = survey.cluster, survey.index
+    overlaps: dict[str, list[str]] = {}
+    for network, node in find_pod_ranges(cluster.nodes.values()).items():
+        for pool in pools.pools.values():
+            if any(map(network.overlaps, pool.networks)):
+                overlaps.setdefault(pool.name, []).append(f"the pod range {network} of {node}")
+    for key, service in sorted(cluster.services.items()):
+        for address in valid_addresses(service.cluster_ips):
+            if (around := pools.containing(address)) is not None:
+                overlaps.setdefault(around.name, []).append(f"the cluster IP {address} of {key}")
+    for name, found in sorted(overlaps.items()):
+        words = "give the pool addresses outside the cluster's ranges for pods and Services"
+        remedy = Remedy(words, edit("ipaddresspool", survey.namespace, name))
+        yield Finding("warning", f"pool {name} overlaps {some(found)}", remedy, grade="seen")
 
 
 @check("services", "every Service of type LoadBalancer has an address", "services")

@@ -30,6 +30,10 @@ BALANCE_ANNOTATION: Final = "crier.dev/balance"
 FORMER_ADDRESSES: Final = "crier.dev/former-addresses"
 """The controller writes the addresses that a Service has lost into this annotation."""
 
+UNTRIED_ANNOTATION: Final = "probe.crier.dev/untried-addresses"
+"""The controller writes the addresses that it has chosen into this annotation, until they have worked.  Older
+controllers would warn of an unknown name that begins with `crier.dev`."""
+
 _READ: Final = (ADDRESS_POOL, LOAD_BALANCER_IPS, ALLOW_SHARED_IP)
 
 ON_SERVICES: Final = frozenset(
@@ -64,7 +68,7 @@ _FOR_FIELDS: Final = {
     "externalTrafficPolicy": re.compile(r"kubernetes\.io/external-traffic$"),
 }
 """Fields of a Service's spec, and the ends of the annotations that do their job in a cloud."""
-_KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, BALANCE_ANNOTATION, FORMER_ADDRESSES}
+_KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, BALANCE_ANNOTATION, FORMER_ADDRESSES, UNTRIED_ANNOTATION}
 _OURS: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
 )

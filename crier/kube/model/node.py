@@ -44,6 +44,7 @@ class _StatusWire(msgspec.Struct, frozen=True):
 class _SpecWire(msgspec.Struct, frozen=True):
     unschedulable: bool | None = None
     taints: tuple[Taint, ...] | None = None
+    pod_ranges: tuple[str, ...] | None = msgspec.field(default=None, name="podCIDRs")
 
 
 _DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire, namespaced=False)
@@ -75,6 +76,8 @@ class Node:
     without_speaker: bool = False
     """True if no speaker is meant to run there any more.  The API does not say this; see
     `speaker/controlplane/cluster/missing_speakers.py`."""
+    pod_ranges: tuple[str, ...] = ()
+    """The networks from which its pods get their addresses, one for each family."""
 
     def drains(self, address: str) -> bool:
         """Return True if the node must hand over this VIP. `address` is the text of `str(ip_address())`."""
@@ -104,6 +107,7 @@ class Node:
             ready=is_ready,
             pressures=tuple(kind for kind in PRESSURES if conditions.get(kind) == "True"),
             taints=spec.taints or (),
+            pod_ranges=spec.pod_ranges or (),
             leaving=bool(spec.unschedulable) or meta.deletion_timestamp is not None or not is_ready,
         )
 

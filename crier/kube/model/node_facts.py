@@ -22,6 +22,7 @@ from crier.kube.model.states import (
     PublishedFacts,
     read_facts,
 )
+from crier.kube.model.taken_addresses import TAKEN_ANNOTATION, Taken, format_taken, parse_taken
 from crier.kube.model.timestamps import format_time, parse_time
 from crier.kube.model.wire import Namespaced
 
@@ -51,6 +52,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Addresses that another node has published, and that this speaker has found in use on the LAN."""
     other_hosts: str = ""
     """Value of `OTHER_HOSTS_ANNOTATION`."""
+    taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
+    """The addresses at which this speaker's probes have found another host."""
     from_annotations: bool = False
     """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
 
@@ -67,6 +70,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             former=_parse_former(annotations.get(FORMER_ADDRESSES_ANNOTATION, "")),
             confirmed=_parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
             other_hosts=annotations.get(OTHER_HOSTS_ANNOTATION, ""),
+            taken=parse_taken(annotations.get(TAKEN_ANNOTATION, "")),
         )
 
 
@@ -91,19 +95,22 @@ def record_document(
     former: Mapping[Address, float],
     confirmed: Collection[Address],
     other_hosts: str = "",
+    *,
+    taken: Mapping[Address, Taken] | None = None,
 ) -> dict[str, Any]:
     """Return the Lease with the facts about a node, for server-side apply.
 
     Args:
         uid: see `lease_document`.
         facts: the values of the annotations that `configuration_state.make_annotations` returns.
-        former, confirmed, other_hosts: see `NodeFacts`.
+        former, confirmed, other_hosts, taken: see `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {
         FORMER_ADDRESSES_ANNOTATION: ",".join(f"{lost}={format_time(former[lost])}" for lost in newest),
         CONFIRMED_ANNOTATION: ",".join(sorted(map(str, confirmed))[:MAX_ADDRESSES]),
         OTHER_HOSTS_ANNOTATION: other_hosts,
+        TAKEN_ANNOTATION: format_taken(taken or {}),
     }
     # All annotations, because an apply removes none that another client has added.
     annotations = {name: value or "" for name, value in facts.items()}

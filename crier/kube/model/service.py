@@ -17,6 +17,7 @@ import msgspec
 
 from crier.kube.model import annotations as notes
 from crier.kube.model import wire
+from crier.kube.model.addresses import Address, valid_addresses
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.wire import NO_LABELS, Namespaced, select_labels
 
@@ -159,6 +160,12 @@ class Service(Namespaced):
     def is_local(self) -> bool:
         """True if only nodes with an endpoint of the Service may answer for it."""
         return self.external_traffic_policy == "Local"
+
+    @property
+    def untried_addresses(self) -> tuple[Address, ...]:
+        """The addresses that the controller replaces if another host has them."""
+        text = self.annotations.get(notes.UNTRIED_ANNOTATION)
+        return tuple(valid_addresses(text.split(",")[:2])) if text else ()
 
     def annotation(self, name: str) -> str:
         """Return the value of one of MetalLB's annotations, or "" if it is not set. `name` has no prefix."""

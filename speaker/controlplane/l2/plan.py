@@ -293,7 +293,11 @@ class L2Planner:
                 place = placed_on if placed_on in self._nodes else ""
                 local = find_only_nodes(service, slices)
                 only_on = None if local is None else tuple(sorted(self._nodes.keys() & local))
-                vips = (GroupedVip(text, (service.key,), 0, texts[0], place, only_on) for text in texts)
+                untried = canonical_texts(service.untried_addresses)
+                vips = (
+                    GroupedVip(text, (service.key,), 0, texts[0], place, only_on, untried=text in untried)
+                    for text in texts
+                )
                 return self._assign_groups(
                     PlannedService(service, slices, placed_on, texts, None, ips, self._ads[ads], tuple(vips))
                 )

@@ -16,7 +16,7 @@ import trio
 from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.errors import Forbidden, NotFound
-from crier.kube.model.addresses import Address
+from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.lease import CONTROLLER_LEASE, Lease
 from crier.kube.model.names import speaker_name
@@ -24,6 +24,7 @@ from crier.kube.model.node_addresses import find_node_addresses, parse_annotatio
 from crier.kube.model.node_facts import NodeFacts, record_document
 from crier.kube.model.other_hosts import Role, find_other_hosts
 from crier.kube.model.states import NODE_ADDRESSES_ANNOTATION
+from crier.kube.model.taken_addresses import Taken, find_taken, keep_newest
 from crier.ops import logs
 from crier.ops.clock import unix_time
 from speaker.controlplane.cluster.watches import Watches
@@ -126,6 +127,24 @@ class NodeRecordWriter(Writer):
         """True if the API refuses to write the Lease, because Crier's roles or MetalLB's are older."""
         self._has_old_controller = False
         self._controller_read_at = -math.inf
+        self._new_taken: dict[Address, Taken] = {}
+        """The results of probes that the record in the API does not have yet."""
+
+    def add_taken(self, address: str, mac: str) -> None:
+        """Publish that the host with this MAC address has answered the probe for an untried address."""
+        found = {parse_address(address): Taken(mac, float(int(unix_time())))}
+        self._new_taken = keep_newest(self._new_taken | found)
+        self.wake()
+
+    def _collect_taken(self, existing: NodeFacts | None, now: float) -> dict[Address, Taken]:
+        """Return the taken addresses that the record must have."""
+        published = find_taken([existing.taken] if existing else [], now)
+        self._new_taken = {
+            address: taken
+            for address, taken in find_taken([self._new_taken], now).items()
+            if address not in published
+        }
+        return keep_newest(published | self._new_taken)
 
     @property
     def needs_annotations(self) -> bool:
@@ -168,11 +187,12 @@ class NodeRecordWriter(Writer):
         confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
         confirmed |= find_confirmed_gateways(self._node, records.values(), self._dataplane.vip_statuses)
         other_hosts = self._facts.describe_other_hosts()
+        taken = self._collect_taken(existing, now)
         wanted = (dict(facts), former, confirmed, other_hosts)
         found = existing and (existing.facts, existing.former, existing.confirmed, existing.other_hosts)
-        if found != wanted or self._refused:
+        if found != wanted or (existing and existing.taken != taken) or self._refused:
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
-            lease = record_document(self._node, node.uid, facts, former, confirmed, other_hosts)
+            lease = record_document(self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken)
             await self._api.apply(
                 resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
             )

@@ -51,6 +51,10 @@ class Context:
         if isinstance(vip.phase, Owned) and vip.address not in self.announce_again:
             self.announce_again.set(vip.address, now + RETURN_DELAY)
 
+    def is_untried(self, vip: VipState) -> bool:
+        """Return whether the VIP's Services get another address if a probe finds a host at this one."""
+        return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
+
     def may_begin(self, vip: VipState) -> bool:
         """Return whether this node may answer for the VIP if it is its turn."""
         me = self.election.me

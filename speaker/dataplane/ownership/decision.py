@@ -164,7 +164,8 @@ def _take_turn(vip: VipState, peers: Outlook, cause: Decide, now: float) -> Deci
     if now < peers.listens_until and peers.record.node != peers.me:
         # It has just started.  The node in the record may work, or the record may be on its way.
         return Decision(Result.AWAIT_RECORD, answer.owner, cause.why, peers.listens_until)
-    return answer
+    # No client waits for an untried address, so there is time even after a start or a failure.
+    return Decision(Result.PROBE, answer.owner, cause.why) if peers.is_untried else answer
 
 
 def _answer_or_stand_in(peers: Outlook, why: str) -> Decision:
@@ -288,7 +289,7 @@ TABLE: Final = (
         "A speaker that has failed delays the take-over."),
 
     # ---- The address is new.
-    Row((Idle, InUse), (_R.PROBE,), Probing, (_A.START_PROBES,),
+    Row((Idle, Waiting, InUse), (_R.PROBE,), Probing, (_A.START_PROBES,),
         "A new Service takes the address of another host unnoticed."),
     Row((Probing,), (_R.PROBE,), None, (_A.UPDATE_INTERFACES,),
         "Each change of the members starts the probes again."),

@@ -108,8 +108,9 @@ class Inputs:
             return None if frame.probing else Decide("another speaker has it", Trigger.PROBES_ENDED)
         how = "also probes for it" if frame.probing else "has it already"
         why = f"a host that is not a speaker, MAC address {sender.mac}, {how}"
-        self._effects.append(ReportEvent("conflict", vip.address, why, sender.mac))
-        if self._context.policy is ConflictPolicy.YIELD:
+        is_untried = self._context.is_untried(vip)
+        self._effects.append(ReportEvent("taken" if is_untried else "conflict", vip.address, why, sender.mac))
+        if is_untried or self._context.policy is ConflictPolicy.YIELD:
             return Decide(why, Trigger.ADDRESS_IN_USE)
         why = "another host has the address, but the conflict policy is not yield"
         return Decide(why, Trigger.PROBES_ENDED)

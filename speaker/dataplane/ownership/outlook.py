@@ -40,6 +40,8 @@ class Outlook(msgspec.Struct, kw_only=True, gc=False):
 
     record: Record
     """The highest record.  Its version is 0 if there is none."""
+    is_untried: bool = False
+    """True if no speaker has answered for the VIP yet, and the controller waits for the result of a probe."""
     owner_works: bool
     """True if the node in the record can get the packets."""
     owner_runs: bool
@@ -84,6 +86,7 @@ def look(context: Context, vip: VipState, now: float) -> Outlook:
         is_leaving=election.leaving,
         node_stays=election.staying and election.membership,
         record=record,
+        is_untried=context.is_untried(vip),
         owner_works=owner_works,
         owner_runs=peers.can_answer(record.node, restriction),
         holder_runs=record.speaker not in ("", me) and peers.can_answer(record.speaker, restriction),

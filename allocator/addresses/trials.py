@@ -1,0 +1,105 @@
+"""Knows which addresses are untried: the controller has chosen them, and they have not worked yet.
+
+Only an untried address is replaced if another host answers its probe.  So a forged answer moves no address
+that clients use.  The Service's annotation `UNTRIED_ANNOTATION` tells the speakers, and the next controller.
+
+A trial ends
+
+- soon after a node has announced the Service,
+- after `UNSEEN_TIME` if the address may work without such a node, for example by BGP,
+- after `MAX_MOVES` moves, or if no other address is free.  Then `--conflict-policy` decides.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+from math import inf
+from typing import Final
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.service import Service
+
+ANNOUNCED_TIME: Final = 3.0
+"""Seconds from the announcement of a Service to the end of its trial.  The probe for its other address may
+still be under way.  Speakers send no probe for an address that a node has."""
+UNSEEN_TIME: Final = 30.0
+"""Seconds after which a trial ends if clients may use the address without a probe."""
+MAX_MOVES: Final = 32
+"""Number of taken addresses that one Service passes.  With proxy ARP, a router answers for all addresses."""
+
+
+@dataclass(slots=True)
+class _Trial:
+    addresses: tuple[Address, ...]
+    moves: int = 0
+    ends_at: float = inf
+    """Unix time."""
+
+
+class Trials:
+    """Call `set_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`."""
+
+    def __init__(self) -> None:
+        self.expects_probes = True
+        """False in a cluster that uses only BGP.  There, a trial would only cost a write."""
+        self._trials: dict[str, _Trial] = {}
+        self._timers: list[tuple[float, str]] = []
+        """Heap of the times at which trials end."""
+        self._ended: dict[str, None] = {}
+        """The Services whose annotation must be removed, in the order of their ends."""
+
+    @property
+    def next_at(self) -> float:
+        return self._timers[0][0] if self._timers else inf
+
+    @property
+    def services(self) -> Iterable[str]:
+        return self._trials.keys()
+
+    def addresses(self, service: str) -> tuple[Address, ...]:
+        """Return the untried addresses of a Service."""
+        trial = self._trials.get(service)
+        return trial.addresses if trial is not None else ()
+
+    def may_move(self, service: str) -> bool:
+        return self._trials[service].moves < MAX_MOVES
+
+    def begin(self, service: str, addresses: Iterable[Address], *, is_move: bool = False) -> None:
+        """Replace the untried addresses of a Service.  Without addresses, end its trial."""
+        before = self._trials.pop(service, None)
+        if untried := tuple(addresses):
+            self._trials[service] = _Trial(untried, before.moves + 1 if before and is_move else 0)
+
+    def restore(self, service: Service) -> None:
+        """Go on with the trial that a previous controller has begun."""
+        self.begin(service.key, service.untried_addresses)
+
+    def keep_only(self, service: str, addresses: Iterable[Address]) -> None:
+        """End the trial of the Service's other addresses."""
+        if (trial := self._trials.get(service)) is not None:
+            kept = frozenset(addresses)
+            trial.addresses = tuple(address for address in trial.addresses if address in kept)
+            if not trial.addresses:
+                del self._trials[service]
+
+    def set_ends(self, services: Iterable[str], find_time: Callable[[str], float], now: float) -> None:
+        """Let the trials of these Services end in `find_time(service)` seconds, unless they end earlier."""
+        for service in services:
+            trial = self._trials.get(service)
+            if trial is not None and (ends_at := now + find_time(service)) < trial.ends_at:
+                trial.ends_at = ends_at
+                heapq.heappush(self._timers, (ends_at, service))
+
+    def take_ended(self, limit: int, now: float) -> Iterator[str]:
+        """End the trials that are over.  Yield at most `limit` Services that still have the annotation."""
+        while self._timers and self._timers[0][0] <= now:
+            _, service = heapq.heappop(self._timers)
+            if (trial := self._trials.get(service)) is not None and trial.ends_at <= now:
+                del self._trials[service]
+                self._ended[service] = None
+        for service in tuple(islice(self._ended, max(0, limit))):
+            del self._ended[service]
+            yield service

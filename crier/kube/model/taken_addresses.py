@@ -1,0 +1,70 @@
+"""The addresses at which a probe has found another host.  Speakers publish them in their Leases.
+
+The format of the annotation is `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the
+entries.  Any host can forge the answer to a probe.  So a taken address is only the last choice of its pool.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.timestamps import format_time, parse_time
+
+TAKEN_ANNOTATION: Final = "crier.dev/taken-addresses"
+TAKEN_TIME: Final = 3600.0
+"""Seconds for which an address counts as taken."""
+MAX_TAKEN: Final = 100
+"""Limit for the entries of one annotation.  The newest ones stay."""
+_MAC: Final = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """Another host has answered the probe for an address."""
+
+    mac: str
+    at: float
+    """Unix time of the answer."""
+
+    @property
+    def until(self) -> float:
+        return self.at + TAKEN_TIME
+
+
+def find_taken(reports: Iterable[Mapping[Address, Taken]], now: float) -> dict[Address, Taken]:
+    """Return the addresses that count as taken at this Unix time, each with its newest report."""
+    found: dict[Address, Taken] = {}
+    for report in reports:
+        for address, taken in report.items():
+            is_recent = abs(now - taken.at) < TAKEN_TIME  # the clock of a node may be wrong
+            if is_recent and taken.at >= found.get(address, taken).at:
+                found[address] = taken
+    return found
+
+
+def keep_newest(taken: Mapping[Address, Taken]) -> dict[Address, Taken]:
+    """Return the entries that fit into an annotation."""
+    ordered = sorted(taken, key=lambda address: (-taken[address].at, str(address)))
+    return {address: taken[address] for address in ordered[:MAX_TAKEN]}
+
+
+def format_taken(taken: Mapping[Address, Taken]) -> str:
+    entries = keep_newest(taken).items()
+    return ",".join(f"{address}={each.mac}@{format_time(each.at)}" for address, each in entries)
+
+
+def parse_taken(text: str) -> dict[Address, Taken]:
+    """Return the entries of an annotation, except the invalid ones."""
+    taken: dict[Address, Taken] = {}
+    for entry in text.split(",", MAX_TAKEN)[:MAX_TAKEN]:
+        address, _, answer = entry.partition("=")
+        mac, _, at = answer.partition("@")
+        if _MAC.fullmatch(mac):
+            with suppress(ValueError):
+                taken[parse_address(address)] = Taken(mac, parse_time(at))
+    return taken

@@ -1,0 +1,220 @@
+"""A Service that asks for no particular address gets one that no other host has."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address, ip_network
+from typing import Any
+
+import pytest
+import trio
+
+from allocator.addresses.trials import ANNOUNCED_TIME, MAX_MOVES, UNSEEN_TIME
+from crier.kube import resources
+from crier.kube.model.annotations import UNTRIED_ANNOTATION
+from crier.kube.model.cluster_networks import find_cluster_networks
+from crier.kube.model.node import Node
+from crier.kube.model.node_facts import record_document
+from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.taken_addresses import TAKEN_TIME, Taken, format_taken, parse_taken
+from crier.ops.clock import unix_time
+from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
+
+PRINTER = "02:00:00:00:00:3c"
+FIRST, SECOND, THIRD = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+DUAL = {"ipFamilyPolicy": "RequireDualStack", "ipFamilies": ["IPv4", "IPv6"]}
+
+
+async def make(cluster: Cluster, resource: resources.Resource, name: str, **fields: Any) -> None:
+    metadata = {"name": name, **fields.pop("metadata", {})}
+    body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, **fields}
+    await cluster.api.create(resource, body, namespace=SYSTEM if resource.namespaced else "")
+
+
+async def add_lan(cluster: Cluster, *addresses: str) -> None:
+    await make(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={})
+    await cluster.add_pool("lan", *addresses)
+
+
+async def report(cluster: Cluster, *addresses: str, age: float = 0.0) -> None:
+    """Do what a speaker does if the printer answers its probes."""
+    taken = {ip_address(address): Taken(PRINTER, unix_time() - age) for address in addresses}
+    body = record_document("a", "uid", {}, {}, (), taken=taken)
+    await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
+    await until(
+        lambda: all(each.allocator.table.taken.keys() == taken.keys() for each in cluster.controllers)
+    )
+
+
+def untried(cluster: Cluster, name: str) -> str:
+    annotations = cluster.services.objects[f"default/{name}"]["metadata"].get("annotations", {})
+    return str(annotations.get(UNTRIED_ANNOTATION, ""))
+
+
+@on_virtual_clock
+async def test_a_service_leaves_a_taken_address_and_the_pool_remembers_it() -> None:
+    async with open_cluster() as cluster:
+        async with open_controller(cluster):
+            await add_lan(cluster, "192.0.2.1-192.0.2.9")
+            await cluster.serve("web")
+            assert (cluster.ips("web"), untried(cluster, "web")) == ([FIRST], FIRST)
+            await trio.sleep(10 * UNSEEN_TIME)  # it waits for its first pod
+        async with open_controller(cluster):
+            await report(cluster, FIRST)
+            await until(lambda: (cluster.ips("web"), untried(cluster, "web")) == ([SECOND], SECOND))
+            await until(lambda: cluster.events_with("AddressTaken"))
+            ((_, message, _),) = cluster.events_with("AddressTaken")
+            assert f'MAC address {PRINTER} has "{FIRST}"' in message
+            await cluster.serve("next")
+            assert cluster.ips("next") == [THIRD]
+
+
+@on_virtual_clock
+async def test_a_taken_address_is_free_again_later() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await report(cluster, FIRST, age=TAKEN_TIME - 20)
+        await cluster.serve("early")
+        await trio.sleep(30)
+        await cluster.serve("late")
+        assert (cluster.ips("early"), cluster.ips("late")) == ([SECOND], [FIRST])
+
+
+@on_virtual_clock
+async def test_only_the_taken_one_of_two_addresses_is_replaced() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9", "2001:db8::1-2001:db8::9")
+        await cluster.serve("web", **DUAL)
+        await report(cluster, "2001:db8::1")
+        await until(lambda: cluster.ips("web") == [FIRST, "2001:db8::2"])
+
+
+@on_virtual_clock
+async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        for name, port in (("web", 80), ("dns", 53)):
+            await cluster.serve(name, annotations={"metallb.io/allow-shared-ip": "x"}, ports=[{"port": port}])
+        await report(cluster, FIRST)
+        await until(lambda: cluster.ips("web") == cluster.ips("dns") == [SECOND])
+
+
+@pytest.mark.parametrize("how", ["announced", "routed", "unadvertised", "requested", "requested later"])
+@on_virtual_clock
+async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await (
+            cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
+            if how == "unadvertised"
+            else add_lan(cluster, "192.0.2.1-192.0.2.9")
+        )
+        await cluster.serve("web", load_balancer_ip=FIRST if how == "requested" else "")
+        if how == "announced":
+            labels = {"metallb.io/service-name": "web", "metallb.io/service-namespace": "default"}
+            await make(cluster, resources.SERVICE_L2_STATUSES, "l2-web", metadata={"labels": labels})
+            await trio.sleep(ANNOUNCED_TIME)
+        elif how == "routed":
+            spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
+            await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
+            await trio.sleep(UNSEEN_TIME)
+        elif how == "unadvertised":
+            await trio.sleep(UNSEEN_TIME)
+        elif how == "requested later":
+            await cluster.patch_service("web", {"spec": {"loadBalancerIP": FIRST}})
+        await until(lambda: not untried(cluster, "web"))
+        await cluster.patch_service("web", {"metadata": {"annotations": {UNTRIED_ANNOTATION: FIRST}}})
+        await report(cluster, FIRST)
+        await cluster.rest()
+        await until(lambda: not untried(cluster, "web"))
+        assert cluster.ips("web") == [FIRST]
+
+
+@on_virtual_clock
+async def test_a_cluster_with_only_bgp_has_no_trials() -> None:
+    async with open_cluster() as cluster:
+        spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
+        await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
+        async with open_controller(cluster):
+            await cluster.add_pool("routed", "192.0.2.1-192.0.2.9")
+            await cluster.serve("web")
+            assert untried(cluster, "web") == ""
+
+
+@on_virtual_clock
+async def test_forged_answers_do_not_use_up_a_pool() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.2")
+        await cluster.serve("web")
+        await report(cluster, FIRST, SECOND)
+        await until(lambda: not untried(cluster, "web"))
+        await cluster.serve("next")
+        assert (cluster.ips("web"), cluster.ips("next"), untried(cluster, "next")) == ([FIRST], [SECOND], "")
+        await until(lambda: len(cluster.events_with("TakenAddressAssigned")) == 2)
+
+
+@on_virtual_clock
+async def test_another_pool_comes_before_a_taken_address() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, f"{FIRST}/32")
+        await cluster.add_pool("more", f"{THIRD}/32")
+        await cluster.serve("web")
+        await report(cluster, FIRST)
+        await until(lambda: (cluster.ips("web"), cluster.pool_of("web")) == ([THIRD], "more"))
+
+
+@on_virtual_clock
+async def test_a_host_that_answers_every_probe_does_not_keep_a_service_moving() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.200")
+        await cluster.serve("web")
+        answered: list[str] = []
+        while address := untried(cluster, "web"):
+            answered.append(address)
+            await report(cluster, *answered)
+            await until(lambda: untried(cluster, "web") != answered[-1])
+        assert (len(answered), cluster.ips("web")) == (MAX_MOVES + 1, answered[-1:])
+
+
+@on_virtual_clock
+async def test_no_service_gets_an_address_of_a_pod_range_unless_it_asks_for_it() -> None:
+    async with open_cluster() as cluster:
+        await make(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
+        async with open_controller(cluster):
+            await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")
+            await cluster.serve("web", **DUAL)
+            assert cluster.ips("web") == ["10.244.1.0", "fd00:244:0:1::"]
+            await cluster.serve("named", load_balancer_ip="10.244.0.10")
+            await cluster.api.delete(resources.SERVICES, "named", namespace="default")
+            await cluster.add_service("late")
+            await until(lambda: cluster.events_with("AllocationFailed"))
+            assert "10.244.0.0/24 is the pod range of node a" in cluster.events_with("AllocationFailed")[0][1]
+            await cluster.api.delete(resources.NODES, "a")
+            await until(lambda: cluster.ips("late"))
+
+
+@on_virtual_clock
+async def test_no_service_gets_a_cluster_ip() -> None:
+    async with open_cluster() as cluster:
+        await cluster.add_service("inner", type="ClusterIP", clusterIP="10.96.7.7")
+        async with open_controller(cluster):
+            await cluster.add_pool("services", "10.96.7.7-10.96.7.8")
+            await cluster.serve("web")
+            await cluster.add_service("late")
+            await cluster.rest()
+            assert (cluster.ips("web"), cluster.ips("late")) == (["10.96.7.8"], [])
+            await cluster.api.delete(resources.SERVICES, "inner", namespace="default")
+            await until(lambda: cluster.ips("late") == ["10.96.7.7"])
+
+
+def test_the_first_address_of_an_ipv6_subnet_belongs_to_its_routers() -> None:
+    node = Node(name="a", internal_ips=("192.0.2.7", "2001:db8:1::7", "2001:db8:2::107"))
+    subnets = ("192.0.2.0/24", "2001:db8:2::100/120", "2001:db8:3::/127")
+    found = find_cluster_networks([node], (NodeSubnet(ip_network(each), "eth0") for each in subnets))
+    assert sorted(map(str, found)) == ["2001:db8:1::/128", "2001:db8:2::100/128"]
+
+
+def test_invalid_entries_of_a_report_are_ignored() -> None:
+    valid = {ip_address("2001:db8::1"): Taken(PRINTER, 1e9)}
+    wrong = f"x={PRINTER}@2001-09-09T01:46:40Z,{FIRST}=\x1b[2J@2001-09-09T01:46:40Z,{SECOND}={PRINTER}@now,,"
+    assert parse_taken(wrong + format_taken(valid)) == valid

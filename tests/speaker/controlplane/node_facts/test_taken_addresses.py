@@ -1,0 +1,50 @@
+"""Speakers tell the data plane which addresses are untried, and publish those that other hosts have."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from crier.kube import resources
+from crier.kube.model.annotations import UNTRIED_ANNOTATION
+from crier.kube.model.taken_addresses import TAKEN_ANNOTATION, parse_taken
+from speaker.ipc.candidates import list_vips
+from speaker.ipc.messages import DataPlaneEvent, NodeAddresses
+from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
+from tests.virtual import on_virtual_clock
+from tests.waiting import until
+
+VIP, OTHER, MAC = "10.20.30.2", "10.20.30.3", "02:00:00:00:00:3c"
+
+
+async def published(cluster: Cluster) -> dict[str, str]:
+    lease = await cluster.found(resources.LEASES, "speaker-iris1", SPACE)
+    text = lease["metadata"]["annotations"][TAKEN_ANNOTATION] if lease else ""
+    return {str(address): taken.mac for address, taken in parse_taken(text).items()}
+
+
+@on_virtual_clock
+async def test_the_data_plane_learns_whether_an_address_is_untried() -> None:
+    async with open_cluster() as cluster:
+        await cluster.make_service("web", VIP)
+        async with running(cluster) as speaker:
+            await speaker.settle(VIP)
+
+            def read_flags() -> list[bool]:
+                state = speaker.dataplane.desired_state
+                return [vip.untried for vip in (*state.vips, *list_vips(state.grouped))]
+
+            for text, is_untried in ((f"2001:db8::1,{VIP}", True), (OTHER, False)):
+                patch = {"metadata": {"annotations": {UNTRIED_ANNOTATION: text}}}
+                await cluster.api.patch(resources.SERVICES, "web", patch, namespace="default")
+                await until(lambda is_untried=is_untried: read_flags() == [is_untried])
+
+
+@on_virtual_clock
+async def test_a_taken_address_stays_published_after_a_restart() -> None:
+    async with open_cluster() as cluster:
+        for address, expected in ((VIP, {VIP: MAC}), (OTHER, {VIP: MAC, OTHER: MAC})):
+            async with running(cluster) as speaker:
+                await speaker.dataplane.tell(NodeAddresses(()))
+                await speaker.dataplane.tell(DataPlaneEvent(0.0, "conflict", "10.20.30.9", "", MAC))
+                await speaker.dataplane.tell(DataPlaneEvent(0.0, "taken", address, "", MAC))
+                await until(partial(published, cluster), expected.__eq__)

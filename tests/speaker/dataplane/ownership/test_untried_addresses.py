@@ -1,0 +1,81 @@
+"""A speaker announces no untried address that another host has.  The controller chooses another one."""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
+from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.effects import SendProbe, StartAnswering, StopAnswering
+from speaker.ipc.messages import DesiredState, Vip
+from speaker.settings import ConflictPolicy
+from tests.speaker.announcers import MAC, OTHER_HOST, VIP, acts, apply, reported, sees, take
+
+PROBE, ANSWER = SendProbe(VIP, None), StartAnswering(VIP, None)
+
+
+def state(*untried: bool, candidates: tuple[str, ...] = ("a", "b")) -> DesiredState:
+    """Return a desired state with one Service for each value.  They share the VIP."""
+    vips = (Vip(VIP, (f"ns/{number}",), candidates, untried=each) for number, each in enumerate(untried))
+    return DesiredState(1, tuple(vips))
+
+
+def member(policy: ConflictPolicy = ConflictPolicy.DEFEND) -> Ownership:
+    ownership = Ownership("a", membership=True, policy=policy, probe_time=0.6)
+    ownership.open(0.0)
+    sees(ownership, {"b"}, 0.0)
+    ownership.joined(0.0)
+    apply(ownership, state(), 0.0)
+    return ownership
+
+
+@pytest.mark.parametrize("policy", list(ConflictPolicy))
+def test_it_is_left_to_the_host_whatever_the_policy(policy: ConflictPolicy) -> None:
+    ownership = member(policy)
+    assert apply(ownership, state(True), 5.0) == [PROBE]
+    effects = ownership.heard(VIP, OTHER_HOST, 5.1)
+    assert (reported(effects), acts(effects)) == ([("taken", MAC)], [StopAnswering(VIP)])
+
+
+def test_the_policy_decides_if_the_controller_has_no_other_address() -> None:
+    ownership = member()
+    apply(ownership, state(True), 5.0)
+    ownership.heard(VIP, OTHER_HOST, 5.1)
+    assert acts(apply(ownership, state(False), 5.2)) == []
+    assert acts(ownership.tick(5.1 + RETRY_INTERVAL)) == [PROBE]
+    assert acts(ownership.heard(VIP, OTHER_HOST, 5.2 + RETRY_INTERVAL)) == [ANSWER]
+
+
+def test_the_policy_decides_if_one_of_its_services_asks_for_it() -> None:
+    ownership = member()
+    apply(ownership, state(True, False), 5.0)
+    assert acts(ownership.heard(VIP, OTHER_HOST, 5.1)) == [ANSWER]
+
+
+def test_it_is_probed_even_if_it_is_older_than_the_speaker() -> None:
+    ownership = Ownership("a", membership=True, probe_time=0.6)
+    ownership.open(0.0)
+    apply(ownership, state(True), 0.0)
+    effects = [*sees(ownership, {"b"}, 0.0), *ownership.joined(0.0)]
+    while not acts(effects):
+        effects = ownership.tick(ownership.next_deadline())
+    assert acts(effects) == [PROBE]
+
+
+def test_it_is_probed_each_time_a_service_gets_it() -> None:
+    ownership = member()
+    apply(ownership, state(True), 5.0)
+    ownership.heard(VIP, OTHER_HOST, 5.1)
+    apply(ownership, state(), 5.2)
+    assert acts(apply(ownership, state(True), 4000.0)) == [PROBE]
+
+
+@pytest.mark.parametrize(("was_answered", "first_step"), [(False, PROBE), (True, ANSWER)])
+def test_a_take_over_waits_for_probes_only_if_no_node_has_answered(
+    was_answered: bool, first_step: object
+) -> None:
+    ownership = member()
+    apply(ownership, state(True, candidates=("b", "a")), 5.0)
+    if was_answered:
+        take(ownership, "b", 5.6)
+    assert acts(sees(ownership, set(), 7.0)) == [first_step]
