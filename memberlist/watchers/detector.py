@@ -6,6 +6,8 @@ A few members watch each member (`assignment`).  They are its watchers and ping 
 2. If there is still no answer, it asks other members to ping too (SWIM's indirect pings), and pings over TCP.
 3. If there is still no answer, it suspects the member and sends a suspect message to all members.
 
+Each watched member has one state (`watched`), and all pings that wait for an answer are in `pending_pings`.
+
 With `Config.ping_hosts`, the watcher also pings the member's host (`host_monitor`).  A host that does not
 answer either has probably failed, so the watcher waits for a shorter time.  It also keeps an idle TCP
 connection to the member (`connections`).  The kernel closes this connection when the member's process ends.
@@ -32,9 +34,10 @@ from memberlist.swim.table import MemberTable
 from memberlist.swim.timing import LONG_AGO, NEVER
 from memberlist.watchers.assignment import WatcherAssignment, rank
 from memberlist.watchers.host_monitor import HostReport, HostState
+from memberlist.watchers.pending_pings import PendingPings, Purpose
 from memberlist.watchers.vote_sender import VoteSender
 from memberlist.watchers.votes import WatcherVotes
-from memberlist.watchers.watched import MonitoredMember
+from memberlist.watchers.watched import ANSWERING, Checked, Missing, MonitoredMember, Suspected
 from memberlist.wire.messages import Address, IndirectPing, Ping, State, Suspect
 
 # In units of the interval between two pings to one member.
@@ -69,8 +72,6 @@ REVIEW_INTERVAL: Final = 0.5
 """Shortest time in seconds between two calls of `Delegate.failover_time` for a watched member."""
 MAX_WATCHED: Final = 32
 """Limit for the members that this one watches.  If it reaches few others, it is a watcher of nearly all."""
-MAX_UNANSWERED: Final = 64
-"""Limit for the unanswered pings that are remembered for one member."""
 
 
 class FailureDetector:
@@ -96,16 +97,9 @@ class FailureDetector:
         self._votes = WatcherVotes(config.name, table, self._assignment)
         self._vote_sender = VoteSender(config, table, self._assignment, self._votes, delegate.inform_first)
         self._monitored: dict[str, MonitoredMember] = {}
-        self._pings: dict[int, MonitoredMember] = {}
-        """The watched member that each unanswered ping was sent to, by sequence number."""
-        self._network_tests: dict[int, float] = {}
-        """Time of each ping that only tests our own network, by sequence number."""
+        self._pings = PendingPings()
         self._unanswered_tests: set[float] = set()
-        """Times of the first rounds of such pings since the last received packet."""
-        self._stream_pings: dict[int, str] = {}
-        """The member that each unanswered TCP ping was sent to, by sequence number."""
-        self._due_at: float | None = None
-        """The next deadline.  None if it must be computed again."""
+        """Times of the first rounds of network tests since the last received packet."""
         self._reassign_at = NEVER
         self._review_at = now
         """Time after which the failover times are read again.  The process does not wake up for that."""
@@ -125,8 +119,6 @@ class FailureDetector:
         """Time at which the newest answered ping was sent.  Our own network worked at that time."""
         self._lost: set[str] = set()
         """Members that are unreachable only because this member was isolated.  They get pings afterwards."""
-        self._lost_pings: dict[int, str] = {}
-        """The lost member that each of these pings was sent to, by sequence number."""
         self._ping_lost_at = NEVER
         self.isolated = False
         """True if this member receives no packets at all.  All other members are unreachable then."""
@@ -164,31 +156,27 @@ class FailureDetector:
     # ------------------------------------------------------------------------------------------ time
 
     def next_deadline(self) -> float:
-        if self._due_at is None:
-            deadlines = [monitored.next_deadline() for monitored in self._monitored.values()]
-            self._due_at = min([self._reassign_at, self._votes.decide_at, self._ping_lost_at, *deadlines])
-        return self._due_at
+        deadlines = map(MonitoredMember.next_deadline, self._monitored.values())
+        return min(self._reassign_at, self._votes.decide_at, self._ping_lost_at, *deadlines)
 
     def tick(self, now: float) -> list[Effect]:
         """Do everything that is due, and return the effects."""
-        self._due_at = None
         effects = self._reassign(now) if now >= self._reassign_at else []
         effects += self._send_due_pings(now)
         if now >= self._ping_lost_at:
             effects += self._ping_lost(now)
         for monitored in tuple(self._monitored.values()):
-            if monitored.silent_since is not None:
-                effects += self._check_silent(monitored, now)
+            if now >= monitored.next_step_at():
+                effects += self._take_step(monitored, now)
         return effects + self._decide(now) + self._review_timings(now)
 
     def delay(self, seconds: float, now: float) -> None:
         """Extend all deadlines by this time, in which our process did not run."""
-        self._due_at = None
         # These times are compared with each other, so all of them must move.  Those from after the pause must
         # not move into the future: a dead member would get the length of the pause once more.
         self._received_at = min(self._received_at + seconds, now)
         self._network_worked_at = min(self._network_worked_at + seconds, now)
-        self._network_tests = {seq_no: min(at + seconds, now) for seq_no, at in self._network_tests.items()}
+        self._pings.delay(seconds, now)
         for monitored in self._monitored.values():
             monitored.delay(seconds, now)
 
@@ -202,7 +190,6 @@ class FailureDetector:
         self._forget(name for name, monitored in self._monitored.items() if monitored.member.gone)
         if self._reassign_at == NEVER:
             self._reassign_at = now + REASSIGN_AFTER * self._interval
-            self._due_at = None
 
     # ------------------------------------------------------------------------------- received packets
 
@@ -214,7 +201,8 @@ class FailureDetector:
             return []
         self.isolated = False
         for monitored in self._monitored.values():
-            monitored.vote_at = min(monitored.vote_at, now + VOTE_AFTER_ISOLATION * self._interval)
+            if isinstance(state := monitored.state, Suspected):
+                state.vote_at = min(state.vote_at, now + VOTE_AFTER_ISOLATION * self._interval)
         return self._ping_lost(now)
 
     def _ping_lost(self, now: float) -> list[Effect]:
@@ -226,12 +214,11 @@ class FailureDetector:
         members = self._table.members
         self._lost = {name for name in self._lost if name in members and members[name].unreachable}
         self._ping_lost_at = now + LOST_PING_INTERVAL * self._interval if self._lost else NEVER
-        self._due_at = None
         for name in self._lost:
             self._delegate.reconnecting(members[name].to[0])
-        pings = [(self._new_ping(members[name]), members[name]) for name in sorted(self._lost)]
-        self._lost_pings = {ping.seq_no: member.name for ping, member in pings}
-        return [self._send_ping(ping, member) for ping, member in pings]
+        self._pings.forget(Purpose.LOST)
+        lost = [members[name] for name in sorted(self._lost)]
+        return [self._send_ping(self._new_ping(member, Purpose.LOST, now), member) for member in lost]
 
     def packet_handled(self, now: float) -> list[Effect]:
         """Decide which members are unreachable now.  Call this after the last message of a packet."""
@@ -241,30 +228,32 @@ class FailureDetector:
 
     def ack_received(self, seq_no: int, now: float) -> list[Effect] | None:
         """Handle the answer to a ping.  Return None if this failure detector has not sent the ping."""
-        if seq_no in self._lost_pings:
-            return self._mark_reachable(self._lost_pings.pop(seq_no))
-        if seq_no in self._network_tests:
-            self._network_worked_at = max(self._network_worked_at, self._network_tests.pop(seq_no))
-            return []
-        if seq_no not in self._pings:
+        ping = self._pings.get(seq_no)
+        if ping is None or ping.purpose is Purpose.STREAM:
             return None
-        monitored = self._pings.pop(seq_no)
-        sent_at = monitored.unanswered.pop(seq_no)
-        self._network_worked_at = max(self._network_worked_at, sent_at)
-        monitored.add_rtt(now - sent_at)
-        for older in [seq_no for seq_no, at in monitored.unanswered.items() if at <= sent_at]:
-            self._forget_ping(monitored, older)
+        self._pings.remove(seq_no)
+        if ping.purpose is Purpose.LOST:
+            return self._mark_reachable(ping.member)
+        self._network_worked_at = max(self._network_worked_at, ping.sent_at)
+        if ping.purpose is Purpose.NETWORK_TEST:
+            return []
+        monitored = self._monitored[ping.member]
+        monitored.add_rtt(now - ping.sent_at)
+        self._pings.forget(Purpose.WATCH, ping.member, until=ping.sent_at)
         return self._mark_answered(monitored, now)
 
     def stream_acked(self, seq_no: int, now: float) -> list[Effect]:
         """Handle the answer to a TCP ping.  The member did not answer over UDP before."""
-        name = self._stream_pings.pop(seq_no, "")
-        monitored = self._monitored.get(name)
-        if monitored is None or monitored.indirect_since is None:
+        ping = self._pings.get(seq_no)
+        if ping is None or ping.purpose is not Purpose.STREAM:
+            return []
+        self._pings.remove(seq_no)
+        monitored = self._monitored[ping.member]
+        if not isinstance(check := monitored.state, Checked):
             return []  # it has answered over UDP in the meantime
-        self._network_worked_at = max(self._network_worked_at, monitored.indirect_since)
-        self._forget_pings(monitored)
-        if monitored.missed >= UDP_BLOCKED_AFTER:
+        self._network_worked_at = max(self._network_worked_at, check.asked_at)
+        self._pings.forget(Purpose.WATCH, ping.member)
+        if check.missed >= UDP_BLOCKED_AFTER:
             monitored.ping_at = now + STREAM_INTERVAL
         return self.packet_received(now) + self._mark_answered(monitored, now)
 
@@ -278,13 +267,11 @@ class FailureDetector:
         for monitored in self._monitored.values():
             if monitored.member.to[0] != report.address:
                 continue
-            self._due_at = None
             monitored.host_answers = report.address in self._answering_hosts
             if report.state is HostState.SILENT:
                 effects += self._check_at_once(monitored, report.since, now)
-            elif report.state is HostState.PORT_CLOSED and monitored.silent_since is not None:
-                monitored.port_closed = True
-                effects += self._check_at_once(monitored, monitored.silent_since, now)
+            elif report.state is HostState.PORT_CLOSED and isinstance(monitored.state, Missing):
+                effects += self._check_at_once(monitored, monitored.state.since, now, port_closed=True)
         return effects
 
     def connection_changed(self, address: Address, now: float, *, is_open: bool) -> list[Effect]:
@@ -299,7 +286,6 @@ class FailureDetector:
         effects: list[Effect] = []
         for monitored in self._monitored.values():
             if monitored.member.to == address:
-                self._due_at = None
                 monitored.connected = is_open
                 if not is_open:
                     effects += self._check_connection(monitored, now)
@@ -312,25 +298,36 @@ class FailureDetector:
         """
         before, self._connection_ended_at = self._connection_ended_at, now
         if now - before > SAME_MOMENT * self._interval:
-            monitored.connection_ended = True
-            return self._check_at_once(monitored, now, now)
+            return self._check_at_once(monitored, now, now, connection_ended=True)
         for other in self._monitored.values():
-            if other.connection_ended and not other.suspected:
-                other.ignore_end_of_connection(now)
+            other.ignore_end_of_connection(now)
         return [self._ping(monitored, now)]
 
-    def _check_at_once(self, monitored: MonitoredMember, since: float, now: float) -> list[Effect]:
+    def _check_at_once(
+        self,
+        monitored: MonitoredMember,
+        since: float,
+        now: float,
+        *,
+        connection_ended: bool = False,
+        port_closed: bool = False,
+    ) -> list[Effect]:
         """Find out quickly if a member has failed, because there is evidence for it since `since`."""
-        if monitored.suspected or monitored.evidence_since is not None:
-            return []
-        monitored.evidence_since = since
-        return [self._ping(monitored, now), *self._start_indirect_pings(monitored, now)]
+        is_news = not (monitored.suspected or monitored.has_evidence)
+        effects: list[Effect] = [self._ping(monitored, now)] if is_news else []
+        check = monitored.begin_check(now) if is_news else monitored.state
+        assert isinstance(check, Checked)
+        check.evidence.connection_ended |= connection_ended
+        check.evidence.port_closed |= port_closed
+        if is_news:
+            check.evidence.since = since
+            effects += self._start_indirect_pings(monitored, check, now)
+        return effects
 
     def _mark_answered(self, monitored: MonitoredMember, now: float) -> list[Effect]:
-        self._due_at = None
         monitored.answered = True
         was_suspected = monitored.suspected
-        monitored.mark_alive(now)
+        monitored.mark_alive(now, has_later_pings=self._pings.has(Purpose.WATCH, monitored.member.name))
         if not was_suspected:
             return []
         self._votes.withdraw(monitored.member.name)
@@ -339,10 +336,9 @@ class FailureDetector:
     def ping_received(self, name: str, now: float) -> None:
         """Skip our next ping to a member that has pinged us, unless it has not answered our last one."""
         monitored = self._monitored.get(name)
-        if monitored is not None and monitored.silent_since is None and monitored.skipped < MAX_SKIPPED:
+        if monitored is not None and monitored.state is ANSWERING and monitored.skipped < MAX_SKIPPED:
             monitored.skipped += 1
             monitored.ping_at = max(monitored.ping_at, now + PING_SKIP_FACTOR * monitored.ping_interval)
-            self._due_at = None
 
     def suspect_received(self, message: Suspect, now: float) -> None:
         """Count a suspect message as a vote against the suspect.
@@ -351,21 +347,20 @@ class FailureDetector:
         """
         self._votes.add(message, now)
         monitored = self._monitored.get(message.node)
-        if monitored is not None and monitored.may_agree(now):
-            monitored.indirect_until = min(monitored.indirect_until, now)
-            self._due_at = None
-        elif monitored is not None and monitored.silent_since is None:
+        if monitored is None:
+            return
+        if isinstance(monitored.state, Checked) and monitored.may_agree(now):
+            monitored.state.until = min(monitored.state.until, now)
+        elif monitored.state is ANSWERING:
             monitored.ping_at = min(monitored.ping_at, now)  # the last ping may be a second old
-            self._due_at = None
 
     def refuted(self, name: str, now: float) -> list[Effect]:
         """Drop all suspicions against a member that has announced itself alive with a higher incarnation."""
         self._votes.clear(name)
         monitored = self._monitored.get(name)
-        if monitored is not None and monitored.silent_since is not None:
-            self._forget_pings(monitored)
+        if monitored is not None and monitored.state is not ANSWERING:
+            self._pings.forget(Purpose.WATCH, name)
             monitored.mark_alive(now)
-            self._due_at = None
         return self._mark_reachable(name)
 
     # ------------------------------------------------------------------------------------------ pings
@@ -377,8 +372,7 @@ class FailureDetector:
         for monitored in self._monitored.values():
             interval = monitored.ping_interval
             is_regular = monitored.ping_at <= now + coalescing * interval
-            may_be_urgent = monitored.silent_since is not None and not monitored.suspected
-            if is_regular or (may_be_urgent and monitored.urgent_ping_at() <= now):
+            if is_regular or monitored.urgent_ping_at() <= now:
                 effects.append(self._ping(monitored, now))
                 monitored.ping_at = now + interval
         return effects
@@ -394,16 +388,12 @@ class FailureDetector:
             if now <= monitored.ping_at <= now + COALESCING * interval:
                 effects.append(self._ping(monitored, now))
                 monitored.ping_at = now + (1 + COALESCING) * interval
-                self._due_at = None
         return effects
 
     def _ping(self, monitored: MonitoredMember, now: float) -> SendPacket:
         member = monitored.member
-        ping = self._new_ping(member)
-        self._remember_ping(monitored, ping.seq_no, now)
-        monitored.pinged_at = now
-        monitored.missed += 1
-        monitored.skipped = 0
+        monitored.note_ping(now)
+        ping = self._new_ping(member, Purpose.WATCH, now)
         return self._send_ping(ping, member, suspected=monitored.suspected)
 
     def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
@@ -412,41 +402,25 @@ class FailureDetector:
             return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
         return SendPacket(member.to, (ping,))
 
-    def _new_ping(self, member: MemberEntry) -> Ping:
-        me = self._table.me
-        return Ping(self._next_seq(), member.name, me.addr, me.port, me.name)
-
-    def _remember_ping(self, monitored: MonitoredMember, seq_no: int, now: float) -> None:
-        monitored.unanswered[seq_no] = now
-        self._pings[seq_no] = monitored
-        if monitored.silent_since is None:
-            monitored.silent_since = now
-        if len(monitored.unanswered) > MAX_UNANSWERED:
-            self._forget_ping(monitored, next(iter(monitored.unanswered)))
-
-    def _forget_ping(self, monitored: MonitoredMember, seq_no: int) -> None:
-        del monitored.unanswered[seq_no]
-        del self._pings[seq_no]
-
-    def _forget_pings(self, monitored: MonitoredMember) -> None:
-        for seq_no in tuple(monitored.unanswered):
-            self._forget_ping(monitored, seq_no)
+    def _new_ping(self, member: MemberEntry, purpose: Purpose, now: float) -> Ping:
+        """Return the next ping, and wait for its answer."""
+        me, seq_no = self._table.me, self._next_seq()
+        self._pings.add(seq_no, purpose, member.name, now)
+        return Ping(seq_no, member.name, me.addr, me.port, me.name)
 
     # ------------------------------------------------------------------------------- silent members
 
-    def _check_silent(self, monitored: MonitoredMember, now: float) -> list[Effect]:
+    def _take_step(self, monitored: MonitoredMember, now: float) -> list[Effect]:
         """Take the next step with a member that does not answer pings."""
-        if monitored.suspected:
-            return self._vote_again(monitored, now) if now >= monitored.vote_at else []
-        if now < monitored.next_step_at():
-            return []
-        if monitored.indirect_since is None:
-            return self._start_indirect_pings(monitored, now)
-        since = monitored.indirect_since
-        if monitored.has_missed_enough and self._network_works(since, monitored.member):
-            return self._suspect(monitored, now)
-        effects = self._ping_indirectly(monitored, now)
-        if self._is_network_silent(since, now, monitored.timing):
+        check = monitored.state
+        if isinstance(check, Suspected):
+            return self._vote_again(monitored, check, now)
+        if not isinstance(check, Checked):
+            return self._start_indirect_pings(monitored, monitored.begin_check(now), now)
+        if monitored.has_missed_enough(check) and self._network_works(check.asked_at, monitored.member):
+            return self._suspect(monitored.member, monitored.suspect(check, now), now)
+        effects = self._ping_indirectly(monitored, check, now)
+        if self._is_network_silent(check.asked_at, now, monitored.timing):
             effects += self._mark_isolated()
         return effects
 
@@ -455,48 +429,44 @@ class FailureDetector:
         has_asked = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
         return has_asked and now - max(since, self._received_at) >= timing.isolated_after
 
-    def _vote_again(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+    def _vote_again(self, suspect: MonitoredMember, state: Suspected, now: float) -> list[Effect]:
         """Repeat the vote against a member.
 
         If the other watchers do not agree, this member may have been cut off from them meanwhile.
         """
-        effects = self._vote_sender.send_to_all(suspect, now)
+        effects = self._vote_sender.send_to_all(suspect.member, state, now)
         if suspect.member.reachable:
-            tested_at = max(self._network_tests.values(), default=now)
+            tested_at = max((at for _, at in self._pings.select(Purpose.NETWORK_TEST)), default=now)
             if self._received_at < tested_at <= now - suspect.timing.isolated_after:
                 return effects + self._mark_isolated()
-            effects += self._ping_indirectly(suspect, now)
-        elif suspect.tcp_ping_is_due:  # a new firewall rule may drop all but TCP
-            effects += self._ping_over_tcp(suspect, now)
+            effects += self._ping_indirectly(suspect, state, now)
+        elif state.tcp_ping_is_due:  # a new firewall rule may drop all but TCP
+            effects += self._ping_over_tcp(suspect.member, state, now)
         return effects
 
-    def _start_indirect_pings(self, monitored: MonitoredMember, now: float) -> list[Effect]:
-        monitored.indirect_since = now
+    def _start_indirect_pings(self, monitored: MonitoredMember, check: Checked, now: float) -> list[Effect]:
         self._votes.recount()  # until now the member counted as answering us
-        is_hurried = monitored.timing.is_hurried and monitored.evidence_since is not None
-        pings = self._ping_indirectly(monitored, now, is_hurried=is_hurried)
+        is_hurried = monitored.timing.is_hurried and monitored.has_evidence
+        pings = self._ping_indirectly(monitored, check, now, is_hurried=is_hurried)
         return [*pings, Notify(Silent(monitored.member.node()))]
 
     def _ping_indirectly(
-        self, monitored: MonitoredMember, now: float, *, is_hurried: bool = False
+        self, monitored: MonitoredMember, check: Checked, now: float, *, is_hurried: bool = False
     ) -> list[Effect]:
         """Ask other members to ping the silent one.  Ping them too, to test our own network.
 
         `is_hurried`: ask only one, and leave TCP for later.  The others would take a millisecond each.
         """
-        timeout = monitored.indirect_timeout(now)
-        monitored.indirect_until = now + timeout
+        timeout = monitored.indirect_timeout(check, now)
+        check.until = now + timeout
         member, me = monitored.member, self._table.me
-        self._network_tests = {
-            seq_no: at for seq_no, at in self._network_tests.items() if now - at < 2 * timeout
-        }
+        self._pings.forget(Purpose.NETWORK_TEST, until=now - 2 * timeout)
         if len(self._unanswered_tests) < MIN_NETWORK_TESTS:
             self._unanswered_tests.add(now)
         effects: list[Effect] = []
         helpers = 1 if is_hurried else max(1, self._config.indirect_checks)
         for helper in self._table.sample(helpers, lambda other: other.reachable and other is not member):
-            test = self._new_ping(helper)
-            self._network_tests[test.seq_no] = now
+            test = self._new_ping(helper, Purpose.NETWORK_TEST, now)
             request = IndirectPing(
                 seq_no=self._next_seq(),
                 target=member.addr,
@@ -507,20 +477,16 @@ class FailureDetector:
                 source_port=me.port,
                 source_node=me.name,
             )
-            self._remember_ping(monitored, request.seq_no, now)
+            self._pings.add(request.seq_no, Purpose.WATCH, member.name, now)
             effects.append(SendPacket(helper.to, (test, request)))
-        monitored.tcp_ping_is_due = True
-        return effects if is_hurried else effects + self._ping_over_tcp(monitored, now)
+        check.tcp_ping_is_due = True
+        return effects if is_hurried else effects + self._ping_over_tcp(member, check, now)
 
-    def _ping_over_tcp(self, monitored: MonitoredMember, now: float) -> list[Effect]:
-        monitored.tcp_ping_is_due = False
-        member = monitored.member
+    def _ping_over_tcp(self, member: MemberEntry, check: Checked, now: float) -> list[Effect]:
+        check.tcp_ping_is_due = False
         if not self._config.tcp_pings or not member.speaks(3):
             return []
-        ping = self._new_ping(member)
-        self._stream_pings[ping.seq_no] = member.name
-        if len(self._stream_pings) > MAX_UNANSWERED:
-            del self._stream_pings[next(iter(self._stream_pings))]
+        ping = self._new_ping(member, Purpose.STREAM, now)
         return [StartStreamPing(member.to, ping, now + self._config.probe_timeout)]
 
     def _network_works(self, since: float, silent: MemberEntry) -> bool:
@@ -532,27 +498,21 @@ class FailureDetector:
             return True
         return not any(member.reachable for member in self._table.others() if member is not silent)
 
-    def _suspect(self, monitored: MonitoredMember, now: float) -> list[Effect]:
-        monitored.suspected, monitored.suspected_at = True, now
+    def _suspect(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         if self.isolated:  # no vote yet: at our return, the member would have to refute it to all
-            monitored.votes_sent, monitored.vote_at = 0, NEVER
             return []
-        effects = self._vote_sender.start(monitored, now)
-        return effects + self._suspect_in_swim(self._vote_sender.vote(monitored.member), now)
+        effects = self._vote_sender.start(member, state, now)
+        return effects + self._suspect_in_swim(self._vote_sender.vote(member), now)
 
     # --------------------------------------------------------------------------------- reachability
 
     def _decide(self, now: float) -> list[Effect]:
         """Count the watchers' votes, and report members that have become unreachable."""
-        decide_at = self._votes.decide_at
-        unreachable = self._votes.decide(now, self._answers)
-        if self._votes.decide_at != decide_at:
-            self._due_at = None
-        return [self._mark_unreachable(member) for member in unreachable]
+        return [self._mark_unreachable(member) for member in self._votes.decide(now, self._answers)]
 
     def _answers(self, name: str) -> bool:
         monitored = self._monitored.get(name)
-        return monitored is not None and monitored.answered and monitored.indirect_since is None
+        return monitored is not None and monitored.answered and not isinstance(monitored.state, Checked)
 
     def _mark_unreachable(self, member: MemberEntry) -> Effect:
         member.unreachable = True
@@ -638,7 +598,8 @@ class FailureDetector:
     def _forget(self, names: Iterable[str]) -> None:
         """Stop watching these members."""
         for name in tuple(names):
-            self._forget_pings(self._monitored[name])
+            self._pings.forget(Purpose.WATCH, name)
+            self._pings.forget(Purpose.STREAM, name)
             del self._monitored[name]
 
     def _keep_connections(self, members: list[MemberEntry]) -> list[Effect]:
@@ -664,12 +625,11 @@ class FailureDetector:
         for monitored in self._monitored.values():
             timing = self.find_timing(monitored.member, monitored.least_rtt)
             # A check that runs keeps its times.  Shorter ones would suspect the member without enough pings.
-            if timing != monitored.timing and monitored.indirect_since is None:
+            if timing != monitored.timing and not isinstance(monitored.state, Checked):
                 monitored.timing = timing
                 has_changed = True
         if not has_changed:
             return []
-        self._due_at = None
         return self._monitor_hosts()
 
     def _monitor_hosts(self) -> list[Effect]:

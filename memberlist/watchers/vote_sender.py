@@ -16,7 +16,7 @@ from memberlist.swim.entry import MemberEntry
 from memberlist.swim.table import MemberTable
 from memberlist.watchers.assignment import WatcherAssignment
 from memberlist.watchers.votes import WatcherVotes
-from memberlist.watchers.watched import MonitoredMember
+from memberlist.watchers.watched import Suspected
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 
@@ -49,10 +49,8 @@ class VoteSender:
         """Return our vote against `member`."""
         return Suspect(member.incarnation, member.name, self._config.name)
 
-    def start(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+    def start(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member.  Send the vote to those that need it first, and schedule `send_to_all`."""
-        suspect.votes_sent = 0
-        member = suspect.member
         self._votes.add(self.vote(member), now)
         if self._votes.suffice(member.name, now):
             names = self._inform_first(member.name)
@@ -60,18 +58,18 @@ class VoteSender:
         else:
             first = self._assignment.other_watchers(member.name, self._table)
         if member.gone or not first:
-            return self.send_to_all(suspect, now)
-        suspect.vote_at = now + TELL_ALL_AFTER * self._config.watch_interval
+            return self.send_to_all(member, state, now)
+        state.vote_at = now + TELL_ALL_AFTER * self._config.watch_interval
         return self._send(member, first, now)
 
-    def send_to_all(self, suspect: MonitoredMember, now: float) -> list[Effect]:
+    def send_to_all(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Send the vote to all members, and schedule its repetition."""
-        member, interval, number = suspect.member, self._config.watch_interval, suspect.votes_sent
+        interval, number = self._config.watch_interval, state.votes_sent
         later = REPEAT_INTERVAL
         if member.unreachable:  # the votes have sufficed, and SWIM needs longer in a larger cluster
             later *= max(1, len(self._table.members) / MAX_REPEATED)
-        suspect.vote_at = now + (REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else later)
-        suspect.votes_sent += 1
+        state.vote_at = now + (REPEAT_AFTER[number] * interval if number < len(REPEAT_AFTER) else later)
+        state.votes_sent += 1
         if member.gone:
             return []
         self._votes.add(self.vote(member), now)

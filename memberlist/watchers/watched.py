@@ -1,4 +1,12 @@
-"""The state of one watched member: its unanswered pings, and when its watcher must take the next step.
+"""The state of one watched member, and when its watcher must take the next step.
+
+    from               to          when
+    Answering          Missing     it gets a ping
+    Missing            Checked     it does not answer in time, or there is evidence for a failure
+    Checked            Suspected   no indirect ping is answered either, but other members answer
+    any                Answering   it answers, or refutes a suspicion; `Missing` if a later ping is unanswered
+
+Each state has only its own fields, so a new silence finds no values of the last one.
 
 A member that does not answer pings may only be busy.  So its watcher waits for a shorter time if there is
 more evidence for a failure: its host is silent too, its port is closed, or its TCP connection has ended.
@@ -8,10 +16,11 @@ more evidence for a failure: its host is silent too, its port is closed, or its 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, TypeAlias
 
 from memberlist.failover_time import Check, Timing
 from memberlist.swim.entry import MemberEntry
+from memberlist.swim.timing import NEVER
 
 MARGIN: Final = 1.5
 """The member gets so many times its longest pause."""
@@ -60,48 +69,81 @@ FALSE_POSITIVE_WINDOW: Final = 0.5
 later, it was really unreachable."""
 
 
+@dataclass(frozen=True, slots=True)
+class Answering:
+    """The member has answered all pings."""
+
+
+@dataclass(slots=True)
+class Missing:
+    """A ping waits for its answer."""
+
+    since: float
+    """Time of the oldest unanswered ping."""
+    missed: int = 0
+    """Number of direct pings since the member last answered."""
+
+
+@dataclass(slots=True)
+class Evidence:
+    """The signs of a failure beside unanswered pings."""
+
+    since: float | None = None
+    """The time from which they shorten the check; None if they do not."""
+    connection_ended: bool = False
+    """True if the idle TCP connection to the member has ended."""
+    port_closed: bool = False
+    """True if the host's kernel has reported that the member's port is closed."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Checked(Missing):
+    """Other members ping it, too."""
+
+    asked_at: float
+    """Time at which they were first asked to."""
+    until: float = 0.0
+    """Time by which an answer must have come."""
+    evidence: Evidence = field(default_factory=Evidence)
+    tcp_ping_is_due: bool = False
+    """True if a hurried check has left out the ping over TCP.  It follows the vote."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Suspected(Checked):
+    """This watcher votes against it."""
+
+    suspected_at: float
+    vote_at: float = NEVER
+    """Time at which the vote is sent again."""
+    votes_sent: int = 0
+    """How often the vote was sent to all members."""
+
+
+State: TypeAlias = Answering | Missing | Checked | Suspected
+ANSWERING: Final = Answering()
+
+
 @dataclass(slots=True, eq=False)
 class MonitoredMember:
-    """The state of one member that this member watches.  Times are in seconds."""
+    """One member that this member watches.  Times are in seconds."""
 
     member: MemberEntry
     timing: Timing
-    unanswered: dict[int, float] = field(default_factory=dict)
-    """Time of each unanswered ping by sequence number, oldest first.  An answer also removes older pings."""
+    state: State = ANSWERING
+    """Only the four methods under "transitions" replace it."""
     answered: bool = False
     """True if the member has answered at least one ping."""
-    silent_since: float | None = None
-    """Time of the oldest unanswered ping."""
-    indirect_since: float | None = None
-    """Time at which other members were first asked to ping the member."""
-    indirect_until: float = 0.0
-    """Time by which an answer to the indirect pings must have come."""
     host_answers: bool = False
     """True if the member's host answers pings."""
-    evidence_since: float | None = None
-    """Start of the silence, if there is more evidence for a failure than unanswered pings."""
     connected: bool = False
     """True while an idle TCP connection to the member is open.  It ends when the member's process ends."""
-    connection_ended: bool = False
-    """True if this connection has ended since the member last answered."""
-    port_closed: bool = False
-    """True if the host's kernel has reported that the member's port is closed."""
-    missed: int = 0
-    """Number of direct pings without an answer since the member last answered."""
     ping_at: float = 0.0
     """Time of the next regular ping."""
     pinged_at: float = 0.0
     """Time of the last ping."""
     skipped: int = 0
     """Regular pings that were left out in a row, because the member itself has pinged us."""
-    tcp_ping_is_due: bool = False
-    """True if a hurried check has left out the ping over TCP.  It follows the vote."""
-    suspected: bool = False
-    suspected_at: float = 0.0
-    vote_at: float = 0.0
-    """Time at which the vote against the suspected member is sent again."""
-    votes_sent: int = 0
-    """How often the vote was sent to all members."""
     pauses: Pauses = field(default_factory=Pauses)
     """Pauses of the member in which its host answered, or was not pinged."""
     host_pauses: Pauses = field(default_factory=Pauses)
@@ -120,51 +162,95 @@ class MonitoredMember:
             self.rtt_deviation += (abs(self.rtt - rtt) - self.rtt_deviation) / 4
             self.rtt += (rtt - self.rtt) / 8
 
-    def mark_alive(self, now: float) -> None:
-        """Record that the member is alive.  Unanswered pings count as if they were sent now."""
-        was_down = self.suspected and now - self.suspected_at >= FALSE_POSITIVE_WINDOW
-        was_restarted = self.port_closed or self.connection_ended
-        if self.indirect_since is not None and not was_down and not was_restarted:
-            if self.evidence_since is not None:
-                self.host_pauses.add(now - self.evidence_since, now, self.timing.longest_pause)
-            elif self.silent_since is not None:
-                self.pauses.add(now - self.silent_since, now, self.timing.longest_pause)
-        self.silent_since = now if self.unanswered else None
-        self.indirect_since = self.evidence_since = None
-        self.port_closed = self.connection_ended = False
-        self.missed = 0
-        self.suspected = self.tcp_ping_is_due = False
+    # -------------------------------------------------------------------------------------- transitions
+
+    def note_ping(self, now: float) -> None:
+        """Record that the member gets a direct ping."""
+        if isinstance(self.state, Answering):
+            self.state = Missing(now)
+        self.state.missed += 1
+        self.pinged_at, self.skipped = now, 0
+
+    def begin_check(self, now: float) -> Checked:
+        """Record that other members are asked to ping it.  A check that runs begins again."""
+        before = self.state
+        assert isinstance(before, Missing)
+        evidence = before.evidence if isinstance(before, Checked) else Evidence()
+        self.state = Checked(before.since, before.missed, asked_at=now, evidence=evidence)
+        return self.state
+
+    def suspect(self, check: Checked, now: float) -> Suspected:
+        """Record that the check has found no sign of life."""
+        self.state = Suspected(
+            check.since,
+            check.missed,
+            asked_at=check.asked_at,
+            evidence=check.evidence,
+            tcp_ping_is_due=check.tcp_ping_is_due,
+            suspected_at=now,
+        )
+        return self.state
+
+    def mark_alive(self, now: float, *, has_later_pings: bool = False) -> None:
+        """Record that the member is alive.  Later pings count as if they were sent now."""
+        if isinstance(self.state, Checked):
+            self._learn_pause(self.state, now)
+        self.state = Missing(now) if has_later_pings else ANSWERING
+
+    def _learn_pause(self, check: Checked, now: float) -> None:
+        was_down = isinstance(check, Suspected) and now - check.suspected_at >= FALSE_POSITIVE_WINDOW
+        if was_down or check.evidence.port_closed or check.evidence.connection_ended:
+            return  # it has failed or restarted, which is no pause
+        if check.evidence.since is not None:
+            self.host_pauses.add(now - check.evidence.since, now, self.timing.longest_pause)
+        else:
+            self.pauses.add(now - check.since, now, self.timing.longest_pause)
+
+    # -------------------------------------------------------------------------------------------- times
 
     def ignore_end_of_connection(self, now: float) -> None:
         """Give the member as much time to answer as if its connection had not ended."""
-        self.connection_ended = False
-        if not self.port_closed:
-            self.evidence_since = None
-        self.indirect_until = now + self.indirect_timeout(now)
+        check = self.state
+        if isinstance(check, Checked) and check.evidence.connection_ended and not self.suspected:
+            check.evidence.connection_ended = False
+            if not check.evidence.port_closed:
+                check.evidence.since = None
+            check.until = now + self.indirect_timeout(check, now)
 
     def delay(self, seconds: float, now: float) -> None:
         """Move all times forward by the time in which this process did not run, but at most to `now`."""
-        self.unanswered = {seq_no: min(at + seconds, now) for seq_no, at in self.unanswered.items()}
-        if self.silent_since is not None:
-            self.silent_since = min(self.silent_since + seconds, now)
-        if self.indirect_since is not None:
-            self.indirect_since = min(self.indirect_since + seconds, now)
-        if self.evidence_since is not None:
-            self.evidence_since = min(self.evidence_since + seconds, now)
-        self.indirect_until += seconds
-        self.vote_at += seconds
+        state = self.state
         self.pinged_at = min(self.pinged_at + seconds, now)
+        if isinstance(state, Missing):
+            state.since = min(state.since + seconds, now)
+        if isinstance(state, Checked):
+            state.asked_at = min(state.asked_at + seconds, now)
+            state.until += seconds
+            if state.evidence.since is not None:
+                state.evidence.since = min(state.evidence.since + seconds, now)
+        if isinstance(state, Suspected):
+            state.vote_at += seconds
 
     @property
-    def has_missed_enough(self) -> bool:
-        """True if the member has missed enough pings to be suspected."""
-        return self.missed >= (MIN_MISSED_PINGS if self.evidence_since is None else MIN_MISSED_WITH_EVIDENCE)
+    def suspected(self) -> bool:
+        return isinstance(self.state, Suspected)
+
+    @property
+    def has_evidence(self) -> bool:
+        """True if there is more evidence for a failure than unanswered pings."""
+        return isinstance(self.state, Checked) and self.state.evidence.since is not None
+
+    @property
+    def _connection_ended(self) -> bool:
+        return isinstance(self.state, Checked) and self.state.evidence.connection_ended
+
+    def has_missed_enough(self, check: Checked) -> bool:
+        """Return True if the member has missed enough pings to be suspected."""
+        return check.missed >= (MIN_MISSED_WITH_EVIDENCE if self.has_evidence else MIN_MISSED_PINGS)
 
     def may_agree(self, now: float) -> bool:
         """Return True if its watcher may suspect it as soon as another watcher does."""
-        if self.evidence_since is None:
-            return False
-        return not self.host_pauses.expected(now, self.timing.longest_pause)
+        return self.has_evidence and not self.host_pauses.expected(now, self.timing.longest_pause)
 
     @property
     def ping_interval(self) -> float:
@@ -175,35 +261,37 @@ class MonitoredMember:
         return (INTERVAL_WITH_CONNECTION if self.connected else INTERVAL_WITH_HOST) * interval
 
     def urgent_ping_at(self) -> float:
-        """Return the time of the next extra ping to the silent member."""
-        assert self.silent_since is not None
-        if self.evidence_since is not None:
+        """Return the time of the next extra ping.  Only a silent member that is not suspected gets these."""
+        if isinstance(self.state, (Answering, Suspected)):
+            return NEVER
+        if self.has_evidence:
             return self.pinged_at + self._check_with_evidence.ping_interval
-        missed_at = self.silent_since + self.timing.missed_after * self._stretch
+        missed_at = self.state.since + self.timing.missed_after * self._stretch
         return max(missed_at, self.pinged_at + self.timing.silent_process.ping_interval)
 
     def next_step_at(self) -> float:
-        """Return when the indirect pings must start or, if they were sent, by when an answer must come."""
-        if self.indirect_since is not None:
-            return self.indirect_until
-        assert self.silent_since is not None
-        return self.silent_since + self.timing.indirect_after * self._stretch
+        """Return when the indirect pings must start, their answer must have come, or the vote is repeated."""
+        state = self.state
+        if isinstance(state, Answering):
+            return NEVER
+        if isinstance(state, Suspected):
+            return state.vote_at
+        if isinstance(state, Checked):
+            return state.until
+        return state.since + self.timing.indirect_after * self._stretch
 
     def next_deadline(self) -> float:
         """Return the time of the next ping or other step."""
-        if self.silent_since is None:
+        if self.state is ANSWERING:
             return self.ping_at
-        if self.suspected:
-            return min(self.ping_at, self.vote_at)
         return min(self.ping_at, self.urgent_ping_at(), self.next_step_at())
 
-    def indirect_timeout(self, now: float) -> float:
+    def indirect_timeout(self, check: Checked, now: float) -> float:
         """Return the seconds for which answers to indirect pings are awaited."""
-        if self.evidence_since is not None:
-            suspect_at = self.evidence_since + self.failure_timeout(now, with_host=True)
+        if check.evidence.since is not None:
+            suspect_at = check.evidence.since + self.failure_timeout(now, with_host=True)
             return max(suspect_at - now, self._check_with_evidence.indirect_wait)
-        assert self.silent_since is not None
-        suspect_at = self.silent_since + self.failure_timeout(now, with_host=False)
+        suspect_at = check.since + self.failure_timeout(now, with_host=False)
         return max(suspect_at - now, self.timing.silent_process.indirect_wait * self._stretch)
 
     def failure_timeout(self, now: float, *, with_host: bool) -> float:
@@ -215,20 +303,20 @@ class MonitoredMember:
 
     def time_for_pauses(self, now: float, *, with_host: bool) -> float:
         """Return the part of `failure_timeout` that the member gets because it has paused before."""
-        if self.connection_ended:
+        if self._connection_ended:
             return 0.0
         pauses = self.host_pauses if with_host else self.pauses
         expected = pauses.expected(now, self.timing.longest_pause)
         return max(0.0, expected - self._usual_timeout(with_host=with_host))
 
     def _usual_timeout(self, *, with_host: bool) -> float:
-        if self.connection_ended or with_host:
+        if self._connection_ended or with_host:
             return self._check_with_evidence.timeout + self._round_trips
         return self.timing.silent_process.timeout * self._stretch
 
     @property
     def _check_with_evidence(self) -> Check:
-        return self.timing.ended_connection if self.connection_ended else self.timing.silent_host
+        return self.timing.ended_connection if self._connection_ended else self.timing.silent_host
 
     @property
     def _round_trips(self) -> float:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 from memberlist import Died, State, Unreachable
 from memberlist.testing import Simulation
+from memberlist.watchers.pending_pings import MAX_UNANSWERED, Purpose
 
 DISASTERS = 25
 SETTLED = 60.0
@@ -116,6 +117,12 @@ def bounded(simulation: Simulation, ever: int, what: str = "") -> None:
         assert len(core.broadcasts) <= ever, what
         assert len(core._indirect_pings) < 100, what
         assert len(monitored) <= ever, what
-        assert len(detector._pings) == sum(len(one.unanswered) for one in monitored) <= 64 * ever, what
-        assert len(detector._network_tests) <= 100, what
+        to_watched = [
+            ping
+            for one in monitored
+            for purpose in (Purpose.WATCH, Purpose.STREAM)
+            for ping in detector._pings.select(purpose, one.member.name)
+        ]
+        assert len(to_watched) <= 2 * MAX_UNANSWERED * len(monitored), what
+        assert len(detector._pings) - len(to_watched) <= 100 + ever, what  # network tests, and lost members
         assert len(detector._votes._votes) <= ever, what

@@ -18,7 +18,17 @@ from memberlist.testing import Simulation
 from memberlist.watchers.detector import COALESCING, FailureDetector
 from memberlist.watchers.host_monitor import HostReport, HostState
 from memberlist.watchers.votes import DECISIONS
-from memberlist.watchers.watched import LIFETIME, MARGIN, MIN_MISSED_PINGS, MonitoredMember, Pauses
+from memberlist.watchers.watched import (
+    LIFETIME,
+    MARGIN,
+    MIN_MISSED_PINGS,
+    Checked,
+    Evidence,
+    Missing,
+    MonitoredMember,
+    Pauses,
+    Suspected,
+)
 from memberlist.wire.messages import Ack, Alive, Dead, IndirectPing, Ping, Suspect
 from tests.memberlist.one_core import SENDER, only, run
 
@@ -338,11 +348,9 @@ def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> No
 # ---------------------------------------------------------------------------------------- arithmetic
 
 
-def target(**changes: float) -> MonitoredMember:
+def target(**changes: object) -> MonitoredMember:
     core, _ = make(1)
-    one = MonitoredMember(
-        core.table.members["n1"], Timing.derive(None, 0.08), silent_since=10.0, pinged_at=10.0
-    )
+    one = MonitoredMember(core.table.members["n1"], Timing.derive(None, 0.08), Missing(10.0), pinged_at=10.0)
     for name, value in changes.items():
         setattr(one, name, value)
     return one
@@ -352,7 +360,7 @@ def test_the_steps_with_a_silent_member() -> None:
     one = target()
     assert one.urgent_ping_at() == pytest.approx(10.04)
     assert one.next_step_at() == pytest.approx(10.08)
-    assert one.indirect_timeout(10.08) == pytest.approx(0.08)
+    assert one.indirect_timeout(one.begin_check(10.08), 10.08) == pytest.approx(0.08)
 
 
 def test_a_long_round_trip_time_extends_the_steps() -> None:
@@ -362,15 +370,14 @@ def test_a_long_round_trip_time_extends_the_steps() -> None:
 
 
 def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detection() -> None:
-    one = target(connection_ended=True)
+    one = target(state=Checked(10.0, asked_at=10.0, evidence=Evidence(connection_ended=True)))
     one.add_rtt(3.0)
     assert one.failure_timeout(10.0, with_host=True) < 0.5
 
 
-def paused(one: MonitoredMember, seconds: float, at: float) -> None:
+def paused(one: MonitoredMember, seconds: float, at: float, *, port_closed: bool = False) -> None:
     """Let the member stand still, long enough to be suspected."""
-    one.silent_since = one.indirect_since = at
-    one.suspected, one.suspected_at = True, at + 0.16
+    one.state = Suspected(at, asked_at=at, evidence=Evidence(port_closed=port_closed), suspected_at=at + 0.16)
     one.mark_alive(at + seconds)
 
 
@@ -387,8 +394,7 @@ def test_a_failure_is_no_pause() -> None:
     one = target()
     paused(one, 3.0, 100.0)
     assert one.failure_timeout(200.0, with_host=False) == pytest.approx(0.16)
-    one.port_closed = True
-    paused(one, 0.4, 100.0)
+    paused(one, 0.4, 100.0, port_closed=True)
     assert one.failure_timeout(200.0, with_host=False) == pytest.approx(0.16), "its process was restarted"
 
 
@@ -406,7 +412,7 @@ def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
 def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
     one = target()
     for number, seconds in enumerate((0.5, 0.9, 1.3, 1.9, 2.6)):  # each is a little longer than the timeout
-        one.silent_since = one.indirect_since = 100.0 * number
+        one.state = Checked(100.0 * number, asked_at=100.0 * number)
         one.mark_alive(100.0 * number + seconds)
     assert one.failure_timeout(500.0, with_host=False) == pytest.approx(1.0)
     assert one.time_for_pauses(500.0, with_host=False) == pytest.approx(1.0 - 0.16)
@@ -415,7 +421,7 @@ def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
 def test_a_pause_that_is_too_long_to_wait_for_delays_no_failover() -> None:
     one = target()
     one.timing = Timing.derive(0.02, 0.08)
-    one.silent_since = one.indirect_since = one.evidence_since = 100.0
+    one.state = Checked(100.0, asked_at=100.0, evidence=Evidence(100.0))
     one.mark_alive(100.3)
     assert one.time_for_pauses(101.0, with_host=True) == 0
 
@@ -442,10 +448,10 @@ def test_the_next_deadline_of_a_silent_member(
     one = target()
     for sample in samples:
         one.add_rtt(sample)
-    one.silent_since, one.pinged_at = silent_since, silent_since + after
+    one.state, one.pinged_at = Missing(silent_since), silent_since + after
     if doubted is not None:
-        one.indirect_since = silent_since + doubted
-        one.indirect_until = one.indirect_since + one.indirect_timeout(one.indirect_since)
+        check = one.begin_check(silent_since + doubted)
+        check.until = check.asked_at + one.indirect_timeout(check, check.asked_at)
     one.ping_at = 99.0
     assert one.next_deadline() == min(one.urgent_ping_at(), one.next_step_at())
 

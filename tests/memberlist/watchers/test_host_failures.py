@@ -63,16 +63,21 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         assert isinstance(suspicion, Suspect)
         return suspicion
 
+    def suspect(detector, now: float) -> list[Effect]:
+        monitored = detector._monitored["n1"]
+        monitored.note_ping(now)
+        return detector._suspect(monitored.member, monitored.suspect(monitored.begin_check(now), now), now)
+
     first, second = detectors[one], detectors[two]
     assert first is not None
     assert second is not None
     now = simulation.now
-    assert voters(first._suspect(first._monitored["n1"], now)) == {two: [one], three: [one]}
+    assert voters(suspect(first, now)) == {two: [one], three: [one]}
     second.suspect_received(Suspect(simulation.hosts["n1"].core.table.me.incarnation, "n1", one), now)
     silent = second._monitored["n1"]
-    assert voters(second._suspect(silent, now)) == {must_act[0]: [two, one]}
-    assert now < silent.vote_at < now + 0.02
-    assert voters(second._vote_sender.send_to_all(silent, now)) == {
+    assert voters(suspect(second, now)) == {must_act[0]: [two, one]}
+    assert now < silent.state.vote_at < now + 0.02
+    assert voters(second._vote_sender.send_to_all(silent.member, silent.state, now)) == {
         name: [two, one] for name in others | {one, three}
     }
 

@@ -1,0 +1,76 @@
+"""The pings of the fast failure detector that wait for an answer."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+MAX_UNANSWERED: Final = 64
+"""Limit for the pings that are remembered for one member and purpose."""
+
+
+class Purpose(Enum):
+    WATCH = auto()
+    """A watched member must answer, directly or through another member."""
+    STREAM = auto()
+    """The same over TCP."""
+    NETWORK_TEST = auto()
+    """An answer shows that our own network works."""
+    LOST = auto()
+    """The member is unreachable only because this one was isolated."""
+
+
+class Pending(NamedTuple):
+    purpose: Purpose
+    member: str
+    sent_at: float
+
+
+class PendingPings:
+    def __init__(self) -> None:
+        self._pings: dict[int, Pending] = {}
+        """By sequence number."""
+        self._numbers: dict[Purpose, dict[str, dict[int, None]]] = {purpose: {} for purpose in Purpose}
+        """An index: the sequence numbers for each purpose and member, the oldest first."""
+
+    def __len__(self) -> int:
+        return len(self._pings)
+
+    def add(self, seq_no: int, purpose: Purpose, member: str, now: float) -> None:
+        self._pings[seq_no] = Pending(purpose, member, now)
+        numbers = self._numbers[purpose].setdefault(member, {})
+        numbers[seq_no] = None
+        if len(numbers) > MAX_UNANSWERED:
+            self.remove(next(iter(numbers)))
+
+    def get(self, seq_no: int) -> Pending | None:
+        return self._pings.get(seq_no)
+
+    def has(self, purpose: Purpose, member: str) -> bool:
+        return member in self._numbers[purpose]
+
+    def select(self, purpose: Purpose, member: str | None = None) -> Iterator[tuple[int, float]]:
+        """Yield the sequence number and time of each such ping.  `member` None: to all members."""
+        members = self._numbers[purpose]
+        for numbers in members.values() if member is None else (members.get(member, {}),):
+            for seq_no in numbers:
+                yield seq_no, self._pings[seq_no].sent_at
+
+    def remove(self, seq_no: int) -> None:
+        purpose, member, _ = self._pings.pop(seq_no)
+        members = self._numbers[purpose]
+        del members[member][seq_no]
+        if not members[member]:
+            del members[member]
+
+    def forget(self, purpose: Purpose, member: str | None = None, *, until: float = float("inf")) -> None:
+        """Remove such pings, if they were not sent after `until`."""
+        for seq_no in [seq_no for seq_no, sent_at in self.select(purpose, member) if sent_at <= until]:
+            self.remove(seq_no)
+
+    def delay(self, seconds: float, now: float) -> None:
+        """Move the pings forward by the time in which this process did not run, but at most to `now`."""
+        for purpose in (Purpose.WATCH, Purpose.NETWORK_TEST):  # the time of the others decides nothing
+            for seq_no, sent_at in self.select(purpose):
+                self._pings[seq_no] = self._pings[seq_no]._replace(sent_at=min(sent_at + seconds, now))
