@@ -94,7 +94,8 @@ class Core:
         self._piggyback = Piggyback(config, self.table, self.delegate)
         self.broadcasts = self._piggyback.queue
         self._urgent = UrgentBroadcast()
-        self._has_joined = False
+        self.has_joined = False
+        """True after the first push/pull of a join, in either direction."""
         self._reset = IncarnationReset()
         self._log = LimitedLog(log)
         self._seq_no = rng.getrandbits(16)
@@ -274,8 +275,8 @@ class Core:
 
         Later joins end partitions.  There, all members would tell all others at the same time.
         """
-        if not self._has_joined and not self.table.leaving:
-            self._has_joined = True
+        if not self.has_joined and not self.table.leaving:
+            self.has_joined = True
             self._urgent.start(codec.encode(self.table.me.alive()), now)
             self._swim_at = None
 

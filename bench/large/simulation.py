@@ -74,6 +74,7 @@ class LargeCluster(SpeakerSimulation):
             own = {address: Record(1, name, name) for address, node in self.places.items() if node == name}
             speaker.ownership.learn((records | own).items(), self.now)  # the owner writes the second
             super()._configure(speaker)
+            speaker.host.core.has_joined = True  # or each one that a new speaker dials would greet all others
         self.run(1.5)
         self.end_announcements()
         self._is_ready = True
