@@ -316,6 +316,9 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
         return _wrong(
             "unknown", _symptom(f"its owner is {owner}, whose speaker did not respond", seen.ask_lan)
         )
+    if isolated := sorted(node for node, report in seen.reports.items() if report.is_isolated):
+        why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
+        return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
     others = (node for node in seen.responding if node not in expected)
     if not any(node in seen.reports[answering].candidates for node in others):
         return Verdict("ok", note, seen=f"{answering} answers; no other node can ask the LAN for it")

@@ -97,6 +97,8 @@ class SpeakerVip(msgspec.Struct, frozen=True, gc=False):
     """Unix time of this query; 0 if there was none, and None if the speaker is older and does not say it."""
     anomaly: str = ""
     """Result of the last ARP or NDP queries if they show an error, for example `unanswered`; otherwise ""."""
+    is_isolated: bool = False
+    """True if the last query got no answer, but no node answers on that LAN at all.  That is no fault."""
     stand_in_for: str = ""
     """The owner whose speaker has ended, if this speaker answers with the owner's MAC address."""
     shares: dict[str, float] = {}

@@ -120,7 +120,7 @@ class DataPlane:
             on_link_event=self._on_link_event,
             on_links_changed=self._on_links_changed,
             on_addresses=self._on_node_addresses,
-            on_node_answered=lambda ip, mac, name: self._peers.kernels.answered(Target(ip, mac), name),
+            on_node_answered=self._on_node_answered,
         )
         self.checks: VipChecks | None = None
         self._tests: OwnNodeTests | None = None
@@ -128,6 +128,7 @@ class DataPlane:
             self._tests = OwnNodeTests(self.ownership, self._monitor)
             self.checks = VipChecks(self._monitor, self.ownership, self.l2, self._on_finding)
             self.checks.evaluated = self._on_queries_evaluated
+            self.checks.controlled_changed = self._follow_queried
             self.checks.answered = lambda: self.reports.outbox.mark("vip_changes")
         self._performer = Performer(
             self.l2,
@@ -355,6 +356,11 @@ class DataPlane:
     def _on_queries_evaluated(self) -> None:
         """Tell other speakers which answers are missing, and give VIPs away if the fault is this node's."""
         assert self._tests is not None
+        assert self._monitor is not None
+        for query in self._monitor.heard:
+            if self._peers.is_only_assumed(query.owner, query.interfaces):
+                # This node hears the stand-in, so the ports are not isolated.  The owner has lost that LAN.
+                self._perform(self._dialogue.report_unanswered(query.owner))
         if effects := self._tests.evaluate(trio.current_time()):
             self._perform(effects)
             self._update_metadata()
@@ -383,6 +389,11 @@ class DataPlane:
             self._monitor.answered(vip, sender)
         self._perform(self.ownership.heard(vip, sender, now, probing=use is Use.PROBED))
 
+    def _on_node_answered(self, address: bytes, mac: bytes, interface: str) -> None:
+        self._peers.kernels.answered(Target(address, mac), interface)
+        if self._monitor is not None:
+            self._monitor.node_answered(Target(address, mac), interface)
+
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:
         if self._on_answering is not None:
             addresses = {address: name for address, name in addresses.items() if name != "lo"}
@@ -395,6 +406,7 @@ class DataPlane:
 
     def _on_links_changed(self) -> None:
         self._wakeup.set()  # an interface that has returned counts after a while
+        self._peers.find_interface = self.l2.subnets.find_interface
         self._update_metadata()
         self.reports.update_links()
         self._perform(self.ownership.update_subnets(self.l2.subnets, trio.current_time()))
@@ -454,13 +466,20 @@ class DataPlane:
         self._follow_failover_time()
         if view.macs is not before.macs:
             self._macs.update(view.macs.values())
-        if self._peers.kernels.addresses != self._queried:
-            self._queried = self._peers.kernels.addresses
-            self.l2.layer2.set_queried_nodes(self._queried)
-            self._set_filter()
+        self._follow_queried()
         if self.checks is not None:
             for name in view.away - before.away:
                 self.checks.check_stand_in(name, trio.current_time())
+
+    def _follow_queried(self) -> None:
+        """Let layer 2 report the answers of the nodes to which this one sends queries."""
+        queried = self._peers.kernels.addresses.union(
+            self.checks.controlled if self.checks is not None else ()
+        )
+        if queried != self._queried:
+            self._queried = queried
+            self.l2.layer2.set_queried_nodes(queried)
+            self._set_filter()
 
     def _follow_failover_time(self) -> None:
         self._failover.update(self._peers.view)

@@ -317,6 +317,8 @@ class VipStatus(msgspec.Struct, frozen=True, gc=False):
     """Why this node has begun to answer for the VIP."""
     answered_at: float = 0.0
     """Unix time of the last query, whose answers are in `answered_by`; 0 if there was none."""
+    is_isolated: bool = False
+    """True if that query got no answer, but no other node answers on its LAN either.  That proves nothing."""
 
 
 class VipStatuses(_Message, frozen=True):

@@ -127,6 +127,8 @@ class SpeakerSimulation(Simulation):
         """Nodes that get no frame at all, not even from a client."""
         self.has_second_lan = False
         """True if the kernels also reach each other on eth1, which no partition cuts.  Gossip uses eth0."""
+        self.has_isolated_ports = False
+        """True if no frame passes between two nodes on eth0.  Gossip uses eth1."""
         self.test_results: dict[str, dict[str, Any]] = {}
         """The fields of each speaker's metadata that say what it has found out about its node."""
         self.speakers: dict[str, Speaker] = {}
@@ -176,10 +178,12 @@ class SpeakerSimulation(Simulation):
         announcer, peers = Ownership(name, membership=True), Peers(name, host.core.node, self.stand_in_time)
         dialogue = Dialogue(announcer, peers, random.Random(f"{name} {self.now}"))
         dialogue.texts, peers.leaving = self._texts, self.leaving
+        peers.find_interface = self._find_interface
         speaker = self.speakers[name] = self._metadata[name].speaker = Speaker(
             host, announcer, peers, dialogue
         )
         peers.set_own(self._metadata[name].metadata)
+        peers.notice(name)
         self._configure(speaker)
         speaker.ownership.open(self.now)
         self._view(speaker)
@@ -358,10 +362,18 @@ class SpeakerSimulation(Simulation):
             name, me = target.mac.decode().strip(), speaker.host.name
             is_cut = self.network.cut & {(name, me), (me, name)}
             is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
-            interfaces = ["eth0"] * (not is_cut) + ["eth1"] * self.has_second_lan
+            interfaces = [self._gossip_interface] * (not is_cut) + ["eth1"] * self.has_second_lan
             for interface in interfaces if self._kernel_answers(name) and not is_lost else ():
                 self._at(self.now + self._delay(), partial(self._node_answered, speaker, target, interface))
         self._act(speaker, speaker.dialogue.catch_up(self.now))
+
+    @property
+    def _gossip_interface(self) -> str:
+        return "eth1" if self.has_isolated_ports else "eth0"
+
+    def _find_interface(self, address: bytes) -> str:
+        """Tell the LANs apart.  A node's address on eth0 equals its MAC address; gossip has real ones."""
+        return "eth0" if len(address) == len(_mac("")) else self._gossip_interface
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now
@@ -406,7 +418,7 @@ class SpeakerSimulation(Simulation):
         sender = speaker.host.name
         for vip in speaker.announcements.due(self.now, 64):
             for name in self._names:
-                lost = self._chance.random() < self.network.loss
+                lost = self._chance.random() < self.network.loss or self.has_isolated_ports
                 if name != sender and not lost and (sender, name) not in self.network.cut:
                     self._at(self.now + self._delay(), partial(self._frame, name, vip, sender))
 

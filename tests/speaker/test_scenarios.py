@@ -35,12 +35,13 @@ class Scenario(SpeakerSimulation):
     """A cluster with one VIP.  Its candidates are n0, n1 and so on, in this order."""
 
     def __init__(self, setup: Sequence[str] = ()) -> None:
-        """`setup`: "5 nodes" instead of three, or "a second LAN"."""
+        """`setup`: "5 nodes" instead of three, "a second LAN" or "isolated ports"."""
         self.lines: list[str] = []
         size = next((int(line.split()[0]) for line in setup if line.endswith(" nodes")), 3)
-        assert {*setup} <= {f"{size} nodes", "a second LAN"}
+        assert {*setup} <= {f"{size} nodes", "a second LAN", "isolated ports"}
         super().__init__(seed=9, size=size, vips=1, stand_in_time=300.0, equal=True)
         self.has_second_lan = "a second LAN" in setup
+        self.has_isolated_ports = "isolated ports" in setup
         self.run(SETTLED)
         self.lines.clear()
 

@@ -144,7 +144,11 @@ class Snapshot:
     def _choose_own(self) -> list[GroupedVip]:
         """Return the VIPs of this node, and some of the others that have a fault."""
         states = self._dataplane.vip_statuses
-        faulty = (each for each in states if each.anomaly or each.claimed_by or len(each.answered_by) > 1)
+        faulty = (
+            each
+            for each in states
+            if each.anomaly or each.is_isolated or each.claimed_by or len(each.answered_by) > 1
+        )
         chosen = {each.address for each in states if each.answering or each.owner == self._node}
         chosen.update(each.address for each in islice(faulty, MAX_UNUSUAL))
         return [vip for vip in self._plan.grouped.vips if vip.address in chosen]

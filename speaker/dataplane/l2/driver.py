@@ -192,9 +192,9 @@ class Layer2Driver:
             return sockets is not None and sockets.request_from_kernel_address(address, BROADCAST)
         return False
 
-    def query_node(self, address: bytes, mac: bytes) -> None:
+    def query_node(self, address: bytes, mac: bytes, interfaces: Interfaces = None) -> None:
         """Send a query to another node for one of its addresses.  `on_node_answered` reports the answer."""
-        self._send_once(self.layer2.query(address, None, mac))
+        self._send_once(self.layer2.query(address, interfaces, mac))
 
     def refresh_neighbour(self, address: bytes, macs: Iterable[bytes]) -> None:
         """Let this kernel learn the MAC address of a returning node at once.  Otherwise, after a lost

@@ -93,6 +93,10 @@ class Subnets:
             return frozenset(names[:1])
         return frozenset({names[0], *(self.links - set(names))}) if names else None
 
+    def find_interface(self, address: bytes) -> str | None:
+        """Return the interface that this node uses in the subnet of an address; None if it has none there."""
+        return next((names[0] for _, names in self._list(address, (), None) if names), None)
+
     def lacks(self, named: Iterable[str] | None) -> bool:
         """Return whether L2Advertisements name interfaces, and this node has none of them."""
         if named is None:

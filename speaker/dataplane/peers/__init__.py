@@ -8,6 +8,7 @@ All speakers ask the kernel of a node whose speaker is away (`away_nodes`).  The
 - it leaves the cluster: it is cordoned, not ready, shutting down or deleted, or the DaemonSet creates no new
   pod for it, for example because of a taint (`controlplane/cluster/missing_speakers.py`),
 - with `--balance`: another node dies, because only a speaker can take that one out of the shares,
+- it answers only in gossip's network, although other nodes hear each other on the LAN of the VIP,
 - or the stand-in's answers do not arrive.  Some switches drop ARP replies whose sender is not the one that
   sends the frame.  Speakers ask the LAN regularly which host answers for each VIP (`self_check`), and two
   queries in a row without an answer show it.

@@ -279,6 +279,10 @@ class AwayNodes:
         macs = set(state.kernel.macs.values())
         return tuple(target for target in state.kernel.targets if target.mac in macs)
 
+    def list_own_addresses(self, name: str) -> tuple[Target, ...]:
+        """Return all addresses to which this node sends queries for another one."""
+        return state.kernel.targets if (state := self._queried.get(name)) is not None else ()
+
     # -- news from gossip ----------------------------------------------------------------------------------
 
     def update(self, changed: Iterable[Peer], leaving: AbstractSet[str], now: float) -> None:

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from memberlist import Node, State
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.peers.mac_table import MemberMacs
@@ -62,6 +64,10 @@ class Peers:
         """This node answers for no VIP while fewer speakers run, this one included."""
         self.is_disabled = False
         """True if this node must answer for no VIP."""
+        self.find_interface: Callable[[bytes], str | None] = lambda _: None
+        """See `Subnets.find_interface`."""
+        self._answering: Mapping[str, Mapping[str, bytes]] = {}
+        """`AwayNodes.nodes` when `view` was made."""
         self._changed: set[str] = set()
         self._gone: set[str] = set()
         """Members that are dead or have left.  Gossip removes them without an event."""
@@ -99,11 +105,15 @@ class Peers:
     def tick(self, now: float) -> list[Target]:
         """Return the queries to other kernels that are due."""
         queries = self.kernels.tick(now)
-        self.is_outdated |= (self.kernels.present, self.kernels.nodes) != (
-            self.view.reachable,
-            self.view.away_macs,
+        self.is_outdated |= (
+            self.kernels.present != self.view.reachable or self.kernels.nodes != self._answering
         )
         return queries
+
+    def is_only_assumed(self, name: str, interfaces: Interfaces) -> bool:
+        """Return whether an away node counts as present on these interfaces, but answers on none of them."""
+        present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
+        return bool(present) and present.isdisjoint(self._answering[name])
 
     def refresh(self, now: float) -> PeerView:
         """Read the members that have changed, and return the new view."""
@@ -172,8 +182,22 @@ class Peers:
         lacking = self._able[Ability.LACKS_KUBE_PROXY]
         return frozenset(name for name in lacking if name in running or name in away)
 
+    def _assume_macs(self, name: str) -> dict[str, bytes]:
+        """Return the MAC addresses of an away node on all LANs on which both nodes have an address.
+
+        If its kernel answers in gossip's network, only its speaker has failed.  Silence on another LAN proves
+        nothing then, because the switch may isolate the nodes' ports from each other (`self_check.control`).
+        """
+        own = self._members.get(self._me)
+        if own is None or self.find_interface(pack(own.address)) not in self._answering[name]:
+            return {}
+        # Of several interfaces in one subnet, its speaker names the one in use first.
+        targets = reversed(self.kernels.list_own_addresses(name))
+        return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
+
     def _make_view(self) -> PeerView:
-        running, away = self.kernels.present, self.kernels.nodes
+        running, self._answering = self.kernels.present, self.kernels.nodes
+        away = {name: {**self._assume_macs(name), **macs} for name, macs in self._answering.items()}
         unable = dict(self._unable)
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.minimum or self.is_disabled:

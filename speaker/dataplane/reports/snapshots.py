@@ -125,6 +125,7 @@ class VipReport:
             answered_by=answered_by,
             answered_at=0.0 if answered_at is None else round(self._epoch + answered_at, 1),
             anomaly=anomaly,
+            is_isolated=monitor is not None and monitor.is_isolated(vip.address),
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
             why=vip.phase.why if isinstance(vip.phase, Answering) else "",

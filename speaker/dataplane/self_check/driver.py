@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import trio
@@ -12,6 +12,7 @@ from crier.ops.pacing import Wakeup
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.self_check.control import choose_control
 from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, Finding, Query, VipMonitor
 
 FEW_VIPS: Final = 1000
@@ -36,6 +37,10 @@ class VipChecks:
         """Called when there is a result for a VIP of `ask`."""
         self.evaluated: Callable[[], None] = lambda: None
         """Called after each round of answers."""
+        self.controlled: frozenset[bytes] = frozenset()
+        """The addresses of other nodes for which the last round has asked (`control`)."""
+        self.controlled_changed: Callable[[], None] = lambda: None
+        """Called before the queries for other addresses leave.  Their answers must pass the filter."""
         self._check_soon = Wakeup()
         self._claimed: frozenset[str] = frozenset()
         self._owners: dict[str, str | None] = {}
@@ -62,8 +67,8 @@ class VipChecks:
             if self._ownership.may_answer:
                 speakers = len(self._ownership.peers.reachable or ()) or 1
                 addresses, is_mine = self._ownership.addresses(), self._ownership.is_witness
-                for address in self._monitor.choose(addresses, now, speakers, is_mine):
-                    self._query(address, now)
+                chosen = self._monitor.choose(addresses, now, speakers, is_mine)
+                self._send([*filter(None, map(self._make_query, chosen))], now)
 
     def check_stand_in(self, owner: str, now: float) -> None:
         """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
@@ -103,15 +108,30 @@ class VipChecks:
                 self._monitor.check_soon(address, now)
                 self._check_soon.set()
 
-    def _query(self, address: str, now: float) -> None:
+    def _make_query(self, address: str) -> Query | None:
         owner = self._expected_owner(address)
         if owner is None:
-            return
+            return None
         entries = self._ownership.entries(address)
         candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
         here = [entry for entry in entries if self._ownership.me in entry.candidates]
-        if self._l2.query(pack(address), self._ownership.select_interfaces(here or entries)):
-            self._monitor.sent(Query(address, owner, candidates), now)
+        interfaces = self._ownership.select_interfaces(here or entries)
+        if not self._monitor.needs_control(address):
+            return Query(address, owner, candidates, interfaces)
+        others = (name for name in candidates if name != self._ownership.me)
+        control = choose_control(others, self._ownership.peers, self._l2.subnets, interfaces)
+        return Query(address, owner, candidates, interfaces, control)
+
+    def _send(self, queries: Sequence[Query], now: float) -> None:
+        controls = {(target, query.interfaces) for query in queries for target in query.control}
+        if (controlled := frozenset(target.address for target, _ in controls)) != self.controlled:
+            self.controlled = controlled
+            self.controlled_changed()
+        for query in queries:
+            if self._l2.query(pack(query.address), query.interfaces):
+                self._monitor.sent(query, now)
+        for target, interfaces in controls:
+            self._l2.query_node(*target, interfaces)
 
     def _expected_owner(self, address: str) -> str | None:
         """Return the node that should answer for a VIP.

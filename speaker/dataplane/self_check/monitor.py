@@ -3,7 +3,8 @@
 Each VIP is queried about once per interval, less often in a large cluster.  The queries are ARP
 probes or neighbor solicitations that change no neighbor table.  The owner also queries its own VIPs, and
 then no host should answer.  A fault is reported if two queries in a row find it while the owner is the same.
-The time between them is longer than a hand-over takes.
+The time between them is longer than a hand-over takes.  A missing answer is no fault if the query's `control`
+fails, too.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
+from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
+from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.sender import Sender
 
 ROUND: Final = 5.0
@@ -60,6 +63,9 @@ class Query:
     address: str
     owner: str
     candidates: tuple[str, ...]
+    interfaces: Interfaces = None
+    control: tuple[Target, ...] = ()
+    """The own addresses of other nodes, for which this one asks at the same time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +84,7 @@ class _OpenQuery:
     query: Query
     until: float
     answers: list[Sender] = field(default_factory=list)
+    control_works: bool = False
 
 
 @dataclass(slots=True)
@@ -93,6 +100,8 @@ class _History:
     latest: CheckResult = CheckResult.OK
     count: int = 0
     """Number of queries in a row with the result `latest`."""
+    control_works: bool | None = None
+    """True if a node has answered the control of the last query; None if it had none."""
 
 
 class VipMonitor:
@@ -114,10 +123,14 @@ class VipMonitor:
         self._open: dict[str, _OpenQuery] = {}
         self._recheck_at: dict[str, float] = {}
         self._histories: dict[str, _History] = {}
+        self._needs_control: set[str] = set()
+        """VIPs whose next query gets a control, although the last one has not failed."""
         self.changed: set[str] = set()
         """VIPs that were queried since the set was last cleared."""
         self.unanswered: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
+        self.heard: list[Query] = []
+        """The queries of the last `evaluate` that another speaker has answered."""
 
     def pause(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
@@ -162,10 +175,20 @@ class VipMonitor:
         for address in self._histories.keys() - addresses:
             del self._histories[address]
             self._recheck_at.pop(address, None)
+        self._needs_control &= addresses
 
-    def check_soon(self, address: str, now: float) -> None:
+    def check_soon(self, address: str, now: float, *, with_control: bool = False) -> None:
         """Request a query for this VIP in the next round."""
         self._recheck_at[address] = now
+        if with_control:
+            self._needs_control.add(address)
+
+    def needs_control(self, address: str) -> bool:
+        """Return whether the next query for a VIP must have a control."""
+        history = self._histories.get(address)
+        return address in self._needs_control or (
+            history is not None and history.latest is CheckResult.UNANSWERED
+        )
 
     def sent(self, query: Query, now: float) -> None:
         """Record that the query was sent."""
@@ -177,15 +200,23 @@ class VipMonitor:
         if query is not None and sender not in query.answers and len(query.answers) < MAX_ANSWERS:
             query.answers.append(sender)
 
+    def node_answered(self, target: Target, interface: str) -> None:
+        """Record that the kernel of another node has answered on an interface of this one."""
+        for waiting in self._open.values():
+            if target in waiting.query.control and is_selected(interface, waiting.query.interfaces):
+                waiting.control_works = True
+                self._needs_control.discard(waiting.query.address)
+
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
         """Evaluate the queries for which the time to answer has ended."""
         findings: list[Finding] = []
         self.unanswered = []
+        self.heard = []
         for address, waiting in [*self._open.items()]:
             if waiting.until <= now:
                 del self._open[address]
                 if owner_of(address) == waiting.query.owner:
-                    self._evaluate(waiting.query, waiting.answers, now, findings)
+                    self._evaluate(waiting, now, findings)
                 else:  # the VIP has moved since the query
                     self._histories.pop(address, None)
         return findings
@@ -215,6 +246,16 @@ class VipMonitor:
         history = self._histories.get(address)
         return history is not None and history.answered_at > since and bool(history.answered_by)
 
+    def hears_nodes(self, address: str, since: float) -> bool:
+        """Return True if the last query was evaluated after `since`, and its control has worked."""
+        history = self._histories.get(address)
+        return history is not None and history.answered_at > since and history.control_works is True
+
+    def is_isolated(self, address: str) -> bool:
+        """Return True if neither the last query nor its control got an answer."""
+        history = self._histories.get(address)
+        return history is not None and history.control_works is False and not history.answered_by
+
     def refutes(self, address: str, mac: str, since: float) -> bool:
         """Return True if a query after `since` was answered, but not by the host with the address `mac`."""
         history = self._histories.get(address)
@@ -222,7 +263,8 @@ class VipMonitor:
             return False
         return bool(history.answered_by) and mac not in history.answered_by
 
-    def _evaluate(self, query: Query, answers: list[Sender], now: float, findings: list[Finding]) -> None:
+    def _evaluate(self, waiting: _OpenQuery, now: float, findings: list[Finding]) -> None:
+        query, answers = waiting.query, waiting.answers
         address, owner = query.address, query.owner
         result = self._result(query, answers)
         if result is None:
@@ -232,7 +274,10 @@ class VipMonitor:
         answered_by = tuple(sorted(own_answer | {sender.name for sender in answers}))
         history.answered_by, history.answered_at = answered_by, now
         history.owner = owner
+        history.control_works = waiting.control_works if query.control else None
         self.changed.add(address)
+        if any(sender.speaker for sender in answers):
+            self.heard.append(query)
         if result is history.latest:
             history.count += 1
         else:
@@ -241,7 +286,7 @@ class VipMonitor:
             self.unanswered.append(query)
         if result is not CheckResult.OK and history.count < CONFIRMATIONS:
             self._recheck_at[address] = now + RECHECK_AFTER
-        elif result is not history.reported:
+        elif result is not history.reported and not self.is_isolated(address):
             history.reported = result
             wrong = [s.mac for s in answers if s.speaker != owner and result is not CheckResult.OK]
             why = _explain(result, owner, answered_by)

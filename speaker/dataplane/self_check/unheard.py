@@ -2,8 +2,8 @@
 
 Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only other speakers can notice
 that (`monitor`), and each may be the deaf one itself.  So the owner decides, and needs two witnesses.
-If the fault is that of the whole LAN, no move helps.  So another node's VIP must get answers meanwhile, if
-there is one, and fewer than half of the speakers give up.
+If the fault is that of the whole LAN, no move helps.  So another node's VIP must get answers meanwhile.  If
+there is none, another node's own address must (`control`).  And fewer than half of the speakers give up.
 
 Nothing tests these answers without a VIP.  So the decision holds until the speaker ends, and no VIP moves
 back and forth.  The node still answers for a VIP until another one does (`crier.election.owner`).
@@ -67,6 +67,8 @@ class UnheardOwner:
         doubt = self._doubts[restriction] = _Doubt(address, now, self._list_similar(vip), {witness})
         for each in doubt.compared:
             self._monitor.check_soon(each, now)
+        if not doubt.compared:
+            self._monitor.check_soon(address, now, with_control=True)
         return [name for name in others if name != witness][:MAX_ASKED]
 
     def _list_similar(self, vip: VipState) -> tuple[str, ...]:
@@ -96,8 +98,9 @@ class UnheardOwner:
         self.restrictions = tuple(each for each in self.restrictions if each != restriction)
 
     def _are_others_heard(self, doubt: _Doubt) -> bool:
-        is_answered = self._monitor.is_answered
-        return not doubt.compared or any(is_answered(address, doubt.since) for address in doubt.compared)
+        if not doubt.compared:
+            return self._monitor.hears_nodes(doubt.address, doubt.since)
+        return any(self._monitor.is_answered(address, doubt.since) for address in doubt.compared)
 
 
 def may_give_up(

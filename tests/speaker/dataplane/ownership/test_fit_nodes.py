@@ -9,6 +9,7 @@ import pytest
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import AskSuccessor, Effect, TellRecord
 from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.monitor import ANSWER_TIME, Query, VipMonitor
@@ -121,14 +122,35 @@ def owner(*addresses: str, in_subnet: bool = True) -> tuple[UnheardOwner, VipMon
     return UnheardOwner(announcer, monitor), monitor
 
 
+def control(monitor: VipMonitor, now: float, answers_on: str) -> None:
+    """Let node a query its own VIP on eth0, and the own address of node b."""
+    target = Target(bytes(4), bytes(6))
+    assert monitor.needs_control(VIP)
+    monitor.sent(Query(VIP, "a", tuple("abc"), frozenset({"eth0"}), (target,)), now)
+    monitor.node_answered(target, answers_on)
+    monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+
+
+@pytest.mark.parametrize(("answers_on", "gives_up"), [("eth0", True), ("eth1", False)])
+def test_the_only_owner_gives_up_only_if_it_hears_a_node_on_that_lan(answers_on: str, gives_up: bool) -> None:
+    unheard, monitor = owner()
+    for witness in "bc":
+        unheard.reported(VIP, witness, SPEAKERS, 1.0)
+    assert not unheard.decide(SPEAKERS, set(), 1.0)
+    control(monitor, 1.0, answers_on)
+    assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is gives_up
+
+
 def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
-    unheard, _ = owner()
+    unheard, monitor = owner()
     assert unheard.reported(VIP, "b", SPEAKERS, 1.0) == ["c"]
+    control(monitor, 1.0, "eth0")
     for witness in ("b", "a", "stranger"):
         assert unheard.reported(VIP, witness, SPEAKERS, 2.0) == []
     assert not unheard.decide(SPEAKERS, set(), 2.0)
     later = 1.0 + DOUBT_TIME
     assert unheard.reported(VIP, "c", SPEAKERS, later) == ["b"]
+    control(monitor, later, "eth0")
     assert not unheard.decide(SPEAKERS, set(), later)
     unheard.reported(VIP, "b", SPEAKERS, later)
     assert not unheard.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
@@ -154,6 +176,19 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
         monitor.answered(OTHER_VIP, Sender(MAC, "b"))
     monitor.evaluate(1.0 + ANSWER_TIME, lambda _: "b")
     assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is b_is_heard
+
+
+@pytest.mark.parametrize("control_works", [True, False])
+def test_a_witness_reports_no_fault_if_it_hears_no_node_at_all(control_works: bool) -> None:
+    monitor, target, findings = VipMonitor("b", 60.0, random.Random(1)), Target(bytes(4), bytes(6)), []
+    for now in range(3):
+        assert monitor.needs_control(VIP) is (now > 0)
+        monitor.sent(Query(VIP, "a", tuple("abc"), None, (target,) if now else ()), now)
+        if control_works:
+            monitor.node_answered(target, "eth0")
+        findings += monitor.evaluate(now + ANSWER_TIME, lambda _: "a")
+    assert [each.why for each in findings] == ["no host answers; a should"] * control_works
+    assert monitor.is_isolated(VIP) is not control_works
 
 
 def test_a_witness_speaks_after_the_second_query_and_after_each_further_one() -> None:

@@ -1,0 +1,42 @@
+"""Chooses the control of a query: further queries for the own addresses of other nodes.  Does no I/O.
+
+A switch can isolate the nodes' ports from each other (a private VLAN), while all clients reach them.  Then no
+node gets an answer for a VIP, although it works.  So a missing answer counts only if another node's kernel
+answers on the same LAN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from speaker.dataplane.l2.links import Interfaces, is_selected
+from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.peers.away_nodes import Peer, Target
+from speaker.dataplane.peers.view import PeerView
+
+MAX_NODES: Final = 3
+"""Largest number of nodes that one control asks."""
+MAX_LOOKS: Final = 32
+"""Largest number of nodes among which it looks for them."""
+_IPV4: Final = 4
+
+
+def choose_control(
+    nodes: Iterable[str], peers: PeerView, subnets: Subnets, interfaces: Interfaces
+) -> tuple[Target, ...]:
+    """Return the addresses that some of these other nodes have on the LAN of these interfaces."""
+    known = (name for name in islice(nodes, MAX_LOOKS) if name in peers.members)
+    working = (name for name in known if peers.is_reachable(name) or name in peers.away)
+    found = (tuple(_list_on_lan(Peer.of(peers.members[name]), subnets, interfaces)) for name in working)
+    return tuple(target for targets in islice(filter(None, found), MAX_NODES) for target in targets)
+
+
+def _list_on_lan(peer: Peer, subnets: Subnets, interfaces: Interfaces) -> Iterator[Target]:
+    # A kernel may ignore queries for an address of another interface (`arp_ignore`), which proves nothing.
+    for target in peer.targets:
+        name = subnets.find_interface(target.address)
+        is_link_local = len(target.address) != _IPV4  # the interface has no IPv4 address
+        if is_link_local or (name is not None and is_selected(name, interfaces)):
+            yield target

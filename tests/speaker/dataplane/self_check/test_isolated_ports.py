@@ -1,0 +1,81 @@
+"""Nodes that do not hear each other on the clients' LAN, while gossip uses a second one.  Real speakers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.speaker.dataplane.on_lan import V4, sees, who_has
+from tests.speaker.lan import Station, lan, run
+from tests.speaker.running import DataPlane, dataplane
+from tests.waiting import wait_until
+
+pytestmark = [pytest.mark.netns, pytest.mark.system]
+
+
+def add_second_lan(nodes: list[Station]) -> None:
+    """Give the nodes eth1 on another bridge, and let gossip use it."""
+    switch = nodes[0].lan.bridge
+    run("ip", "-n", switch, "link", "add", "br1", "up", "type", "bridge")
+    for node in nodes:
+        node.attach("eth1")
+        node.ipv4 = f"10.78.0.{node.number}"
+        node.ip("address", "add", f"{node.ipv4}/24", "dev", "eth1")
+        run("ip", "-n", switch, "link", "set", f"{node.name}-eth1", "master", "br1")
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[tuple[Station, list[DataPlane]]]:
+    environ = {"CRIER_STAND_IN_TIME": "300", "CRIER_SELF_CHECK_INTERVAL": "1"}
+    vip = {"address": V4, "candidates": [*"abc"], "interfaces": ["eth0"], "tiers": [3], "in_subnet": True}
+    with lan(["client", "a", "b", "c"]) as (client, *nodes), ExitStack() as stack:
+        add_second_lan(nodes)
+        speakers = [
+            stack.enter_context(dataplane(node, tmp_path / node.name, gossip=True, environ=environ))
+            for node in nodes
+        ]
+        for speaker in speakers:
+            speaker.set_vips(vip, seeds=tuple(node.ipv4 for node in nodes))
+        for speaker in speakers:
+            wait_until(partial(sees, speaker, {*"abc"}))
+        wait_until(lambda: [each.vip(V4)["answering"] for each in speakers] == [True, False, False])
+        yield client, speakers
+
+
+def test_isolated_ports_are_no_fault_and_a_crash_moves_nothing(cluster) -> None:
+    client, (a, b, c) = cluster
+    for name in "abc":
+        run("bridge", "-n", client.lan.bridge, "link", "set", "dev", f"{name}-eth0", "isolated", "on")
+    wait_until(lambda: b.vip(V4)["is_isolated"] and c.vip(V4)["is_isolated"])
+    assert not b.happened("unanswered") + c.happened("unanswered") + a.happened("unheard")
+    a.process.kill()
+    wait_until(lambda: b.vip(V4)["answering"])
+    for _ in range(3):  # c has had the chance to object
+        before = c.vip(V4)["answered_at"]
+        wait_until(lambda before=before: c.vip(V4)["answered_at"] > before)
+    assert b.vip(V4)["stand_in_for"] == "a"
+    assert who_has(client) == {a.station.mac()}
+
+
+def test_a_node_that_loses_its_speaker_and_its_port_loses_the_vip(cluster) -> None:
+    client, (a, b, _) = cluster
+    run("ip", "-n", client.lan.bridge, "link", "set", "a-eth0", "nomaster")
+    a.process.kill()
+    wait_until(lambda: b.vip(V4)["answering"] and not b.vip(V4)["stand_in_for"])
+    assert who_has(client) == {b.station.mac()}
+
+
+def test_the_only_owner_gives_its_vip_away_if_only_the_answers_for_vips_are_lost(cluster) -> None:
+    client, (a, b, _) = cluster
+    rules = (
+        "add table bridge wifi",
+        "add chain bridge wifi forward { type filter hook forward priority 0; }",
+        f"add rule bridge wifi forward oifname a-eth0 arp daddr ip {V4} drop",
+    )
+    run("ip", "netns", "exec", client.lan.bridge, "nft", "; ".join(rules))
+    wait_until(lambda: a.happened("unheard"))
+    wait_until(lambda: who_has(client) == {b.station.mac()})
