@@ -67,7 +67,7 @@ class Outlook(msgspec.Struct, kw_only=True, gc=False):
     side: Side = Side.MAJORITY
     """The side on which this speaker is, or was until a moment ago."""
     is_alone: bool = False
-    """True if it is alone, and has lost several others at once.  Of two nodes, each is as alone."""
+    """True if it is alone, or was a moment ago, among at least three.  Of two nodes, each is as alone."""
     parted_at: float | None = None
     """The time at which it lost the speaker in the record, if that one has returned only just now."""
 
@@ -128,7 +128,9 @@ def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> in
 def _add_partition(outlook: Outlook, context: Context, vip: VipState, now: float) -> None:
     election, speaker = context.election, outlook.record.speaker
     rival = speaker if vip.answering and speaker not in ("", outlook.me) else None
-    if rival is None and len(election.peers.reachable or ()) != 1:
+    # The others return one by one.  A record that it writes meanwhile must keep its mark.
+    was_alone = outlook.record.was_alone and speaker == outlook.me
+    if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
         return
     interfaces = vip.phase.interfaces if isinstance(vip.phase, Answering) else context.select_own(vip)
     former = election.history.count_side(election.peers.abilities, rival, interfaces, now)

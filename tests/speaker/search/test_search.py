@@ -1,0 +1,104 @@
+"""No order of messages, timers and faults breaks a promise.  And the search finds mistakes."""
+
+from __future__ import annotations
+
+import pytest
+
+from speaker.dataplane.ownership import partitions
+from speaker.dataplane.ownership.decision import ROWS, Action, Result
+from speaker.dataplane.ownership.state import HandingOver, Idle, Owned, StandingIn
+from speaker.ipc.connectivity import Connectivity
+from tests.speaker.search.cluster import Bounds
+from tests.speaker.search.explorer import explore
+from tests.speaker.search.promises import BrokenPromise
+
+CUTS = frozenset({"cut"})
+SMALL = {
+    "3 speakers, 2 events": Bounds(3, 2),
+    "the same with a second LAN": Bounds(3, 2, has_second_lan=True),
+    "3 speakers, 1 event, 1 delay": Bounds(3, 1, delays=1),
+    "4 speakers, 1 event": Bounds(4, 1),
+}
+LARGE = {
+    "3 speakers, 3 events": Bounds(3, 3),
+    "the same with a second LAN": Bounds(3, 3, has_second_lan=True),
+    "3 speakers, 2 events, 1 delay": Bounds(3, 2, delays=1),
+    "3 speakers, a cut that ends at any moment": Bounds(3, 2, hasty=1, kinds=CUTS),
+    "3 speakers, 2 events of nodes, 1 hasty": Bounds(
+        3, 2, hasty=1, kinds=frozenset({"power", "crash", "stop", "move"})
+    ),
+    "4 speakers, 2 events": Bounds(4, 2, kinds=CUTS | {"power", "crash"}),
+    "5 speakers, one is dead, a cut": Bounds(5, 2, kinds=CUTS, dead=1),
+}
+
+
+@pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL)
+def test_no_short_story_breaks_a_promise(bounds: Bounds) -> None:
+    print(explore(bounds), "states")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("bounds", LARGE.values(), ids=LARGE)
+def test_no_longer_story_breaks_a_promise(bounds: Bounds) -> None:
+    print(explore(bounds), "states")
+
+
+MISTAKES = {
+    "an owner does not answer": (Idle, Result.ANSWER, Action.START_ANSWERING, "no node answers"),
+    "an owner writes no record": (Idle, Result.ANSWER, Action.WRITE_RECORD, "have the VIP"),
+    "a stand-in does not answer": (Idle, Result.STAND_IN, Action.START_ANSWERING, "no node answers"),
+    "a stand-in does not take over": (StandingIn, Result.ANSWER, Action.START_ANSWERING, ""),
+    "the loser of a partition goes on": (Owned, Result.FOLLOW, Action.STOP_ANSWERING, "have the VIP"),
+    "a hand-over never ends": (HandingOver, Result.FOLLOW, Action.STOP_ANSWERING, "have the VIP"),
+    "the winner of a partition is silent": (Owned, Result.INSIST, Action.OUTBID_RECORD, "have the VIP"),
+    "an owner asks no successor": (Owned, Result.HAND_OVER, Action.ASK_SUCCESSOR, "for the owner"),
+    "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Action.ASK_SUCCESSOR, "for the owner"),
+    "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Action.DECIDE_LATER, "no node answers"),
+}
+"""The phase and the result of a row, the action that it loses, and words of the broken promise."""
+
+
+@pytest.mark.parametrize(("phase", "result", "action", "words"), MISTAKES.values(), ids=MISTAKES)
+def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, action, words) -> None:
+    row = ROWS[phase, result]
+    rest = tuple(each for each in row.actions if each is not action)
+    monkeypatch.setitem(ROWS, (phase, result), row._replace(actions=rest))
+    with pytest.raises(BrokenPromise, match=f"\n= .*{words}") as found:
+        explore(Bounds(3, 2))
+    assert isinstance(found.value.__cause__, BrokenPromise), "and no exception of the product"
+
+
+def list_events(problem: BrokenPromise) -> list[str]:
+    return [line for line in str(problem).splitlines() if line.startswith(("@", ">", "="))]
+
+
+def test_the_search_finds_that_a_second_lan_hides_a_partition(monkeypatch) -> None:
+    monkeypatch.setattr(partitions, "is_on_lan", lambda *_: True)
+    with pytest.raises(BrokenPromise) as found:
+        explore(Bounds(3, 2, has_second_lan=True, kinds=CUTS))
+    assert list_events(found.value) == [
+        "@ a second LAN",
+        "> node n1 is cut off",
+        "> the partition ends",
+        "= n0 has served all the time, but n1 has the VIP",
+    ]
+
+
+@pytest.mark.long
+def test_the_search_finds_that_a_dead_node_makes_two_halves_minorities(monkeypatch) -> None:
+    count_side = partitions.NodeHistory.count_side
+
+    def count_the_dead_too(history, speakers, *arguments) -> Connectivity:
+        return Connectivity(count_side(history, speakers, *arguments).reached, len(speakers))
+
+    monkeypatch.setattr(partitions.NodeHistory, "count_side", count_the_dead_too)
+    with pytest.raises(BrokenPromise) as found:
+        explore(Bounds(5, 2, kinds=CUTS, dead=1))
+    assert list_events(found.value) == [
+        "@ 5 nodes",
+        "> node n4 loses power",
+        "> nodes n1, n2 are cut off",
+        "> the partition ends",
+        "= n0 has served all the time, but n1 has the VIP",
+    ]
