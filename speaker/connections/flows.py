@@ -5,6 +5,7 @@ A method may take a second for a million flows, so call it in a thread.  All rai
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections import Counter
@@ -19,7 +20,8 @@ from speaker.connections.keys import PROTOCOLS, number
 from speaker.connections.layout import FLOW, FLOW_KEY, Flow, FlowFlag, FlowKey, Port, PortFlag, PortKey
 from speaker.connections.node_ids import NO_NODE
 
-_SLOT: Final = number(0)
+_SECOND_TABLES: Final = {"connections": (0, pins.MORE_CONNECTIONS), "streams": (1, pins.MORE_STREAMS)}
+"""The slot in the map `overflow`, and the name of the pin."""
 _WORDS: Final = FLOW.size // 4
 _EXPIRES: Final = Flow(expires=1).pack().index(1) // 4
 """The place of `expires` among the 32-bit words of a flow."""
@@ -37,25 +39,28 @@ def _read_clock() -> int:
     return int(time.monotonic())
 
 
-class FlowTables:
-    def __init__(self, maps: Mapping[str, Map], pin_dir: Path, overflow_size: int) -> None:
-        self._maps = maps
-        self._pin_dir = pin_dir
-        self._overflow_size = overflow_size
+class GrowingTable:
+    """A table of flows, and a second one that is added when the first is half full."""
+
+    def __init__(self, maps: Mapping[str, Map], name: str, pin_dir: Path, more_size: int) -> None:
+        self.first, self._overflow, self._pin_dir = maps[name], maps["overflow"], pin_dir
+        slot, self._name = _SECOND_TABLES[name]
+        self._slot = number(slot)
+        # A map `overflow` that an earlier release has pinned has only one slot, beside a large `streams`.
+        self._more_size = more_size if slot < self._overflow.max_entries else 0
         self._more: Map | None = None
-        """The table for the connections that do not fit into `connections`."""
 
     def open(self) -> None:
-        """Find the second table of connections, if an earlier control plane has added it."""
-        if self._more is not None or (slot := self._maps["overflow"].get(_SLOT)) is None:
+        """Find the second table, if an earlier control plane has added it."""
+        if self._more is not None or (slot := self._overflow.get(self._slot)) is None:
             return
-        if (fd := pins.find(self._pin_dir, pins.MORE_CONNECTIONS)) is not None:
+        if (fd := pins.find(self._pin_dir, self._name)) is not None:
             if (found := Map(fd)).id == int.from_bytes(slot, "little"):
                 self._more = found
                 return
             os.close(fd)
-        # A table that cannot be cleaned would fill up.  `adopt` finds its connections again.
-        self._maps["overflow"].delete(_SLOT)
+        # A table that cannot be cleaned would fill up.  `adopt` finds its flows again.
+        self._overflow.delete(self._slot)
 
     def close(self) -> None:
         if self._more is not None:
@@ -63,57 +68,97 @@ class FlowTables:
             self._more = None
 
     @property
-    def first_size(self) -> int:
-        """The number of connections that fit without `grow`."""
-        return self._maps["connections"].max_entries
+    def parts(self) -> list[Map]:
+        return [self.first] if self._more is None else [self.first, self._more]
 
     @property
     def full_size(self) -> int:
-        return self.first_size + (self._overflow_size if self._more is None else self._more.max_entries)
+        return self.first.max_entries + (self._more_size if self._more is None else self._more.max_entries)
 
     @property
     def can_grow(self) -> bool:
-        return self._more is None
+        return self._more is None and self._more_size > 0
 
     def grow(self) -> None:
-        if self._more is None:
-            more = Map.create_hash(pins.MORE_CONNECTIONS, FLOW_KEY.size, FLOW.size, self._overflow_size)
-            pins.pin(self._pin_dir, pins.MORE_CONNECTIONS, more.fd)
-            self._maps["overflow"].put(_SLOT, number(more.fd))
+        if self.can_grow:
+            more = Map.create_hash(self._name, FLOW_KEY.size, FLOW.size, self._more_size)
+            pins.pin(self._pin_dir, self._name, more.fd)
+            self._overflow.put(self._slot, number(more.fd))
             self._more = more
 
-    def list_connection_tables(self) -> list[Map]:
-        return [self._maps["connections"]] if self._more is None else [self._maps["connections"], self._more]
+    def make_room(self, flows: int) -> bool:
+        """Grow if so many flows fill half of the first table.  Return whether it has grown."""
+        must_grow = self.can_grow and flows >= self.first.max_entries // 2
+        if must_grow:
+            self.grow()
+        return must_grow
+
+    def find(self, key: bytes) -> Flow | None:
+        values = (table.get(key) for table in self.parts)
+        return next((Flow.unpack(value) for value in values if value is not None), None)
 
     def sweep(self) -> int:
-        """Delete the flows that have expired.  Return the number of connections that remain."""
-        for name in ("streams", "clients"):
-            _sweep(self._maps[name])
-        return sum(map(_sweep, self.list_connection_tables()))
+        """Delete the flows that have expired.  Return the number of the others."""
+        return sum(map(_sweep, self.parts))
 
-    def _find_connection(self, key: bytes) -> Flow | None:
-        values = (table.get(key) for table in self.list_connection_tables())
-        return next((Flow.unpack(value) for value in values if value is not None), None)
+
+class FlowTables:
+    def __init__(
+        self, maps: Mapping[str, Map], pin_dir: Path, overflow_size: int, all_streams: int = 0
+    ) -> None:
+        """`overflow_size`: of the second table of connections.  `all_streams`: of both tables for UDP."""
+        self._maps = maps
+        self.connections = GrowingTable(maps, "connections", pin_dir, overflow_size)
+        self.streams = GrowingTable(
+            maps, "streams", pin_dir, max(0, all_streams - maps["streams"].max_entries)
+        )
+
+    def open(self) -> None:
+        self.connections.open()
+        self.streams.open()
+
+    def close(self) -> None:
+        self.connections.close()
+        self.streams.close()
+
+    @property
+    def full_size(self) -> int:
+        return self.connections.full_size
+
+    @property
+    def unseen_limit(self) -> float:
+        """The number of new flows between two sweeps: a quarter of a table that can still grow."""
+        small = (each for each in (self.connections, self.streams) if each.can_grow)
+        return min((each.first.max_entries // 4 for each in small), default=math.inf)
+
+    def grow(self) -> None:
+        self.connections.grow()
+
+    def list_connection_tables(self) -> list[Map]:
+        return self.connections.parts
+
+    def sweep(self) -> int:
+        """Delete the flows that have expired, and make room for UDP.  Return the number of connections."""
+        _sweep(self._maps["clients"])
+        self.streams.make_room(self.streams.sweep())
+        return self.connections.sweep()
 
     def adopt(self, most: int | None = None) -> bool:
         """Add the flows to VIPs that conntrack knows.  They may be older than the program.
 
         Return False if it has stopped because it has added `most` flows.
         """
-        now, added, connections = _read_clock(), 0, 0
+        now, added, seen = _read_clock(), 0, Counter[GrowingTable]()
         for key, seconds_left in conntrack.find_flows(self._maps["vips"].read().keys()):
             if added == most:
                 return False
             flow = Flow(expires=now + seconds_left, flags=_ADOPTED).pack()
+            table = self.streams if key.protocol == PROTOCOLS["UDP"] else self.connections
+            seen[table] += 1
             with suppress(OSError):  # the table is full; `crier_keep_set_full_total` will show that
-                if key.protocol == PROTOCOLS["UDP"]:
-                    added += self._maps["streams"].add(key.pack(), flow)
-                    continue
-                connections += 1
-                if self._find_connection(key.pack()) is None:
-                    if connections > self.first_size // 2:
-                        self.grow()
-                    added += self.list_connection_tables()[-1].add(key.pack(), flow)
+                if table.find(key.pack()) is None:
+                    table.make_room(seen[table])
+                    added += table.parts[-1].add(key.pack(), flow)
         return True
 
     def count(self) -> Counter[bytes]:
@@ -145,7 +190,7 @@ class FlowTables:
     def _list_still_tracked(self) -> Iterator[FlowKey]:
         """Yield the adopted connections that are open.  The program does not see the end of a local pod's."""
         for key, _ in conntrack.find_flows(self._maps["vips"].read().keys()):
-            flow = self._find_connection(key.pack())
+            flow = self.connections.find(key.pack())
             if flow is not None and flow.flags & _ADOPTED:
                 yield key
 

@@ -28,6 +28,9 @@ from speaker.settings import Settings
 OBJECT: Final = Path(__file__).parent / "bpf" / "keep.bpf.o"
 VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
+_FOR_BALANCE: Final = ("clients", "shares", "sharing")
+_UNUSED_SIZE: Final = 1
+"""The size of a map that the program names, but never uses."""
 OLDEST_LINUX: Final = (5, 12)
 """The first version with all features that the program uses.  A vendor may add them to an older one."""
 
@@ -48,10 +51,14 @@ class NotLoaded(Exception):
     """The text says what the node or the pod lacks."""
 
 
-def load(pin_dir: Path, sizes: Sizes) -> Descriptors:
+def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True) -> Descriptors:
     """Load the program with the flows of its predecessor, if they are pinned.  Raises NotLoaded."""
-    chosen = {"connections": sizes.connections, "streams": sizes.streams, "clients": sizes.clients}
+    chosen = {"connections": sizes.connections, "streams": sizes.first_streams, "clients": sizes.clients}
+    if not balances:
+        chosen |= dict.fromkeys(_FOR_BALANCE, _UNUSED_SIZE)
     earlier = _find_earlier_maps(pin_dir)
+    if balances and earlier and Map(earlier["clients"]).max_entries == _UNUSED_SIZE:
+        os.close(earlier.pop("clients"))
     try:
         first = libbpf.load(OBJECT, sizes=chosen, reuse=earlier)
         try:
@@ -66,9 +73,9 @@ def load(pin_dir: Path, sizes: Sizes) -> Descriptors:
     _close(second.maps)
     if not earlier:
         pins.remove(pin_dir)
-        for name in pins.PASSED_ON:
-            if not pins.pin(pin_dir, name, first.maps[name]):
-                break  # the node has no bpffs
+    for name in pins.PASSED_ON:
+        if name not in earlier and not pins.pin(pin_dir, name, first.maps[name]):
+            break  # the node has no bpffs
     return Descriptors(first.maps, [first.programs, second.programs])
 
 
@@ -109,7 +116,8 @@ def load_for_children(settings: Settings) -> None:
     # With keeping turned off, the program takes over only to serve the connections that have moved.
     if settings.membership and (settings.keep_connections or installation.state_file.exists()):
         try:
-            loaded = load(installation.pin_dir, memory.choose_sizes(memory.read_limit()))
+            sizes = memory.choose_sizes(memory.read_limit())
+            loaded = load(installation.pin_dir, sizes, balances=settings.balance)
         except NotLoaded as problem:
             os.environ[VARIABLE] = json.dumps(str(problem))
         else:

@@ -27,6 +27,11 @@ class Sizes(NamedTuple):
     streams: int = 1 << 18
     clients: int = 1 << 17
 
+    @property
+    def first_streams(self) -> int:
+        """The part of `streams` that exists from the start."""
+        return min(self.streams, 1 << 16)
+
 
 def choose_sizes(limit: int | None) -> Sizes:
     """Return the sizes for a memory limit in bytes.  From 433 MiB on, they are the full ones."""

@@ -18,7 +18,8 @@ FORMAT: Final = 1
 PASSED_ON: Final = ("lease", "connections", "overflow", "streams", "clients", "recent", "fragments")
 """The maps that the next speaker's program shares with this one."""
 MORE_CONNECTIONS: Final = "more_connections"
-"""The table in the map `overflow`."""
+MORE_STREAMS: Final = "more_streams"
+"""The tables in the map `overflow`."""
 
 
 def _locate(directory: Path, name: str) -> Path:

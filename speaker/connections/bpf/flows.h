@@ -31,42 +31,42 @@ static __always_inline struct flow *find_in(void *map, const struct flow_key *ke
     return flow && flow->expires >= frame->second ? flow : NULL;
 }
 
-/* UDP has a table of its own, so that a busy DNS Service displaces no connection. */
+/* Returns the second table of the key's protocol, if the speaker has added it. */
+static __always_inline void *find_more(const struct flow_key *key)
+{
+    __u32 slot = key->protocol == IPPROTO_UDP;
+    return bpf_map_lookup_elem(&overflow, &slot);
+}
+
+/* UDP has tables of its own, so that a busy DNS Service displaces no connection. */
 static __always_inline struct flow *find_flow(const struct frame *frame)
 {
     const struct flow_key *key = &frame->packet.key;
-    if (is_udp(frame))
-        return find_in(&streams, key, frame);
-    struct flow *flow = find_in(&connections, key, frame);
+    struct flow *flow = is_udp(frame) ? find_in(&streams, key, frame) : find_in(&connections, key, frame);
     if (flow)
         return flow;
-    void *more = only_entry(&overflow);
+    void *more = find_more(key);
     return more ? find_in(more, key, frame) : NULL;
 }
 
 /* Returns 0, or a negative error.  `how`: BPF_ANY replaces an entry, and BPF_NOEXIST leaves it. */
 static __noinline long store_flow(const struct flow_key *key, const void *flow, __u64 how)
 {
-    if (key->protocol == IPPROTO_UDP)
-        return bpf_map_update_elem(&streams, key, flow, how);
-    void *more = only_entry(&overflow);
+    void *more = find_more(key);
     /* A flow must not be in both tables, or the older entry would return when the newer one expires. */
     if (more && bpf_map_lookup_elem(more, key))
         return bpf_map_update_elem(more, key, flow, how);
-    int error = bpf_map_update_elem(&connections, key, flow, how);
+    void *first = key->protocol == IPPROTO_UDP ? (void *)&streams : &connections;
+    int error = bpf_map_update_elem(first, key, flow, how);
     return error && error != -EEXIST && more ? bpf_map_update_elem(more, key, flow, how) : error;
 }
 
 static __noinline void forget_flow(const struct flow_key *key)
 {
-    if (key->protocol == IPPROTO_UDP) {
-        bpf_map_delete_elem(&streams, key);
-        return;
-    }
-    void *more = only_entry(&overflow);
+    void *more = find_more(key);
     if (more)
         bpf_map_delete_elem(more, key);
-    bpf_map_delete_elem(&connections, key);
+    bpf_map_delete_elem(key->protocol == IPPROTO_UDP ? (void *)&streams : &connections, key);
 }
 
 /* Adds the frame's flow.  If there is no room, counts that in `full`, and returns false. */

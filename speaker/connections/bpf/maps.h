@@ -69,7 +69,7 @@ CACHE(node_t, __u64, 1024) lost SEC(".maps"); /* until when a node that has just
 
 /* Written by the program. */
 TABLE(struct flow_key, struct flow, 131072) connections SEC(".maps"); /* TCP and SCTP */
-TABLE(struct flow_key, struct flow, 262144) streams SEC(".maps");     /* UDP */
+TABLE(struct flow_key, struct flow, 65536) streams SEC(".maps");      /* UDP */
 TABLE(struct flow_key, struct flow, 131072) clients SEC(".maps");     /* the node of each client with affinity */
 CACHE(struct flow_key, struct flow, 16384) recent SEC(".maps");       /* connections that begin or have ended */
 CACHE(struct flow_key, struct flow, 4096) fragments SEC(".maps");     /* the node of each first fragment */
@@ -80,7 +80,7 @@ MAP(BPF_MAP_TYPE_PERCPU_ARRAY, 0, __u32, struct counters, 1) counters SEC(".maps
 MAP(BPF_MAP_TYPE_PERCPU_HASH, BPF_F_NO_PREALLOC, node_t, struct traffic, 4096) traffic SEC(".maps");
 
 /* A table for a million connections takes 16 MB while it is empty.  So the speaker adds it only when
- * `connections` fills up. */
+ * `connections` fills up, and the same for `streams`. */
 struct more_connections {
     __uint(type, BPF_MAP_TYPE_HASH);
     __uint(map_flags, BPF_F_NO_PREALLOC);
@@ -92,7 +92,7 @@ struct more_connections {
 struct {
     __uint(type, BPF_MAP_TYPE_ARRAY_OF_MAPS);
     __type(key, __u32);
-    __uint(max_entries, 1);
+    __uint(max_entries, 2); /* the second table of `connections`, and that of `streams` */
     __array(values, struct more_connections);
 } overflow SEC(".maps");
 

@@ -1,4 +1,4 @@
-"""Deletes expired flows, and adds the second table of connections before the first is full."""
+"""Deletes expired flows, and adds the second tables before the first ones are full."""
 
 from __future__ import annotations
 
@@ -23,13 +23,11 @@ async def keep_clean(program: KeepingProgram, tables: FlowTables) -> None:
         added = program.read_counters().added
         try:
             connections = await trio.to_thread.run_sync(tables.sweep)
-            if tables.can_grow and connections >= tables.first_size // 2:
-                await trio.to_thread.run_sync(tables.grow)
+            if await trio.to_thread.run_sync(tables.connections.make_room, connections):
                 log.info("connection_table_grown", connections=connections, limit=tables.full_size)
         except OSError as problem:
             log.warning("flows_not_cleaned", error=problem)
         with trio.move_on_after(SWEEP_INTERVAL):
             await trio.sleep(CHECK_INTERVAL)
-            # Until the table has grown, a quarter of it is the most that may fill unseen.
-            while not tables.can_grow or program.read_counters().added - added < tables.first_size // 4:  # noqa: ASYNC110
+            while program.read_counters().added - added < tables.unseen_limit:  # noqa: ASYNC110
                 await trio.sleep(CHECK_INTERVAL)

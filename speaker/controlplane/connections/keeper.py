@@ -191,7 +191,8 @@ class Keeper:
             await trio.to_thread.run_sync(leftovers.remove_tables)  # they would go on with old nodes
             return
         sizes = memory.choose_sizes(memory.read_limit())
-        with closing(FlowTables(program.maps, self._installation.pin_dir, sizes.overflow)) as self.tables:
+        tables = FlowTables(program.maps, self._installation.pin_dir, sizes.overflow, sizes.streams)
+        with closing(tables) as self.tables:
             async with trio.open_nursery() as nursery:
                 await self._live(program, self.tables, nursery)
                 nursery.cancel_scope.cancel()

@@ -145,7 +145,8 @@ class Report:
         if program is None or tables is None:
             return [((name,), 0) for name in SETS]
         sizes = {name: each.max_entries for name, each in program.maps.items()} | {
-            "connections": tables.full_size
+            "connections": tables.full_size,
+            "streams": tables.streams.full_size,
         }
         return [((name,), sizes[table]) for name, table in SETS.items()]
 

@@ -37,7 +37,7 @@ class Loaded:
         self.name, self.link, self.mac = name, link, link.mac
         self.descriptors = loader.load(pin_dir, sizes)
         self.program = KeepingProgram(self.descriptors)
-        self.tables = FlowTables(self.program.maps, pin_dir, sizes.overflow)
+        self.tables = FlowTables(self.program.maps, pin_dir, sizes.overflow, sizes.streams)
         self.settings = make_settings(name, 5, spreads=False)
         self.kept = KeptServices()
         self._shares = {}

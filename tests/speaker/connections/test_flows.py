@@ -193,6 +193,28 @@ def test_a_full_table_ends_no_connection_and_the_second_one_takes_more(played):
         assert count(small) == 0
 
 
+def test_a_sweep_adds_the_second_table_of_udp_flows(played, monkeypatch):
+    monkeypatch.setattr(Sizes, "first_streams", 4)
+    with closing(PlayedNode("a", Sizes(4, 8, 12, 4))) as small:
+        lan = PlayedLan([small, played["b"], played["c"]])
+        small.start(lan.nodes.values())
+
+        def send(ports):
+            for port in ports:
+                lan.send(to(VIP) / UDP(sport=port, dport=PORT))
+            return [len(table.read()) for table in small.tables.streams.parts]
+
+        assert send(range(9, 12)) == [3]
+        small.tables.sweep()
+        assert send(range(9, 19)) == send(range(9, 19)) == [4, 6]
+        assert (small.tables.streams.full_size, small.counters.streams_full) == (12, 0)
+
+
+def test_a_burst_of_new_flows_fits_before_any_table_has_grown():
+    sizes = memory.choose_sizes(512 * MIB)
+    assert min(sizes.connections // 2, sizes.first_streams) >= 50_000
+
+
 @pytest.mark.parametrize("limit", [160 * MIB, 256 * MIB, 512 * MIB, 4096 * MIB])
 def test_full_tables_leave_the_speaker_its_part_of_the_memory_limit(limit):
     sizes = memory.choose_sizes(limit)

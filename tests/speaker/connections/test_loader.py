@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from crier.net.ebpf import libbpf
 from speaker.connections import layout, loader, memory, pins, shares
+from speaker.connections.program import KeepingProgram
 from speaker.controlplane.connections import contents, vips
 from speaker.ipc.messages import LanLink
 from tests.speaker.connections.bpffs import open_bpffs
@@ -87,6 +89,24 @@ def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now
         assert load_next() == first.program.maps["connections"].id
         first.program.end_lease()
         assert load_next() != first.program.maps["connections"].id
+
+
+def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
+    with open_bpffs() as bpffs, ExitStack() as stack:
+
+        def load(*, balances):
+            descriptors = loader.load(bpffs / "crier", SMALL, balances=balances)
+            for fd in descriptors.list_all():
+                stack.callback(os.close, fd)
+            program = KeepingProgram(descriptors)
+            program.renew(program.read_settings(), 3600)
+            return program.maps
+
+        without, first, second = load(balances=False), load(balances=True), load(balances=True)
+        assert {without[name].max_entries for name in ("clients", "shares", "sharing")} == {1}
+        assert first["clients"].max_entries == SMALL.clients
+        assert second["clients"].id == first["clients"].id
+        assert second["connections"].id == without["connections"].id
 
 
 def test_the_format_of_the_pins_changes_with_the_structures_of_a_flow():
