@@ -10,11 +10,13 @@ async with open_member(config) as member:
         print(event, member.members())
 """
 
-from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from memberlist.config import Config
 from memberlist.delegate import Delegate
+from memberlist.driver.event_stream import Events
+from memberlist.driver.member import Member
+from memberlist.driver.opening import open_member
 from memberlist.errors import ConfigError, DecodeError, JoinError, MemberlistError, Timeout, UsageError
 from memberlist.events import (
     Conflict,
@@ -39,9 +41,6 @@ from memberlist.wire.messages import Address, State
 
 if TYPE_CHECKING:
     from memberlist.driver.blocking import BlockingMember, open_blocking_member
-    from memberlist.driver.event_stream import Events
-    from memberlist.driver.member import Member
-    from memberlist.driver.opening import open_member
 
 __version__: Final = "0.2.0.dev0"
 """The next release of Crier, to which this library belongs (`crier/version.py`)."""
@@ -82,20 +81,13 @@ __all__ = [
     "open_member",
 ]
 
-_DRIVERS: Final = {
-    "BlockingMember": "blocking",
-    "Events": "event_stream",
-    "Member": "member",
-    "open_blocking_member": "blocking",
-    "open_member": "opening",
-}
-"""The module of `memberlist.driver` that has each of these names."""
-
 
 def __getattr__(name: str) -> object:
-    """Import a driver on its first use.  It takes memory, and a program may only encode packets."""
-    if name in _DRIVERS:
-        return getattr(import_module(f"memberlist.driver.{_DRIVERS[name]}"), name)
+    """Import `blocking` on its first use, because it takes memory that asynchronous programs do not need."""
+    if name in ("BlockingMember", "open_blocking_member"):
+        from memberlist.driver import blocking
+
+        return getattr(blocking, name)
     raise AttributeError(f"module 'memberlist' has no attribute {name!r}")
 
 

@@ -65,6 +65,7 @@ from speaker.ipc.messages import (
     DesiredState,
     GroupedVip,
     Hello,
+    MemberPinged,
     Members,
     MessageError,
     NodeAddresses,
@@ -394,6 +395,9 @@ class ControlPlane:
                     raise MessageError("a second Hello")
                 case DataPlaneEvent():
                     self._on_event(message)
+                    continue
+                case MemberPinged():
+                    self._documents.pings.handle(message)
                     continue
                 case BfdStatuses():
                     self.bgp.handle_bfd(message)

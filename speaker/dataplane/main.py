@@ -19,11 +19,13 @@ from speaker.connections.lost_nodes import LostNodes
 from speaker.dataplane import realtime
 from speaker.dataplane.child_process import ChildProcess
 from speaker.dataplane.dataplane import DataPlane
+from speaker.dataplane.gossip_pings import GossipPings
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import gossip_config, key_rotation
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
+from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
 from speaker.settings import PROGRAM, Settings
 
 log = logs.get(__name__)
@@ -56,8 +58,16 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         lost_nodes=LostNodes.inherit(os.environ),
     )
     reports = dataplane.reports
+    pings = GossipPings(settings, reports.outbox.add_event)
+
+    async def handle(message: LazyControlPlaneMessage) -> None:
+        if isinstance(message, PingMember):
+            pings.add(message)
+        else:
+            await dataplane.handle(message)
+
     controlplane = Supervisor(
-        command, os.environ, reports.outbox, hello=reports.hello, handle=dataplane.handle, first=first
+        command, os.environ, reports.outbox, hello=reports.hello, handle=handle, first=first
     )
     async with trio.open_nursery() as program:
         asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without hand-overs
@@ -67,6 +77,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
             program.start_soon(_run_gossip, dataplane.gossip, config.keyring, settings.gossip_key_file)
             program.start_soon(_end_without_address, dataplane.gossip)
         program.start_soon(controlplane.run)
+        program.start_soon(pings.run)
         program.start_soon(dataplane.bfd.run)
         if settings.gratuitous_interval:
             program.start_soon(dataplane.repeat_announcements, settings.gratuitous_interval, random.Random())

@@ -14,6 +14,7 @@ from speaker.ipc.messages import (
     DataPlaneMessage,
     Hello,
     MessageError,
+    PingMember,
 )
 
 log = logs.get(__name__)
@@ -32,7 +33,7 @@ class DataPlaneConnection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._frames = FrameReader(stream)
-        self._waiting: dict[type[ControlPlaneMessage], ControlPlaneMessage] = {}
+        self._waiting: dict[type[ControlPlaneMessage] | PingMember, ControlPlaneMessage] = {}
         self._news = trio.Event()
 
     @classmethod
@@ -71,8 +72,9 @@ class DataPlaneConnection:
 
     def send(self, message: ControlPlaneMessage) -> None:
         """Queue a message for sending, and drop a waiting one of the same type.  Does not wait."""
-        self._waiting.pop(type(message), None)  # the messages are sent in the order of these calls
-        self._waiting[type(message)] = message
+        kind = message if isinstance(message, PingMember) else type(message)  # one for each member
+        self._waiting.pop(kind, None)  # the messages are sent in the order of these calls
+        self._waiting[kind] = message
         self._news.set()
 
     async def send_waiting(self) -> None:
@@ -89,7 +91,7 @@ class DataPlaneConnection:
                 try:
                     await self._stream.send_all(messages.encode(message))
                 except MessageError as problem:
-                    log.error("message_not_sent", message=kind.__name__, why=str(problem))
+                    log.error("message_not_sent", message=type(message).__name__, why=str(problem))
                     continue
                 except (trio.BrokenResourceError, trio.ClosedResourceError):
                     raise DataPlaneGone from None

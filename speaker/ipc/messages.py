@@ -18,7 +18,7 @@ import msgspec
 from bgp_lite.errors import Explanation
 from speaker.ipc.connectivity import Connectivity
 
-PROTOCOL: Final = 17
+PROTOCOL: Final = 18
 """Version of these messages.  A control plane does not talk to a data plane with another version."""
 
 MAX_FRAME: Final = 32 * 1024 * 1024
@@ -483,8 +483,29 @@ class DataPlaneEvent(_Message, frozen=True):
     """MAC address of the other sender in a conflict, or of a host that should not have answered."""
 
 
-ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan
-LazyControlPlaneMessage: TypeAlias = LazyDesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan
+class PingMember(_Message, frozen=True):
+    """Asks the data plane to test the gossip port of another speaker, for `crier doctor`."""
+
+    name: str
+    address: str
+    port: int
+
+
+class MemberPinged(_Message, frozen=True):
+    """The answer to a `PingMember`."""
+
+    member: PingMember
+    problem: str = ""
+    """Why no ping over UDP was answered; "" if one was."""
+    pings: int = 0
+    lost: int = 0
+    has_other_key: bool = False
+
+
+ControlPlaneMessage: TypeAlias = DesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+LazyControlPlaneMessage: TypeAlias = (
+    LazyDesiredState | Seeds | ConnectionRules | KubeProxyState | AskLan | PingMember
+)
 DataPlaneMessage: TypeAlias = (
     Hello
     | Members
@@ -494,6 +515,7 @@ DataPlaneMessage: TypeAlias = (
     | BfdStatuses
     | DataPlaneHealth
     | DataPlaneEvent
+    | MemberPinged
 )
 EncodedDataPlaneMessage: TypeAlias = DataPlaneMessage | EncodedVipStatuses
 

@@ -30,9 +30,10 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages import build as http_documents
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
+from speaker.controlplane.pages.ping_requests import PingRequests
 from speaker.controlplane.pages.service_check import ask_lan, find_unasked, try_connections
 from speaker.ipc.dataplane_state import DataPlaneState
-from speaker.ipc.messages import AskLan
+from speaker.ipc.messages import AskLan, PingMember
 from speaker.settings import Settings
 
 MAX_MISTAKES: Final = 20
@@ -59,7 +60,7 @@ class Documents:
         bgp: BgpController,
         *,
         planned: Callable[[], Planned],
-        send: Callable[[AskLan], None],
+        send: Callable[[AskLan | PingMember], None],
         kube_proxy: KubeProxyWatch,
         keeper: Keeper,
         report: Report,
@@ -69,6 +70,7 @@ class Documents:
         self._watches, self._bgp, self._kube_proxy = watches, bgp, kube_proxy
         self._keeper, self._report = keeper, report
         self._planned, self._send = planned, send
+        self.pings = PingRequests(send)
         self._started_at = trio.current_time()
 
     def handlers(self) -> dict[str, Handler]:
@@ -126,7 +128,8 @@ class Documents:
 
     async def _host(self) -> Response:
         speakers = self._watches.speaker_addresses()
-        return Response.json(await host.document(self._settings, self._dataplane.member_statuses, speakers))
+        members = self._dataplane.member_statuses
+        return Response.json(await host.document(self._settings, members, speakers, ping=self.pings.ping))
 
     async def _ask_why(self, query: Mapping[str, str]) -> Response:
         """Return a part of `/why`.  With `service`, first send queries and connections to its addresses."""

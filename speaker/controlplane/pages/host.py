@@ -10,22 +10,22 @@ import fcntl
 import os
 import socket
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
+from crier.net.tcp_check import connect, explain
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
 from speaker.controlplane.kube_proxy import kube_proxy_mode
 from speaker.controlplane.pages import path_check
-from speaker.controlplane.pages.gossip_port_check import check_tcp, check_udp, has_other_key
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.excluded_interfaces import read_patterns_in_child
-from speaker.ipc.messages import MemberStatus
+from speaker.ipc.messages import MemberPinged, MemberStatus, PingMember
 from speaker.settings import Settings
 
 SYSCTLS: Final = ("rp_filter", "arp_ignore", "arp_announce", "forwarding")
@@ -39,6 +39,7 @@ PATIENCE: Final = 4.0
 """Longest time in seconds for all checks.  The server ends a request after 5 s."""
 LAST_LOOK: Final = 0.5
 """Longest time in seconds for reading the MAC addresses of the other nodes after the checks."""
+CONNECT_TIMEOUT: Final = 1.2
 MAX_INTERFACES: Final = 512
 ALL_UP_TO: Final = 16
 """If there are more other speakers, only some are checked."""
@@ -53,10 +54,15 @@ _IFF_UP: Final = 0x1
 _IFF_RUNNING: Final = 0x40
 _SYS: Final = Path("/proc/sys")
 _CONF: Final = _SYS / "net/ipv4/conf"
+Ping: TypeAlias = Callable[[PingMember], Awaitable[MemberPinged]]
 
 
 async def document(
-    settings: Settings, members: Iterable[MemberStatus], speakers: Mapping[str, str] | None = None
+    settings: Settings,
+    members: Iterable[MemberStatus],
+    speakers: Mapping[str, str] | None = None,
+    *,
+    ping: Ping,
 ) -> dict[str, Any]:
     """Return the `/host` document, in less than five seconds.
 
@@ -93,7 +99,7 @@ async def document(
 
     async def check(member: MemberStatus) -> None:
         entry = {"name": member.name, "address": member.address, "port": member.port}
-        await _check_speaker(member, settings, neighbours, entry)
+        await _check_speaker(member, settings, ping, neighbours, entry)
         found["gossip"].append(entry)
 
     with trio.move_on_after(PATIENCE):  # on a busy node, the document lacks what takes longer
@@ -133,7 +139,11 @@ def _others(
 
 
 async def _check_speaker(
-    member: MemberStatus, settings: Settings, neighbours: path_check.SharedNeighbours, entry: dict[str, Any]
+    member: MemberStatus,
+    settings: Settings,
+    ping: Ping,
+    neighbours: path_check.SharedNeighbours,
+    entry: dict[str, Any],
 ) -> None:
     """Add to `entry` what arrives between this node and another speaker; see `PortCheck` in crier.inspect."""
     entry.update(tcp="", udp="", other_key=False, node_answers=True, lost_size=0)
@@ -149,7 +159,6 @@ async def _check_speaker(
     async def over_tcp() -> None:
         entry["tcp"] = await check_tcp(member)
         if not entry["tcp"]:
-            entry["other_key"] = await has_other_key(member, settings)
             entry["lost_size"] = await path_check.find_lost_size(member.address)
             return
         await look()
@@ -158,13 +167,21 @@ async def _check_speaker(
         )
 
     async def over_udp() -> None:
-        entry["udp"], entry["pings"], entry["lost_pings"] = await check_udp(member, settings)
+        result = await ping(PingMember(member.name, member.address, member.port))
+        entry.update(
+            udp=result.problem, pings=result.pings, lost_pings=result.lost, other_key=result.has_other_key
+        )
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(over_tcp)
         nursery.start_soon(over_udp)
     if entry["tcp"]:
         await look()
+
+
+async def check_tcp(member: MemberStatus) -> str:
+    """Return "" if the port accepts a connection, or the reason why not."""
+    return explain(await connect(member.address, member.port, CONNECT_TIMEOUT))
 
 
 def interfaces() -> list[dict[str, Any]]:

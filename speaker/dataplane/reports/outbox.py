@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeAlias
 
 from crier.ops.pacing import Wakeup
-from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, EncodedDataPlaneMessage
+from speaker.ipc.messages import MAX_EVENTS, DataPlaneEvent, EncodedDataPlaneMessage, MemberPinged
 
 Snapshot: TypeAlias = Callable[[], Awaitable[EncodedDataPlaneMessage]]
 
@@ -21,7 +21,7 @@ class Outbox:
         """`snapshots`: functions that create the snapshots.  A new control plane gets all, in this order."""
         self._snapshots = dict(snapshots)
         self._due: dict[str, None] = {}
-        self._events: deque[DataPlaneEvent] = deque(maxlen=MAX_EVENTS)
+        self._events: deque[DataPlaneEvent | MemberPinged] = deque(maxlen=MAX_EVENTS)
         self._wakeup = Wakeup()
         self.lost = 0
         """Number of events that were dropped because there were too many."""
@@ -37,7 +37,7 @@ class Outbox:
         self._due = dict.fromkeys(self._snapshots)
         self._wakeup.set()
 
-    def add_event(self, event: DataPlaneEvent) -> None:
+    def add_event(self, event: DataPlaneEvent | MemberPinged) -> None:
         if len(self._events) == MAX_EVENTS:
             self.lost += 1
         self._events.append(event)

@@ -38,14 +38,18 @@ from speaker import settings
 from speaker.connections import leftovers
 from speaker.connections.installation import Installation
 from speaker.controlplane.pages import host, path_check
-from speaker.ipc.messages import MemberStatus
+from speaker.ipc.messages import MemberPinged, MemberStatus
+
+async def ping(member):
+    return MemberPinged(member)
 
 subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 flags = "--node-name=a --pod-name=a --namespace=a --exclude-l2-file=excluded.yaml --state-dir=. --bpffs-dir=."
 chosen = settings.parse(flags.split(), {})
 leftovers.remove_all(Installation.of(chosen))
 path_check.half_open(7946)
-document = trio.run(host.document, chosen, [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)])
+members = [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)]
+document = trio.run(lambda: host.document(chosen, members, ping=ping))
 assert document["exclude_l2"] == ["^veth"]
 print(*sys.modules)
 """
@@ -61,5 +65,5 @@ def test_jobs_at_the_start_and_for_crier_doctor_leave_no_large_module(tmp_path: 
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     loaded = set(done.stdout.split())
-    assert {"pyroute2.netlink", "memberlist.wire.packet"} <= loaded
-    assert not loaded & {"asyncio", "multiprocessing", "yaml", "memberlist.core"}
+    assert "pyroute2.netlink" in loaded
+    assert not loaded & {"asyncio", "multiprocessing", "yaml", "memberlist", "cryptography"}

@@ -17,9 +17,12 @@ from memberlist import Config, Keyring, metallb_key, open_member
 from memberlist.wire import codec
 from memberlist.wire.messages import Ack, Ping
 from memberlist.wire.packet import Wire
-from speaker.controlplane.pages import gossip_port_check, host, path_check
-from speaker.controlplane.pages.gossip_port_check import check_tcp, check_udp, has_other_key
-from speaker.ipc.messages import MemberStatus
+from speaker.controlplane.pages import host, path_check
+from speaker.controlplane.pages.host import check_tcp
+from speaker.controlplane.pages.ping_requests import PingRequests
+from speaker.dataplane import gossip_pings
+from speaker.dataplane.gossip_pings import GossipPings, check_udp, has_other_key, ping_member
+from speaker.ipc.messages import MemberStatus, PingMember
 from tests.places import free_port
 from tests.speaker.controlplane.lab import settings
 from tests.virtual.steady import on_steady_clock
@@ -28,14 +31,18 @@ from tests.waiting import PATIENCE
 pytestmark = on_steady_clock
 
 
+async def ping(member):
+    return await ping_member(member, settings())
+
+
 async def test_the_excluded_interfaces_are_those_of_the_speaker(tmp_path: Path) -> None:
     file = tmp_path / "excludel2.yaml"
     file.write_text("announcedInterfacesToExclude:\n- ^docker.*   # Docker\n# - ^lo$\n")
     speaker = replace(settings(), exclude_l2_file=file)
-    found = await host.document(speaker, ())
+    found = await host.document(speaker, (), ping=ping)
     assert (found["exclude_l2"], found["exclude_l2_problem"]) == (["^docker.*"], "")
     file.write_text("announcedInterfacesToExclude: ^docker.*\n")
-    found = await host.document(speaker, ())
+    found = await host.document(speaker, (), ping=ping)
     assert (found["exclude_l2"], "a list" in found["exclude_l2_problem"]) == ([], True)
 
 
@@ -85,7 +92,7 @@ async def test_a_speaker_of_metallb_answers_whichever_key_it_derives(tmp_path: P
 async def test_pings_count_as_lost_only_if_a_later_one_is_answered(
     ignored: Container[int], expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gossip_port_check, "SERIES_TIMEOUT", 0.1)
+    monkeypatch.setattr(gossip_pings, "SERIES_TIMEOUT", 0.1)
 
     async def answer(sock: trio.socket.SocketType) -> None:
         for number in itertools.count(-1):  # the first one only shows that the port answers
@@ -128,7 +135,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
 async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "PATIENCE", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
-    found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"})
+    found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
     (port,) = found["gossip"]
     assert (port["name"], port["node_answers"]) == ("iris2", True)
     assert "refused" in port["tcp"]
@@ -164,3 +171,25 @@ def test_the_packets_that_rp_filter_has_dropped(tmp_path: Path) -> None:
     statistics.write_text("TcpExt: TW IPReversePathFilter\nTcpExt: 4 17\nIpExt: InOctets\nIpExt: 9\n")
     assert host.count_rp_filter_drops(statistics) == 17
     assert host.count_rp_filter_drops() is not None
+
+
+async def test_the_data_plane_answers_each_request_and_survives_wrong_ones(tmp_path: Path) -> None:
+    (tmp_path / "secretkey").write_bytes(b"ours")
+    pings = GossipPings(
+        settings("iris1", f"--ml-secret-key-path={tmp_path}"), lambda done: requests.handle(done)
+    )
+    requests, results = PingRequests(pings.add), []
+
+    async def ask(member: PingMember) -> None:
+        results.append(await requests.ping(member))
+
+    config = Config.local(name="x", bind=("127.0.0.1", 0), keyring=Keyring.metallb(b"ours"))
+    async with open_member(config) as member, trio.open_nursery() as running:
+        running.start_soon(pings.run)
+        good = PingMember("x", *member.address)
+        async with trio.open_nursery() as asking:
+            for each in (good, good, PingMember("y", "a.name", 1), PingMember("z", "127.0.0.1", 1 << 20)):
+                asking.start_soon(ask, each)
+        running.cancel_scope.cancel()
+    found = sorted((each.member.name, bool(each.problem)) for each in results)
+    assert found == [("x", False), ("x", False), ("y", True), ("z", True)]

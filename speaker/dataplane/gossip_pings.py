@@ -1,22 +1,31 @@
-"""Checks whether the gossip port of another speaker answers over TCP and UDP, and has the same key.
+"""Checks whether the gossip port of another speaker answers over UDP, and has the same key, for `/host`.
 
 The checks send a ping of the memberlist protocol.  Every gossip member answers it, also a MetalLB speaker.
-The ping does not change any membership state.
+The ping does not change any membership state.  The data plane sends it, because the gossip library and its
+ciphers would take 4 MiB in the control plane.
 """
 
 from __future__ import annotations
 
 import os
 import random
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import trio
 
-from crier.net.tcp_check import connect, explain, find_family
-from speaker.ipc.messages import MemberStatus
+from crier.net.tcp_check import explain, find_family
+from memberlist.driver.tcp import exchange
+from memberlist.errors import MemberlistError
+from memberlist.wire import codec
+from memberlist.wire.keyring import NONCE_SIZE, Keyring
+from memberlist.wire.messages import Ack, Error, Ping
+from memberlist.wire.packet import Wire
+from memberlist.wire.stream import Refused
+from speaker.ipc.messages import MemberPinged, PingMember
 from speaker.settings import Settings
 
 TIMEOUT: Final = 1.2
@@ -29,6 +38,8 @@ SERIES: Final = 20
 """Number of further pings that measure the loss."""
 SERIES_TIMEOUT: Final = 0.03
 """Seconds after which the next of them is sent.  A later answer still counts."""
+MAX_AT_ONCE: Final = 32
+"""Largest number of members that are being pinged.  One request for `/host` names at most 16."""
 MAX_SECRET: Final = 65536
 MAX_DATAGRAM: Final = 65536
 
@@ -41,24 +52,55 @@ class UdpResult(NamedTuple):
     lost: int = 0
 
 
-async def check_tcp(member: MemberStatus) -> str:
-    """Return "" if the port accepts a connection, or the reason why not."""
-    return explain(await connect(member.address, member.port, TIMEOUT))
+class GossipPings:
+    """Answers each `PingMember` with a `MemberPinged`."""
+
+    def __init__(self, settings: Settings, send: Callable[[MemberPinged], None]) -> None:
+        self._settings, self._send = settings, send
+        self._orders, self._waiting = trio.open_memory_channel[PingMember](MAX_AT_ONCE)
+        self._unanswered: set[PingMember] = set()
+
+    def add(self, member: PingMember) -> None:
+        """Ping a member, unless that is being done, or too many are being pinged."""
+        if member not in self._unanswered and len(self._unanswered) < MAX_AT_ONCE:
+            self._unanswered.add(member)
+            self._orders.send_nowait(member)
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        async with trio.open_nursery() as nursery:
+            async for member in self._waiting:
+                nursery.start_soon(self._answer, member)
+
+    async def _answer(self, member: PingMember) -> None:
+        result = await ping_member(member, self._settings)
+        self._unanswered.remove(member)
+        self._send(result)
 
 
-async def has_other_key(member: MemberStatus, settings: Settings) -> bool:
+async def ping_member(member: PingMember, settings: Settings) -> MemberPinged:
+    """Ping a member over UDP, and meanwhile find out over TCP whether it has another key."""
+    is_other_key = False
+
+    async def over_tcp() -> None:
+        nonlocal is_other_key
+        is_other_key = await has_other_key(member, settings)
+
+    async with trio.open_nursery() as nursery:
+        try:
+            ip_address(member.address)  # a name would need a thread
+            nursery.start_soon(over_tcp)
+            result = await check_udp(member, settings)
+        except (OSError, ValueError, OverflowError) as problem:  # such as a kernel without IPv6
+            result = UdpResult(str(problem))
+    return MemberPinged(member, *result, is_other_key)
+
+
+async def has_other_key(member: PingMember, settings: Settings) -> bool:
     """Return True if the member answers, but has another gossip key than this node's key file.
 
     The two sides refuse each other's messages then.  Over UDP they would only be silent.
     """
-    # imported here, because the control plane needs no gossip code for anything else
-    from memberlist.driver.tcp import exchange
-    from memberlist.errors import MemberlistError
-    from memberlist.wire.keyring import Keyring
-    from memberlist.wire.messages import Error, Ping
-    from memberlist.wire.packet import Wire
-    from memberlist.wire.stream import Refused
-
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         answer = await exchange(
@@ -66,20 +108,13 @@ async def has_other_key(member: MemberStatus, settings: Settings) -> bool:
         )
     except Refused:
         return True
-    except (OSError, ValueError, MemberlistError):
+    except (OSError, ValueError, OverflowError, MemberlistError):
         return False
     return isinstance(answer, Error) and "crypt" in answer.error
 
 
-async def check_udp(member: MemberStatus, settings: Settings) -> UdpResult:
+async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
     """Ping the member over UDP, and if it answers, count how many of some more pings get lost."""
-    # imported here, because the control plane needs no gossip code for anything else
-    from memberlist.errors import MemberlistError
-    from memberlist.wire import codec
-    from memberlist.wire.keyring import NONCE_SIZE, Keyring
-    from memberlist.wire.messages import Ack, Ping
-    from memberlist.wire.packet import Wire
-
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)

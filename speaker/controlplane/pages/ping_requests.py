@@ -1,0 +1,31 @@
+"""Lets the data plane ping the gossip ports of other speakers, and waits for its answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import trio
+
+from speaker.ipc.messages import MemberPinged, PingMember
+
+
+class PingRequests:
+    def __init__(self, send: Callable[[PingMember], None]) -> None:
+        """`send` passes a message to the data plane."""
+        self._send = send
+        self._waiting: dict[trio.MemorySendChannel[MemberPinged], PingMember] = {}
+
+    async def ping(self, member: PingMember) -> MemberPinged:
+        """Return the result.  Call it with a timeout, because the data plane drops what is too much."""
+        sender, receiver = trio.open_memory_channel[MemberPinged](1)
+        self._waiting[sender] = member
+        try:
+            self._send(member)
+            return await receiver.receive()
+        finally:
+            self._waiting.pop(sender, None)
+
+    def handle(self, result: MemberPinged) -> None:
+        for sender in [each for each, member in self._waiting.items() if member == result.member]:
+            del self._waiting[sender]
+            sender.send_nowait(result)
