@@ -67,6 +67,14 @@ def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) ->
     assert str(verdict.cause.remedy) == "ask from a host on its network: crier why default/web --lan eth0"
 
 
+def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
+    isolated = {"answered_by": (), "is_isolated": True}
+    verdict = seen({"n2": isolated, "n3": isolated})
+    assert (verdict.health, verdict.cause) == ("ok", None)
+    assert "the nodes cannot test that" in verdict.seen
+    assert seen({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
+
+
 def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
     old = {node: {"answered_at": NOW - 500} for node in NODES}
     assert seen(old).health == "unknown"

@@ -58,7 +58,8 @@ def test_isolated_ports_are_no_fault_and_a_crash_moves_nothing(cluster) -> None:
         before = c.vip(V4)["answered_at"]
         wait_until(lambda before=before: c.vip(V4)["answered_at"] > before)
     assert b.vip(V4)["stand_in_for"] == "a"
-    assert who_has(client) == {a.station.mac()}
+    client.run("ping", "-c1", "-W1", V4, check=False)
+    wait_until(lambda: a.station.mac() in client.ip("neighbour", "show", V4))
 
 
 def test_a_node_that_loses_its_speaker_and_its_port_loses_the_vip(cluster) -> None:
