@@ -343,6 +343,7 @@ protocol bgp {_protocol(neighbour.address)} {{
             for neighbour in neighbours
         )
         return f"""router id {self.host.ipv4};
+log stderr {{ error, fatal, bug }};
 protocol device {{ scan time 1; }}
 protocol direct {{ ipv4; ipv6; }}
 protocol bfd {{ accept direct; }}

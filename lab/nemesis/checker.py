@@ -84,6 +84,9 @@ class _Checker:
         return flow.find_servers(at) | pods
 
     def _judge_end(self, flow: Flow, ended: Ended) -> Iterator[Harm]:
+        # Late answers and the client's own resets may follow the first reset.
+        resets = (each.at for each in flow.frames if "R" in each.flags and not each.to_vip)
+        ended = ended._replace(at=min(ended.at, next(resets, ended.at)))
         requests = [each for each in flow.list_requests() if each.at <= ended.at]
         answers = flow.list_answers(ended.at)
         if not answers:  # it was never open

@@ -106,7 +106,8 @@ async def _rest(stage: Stage, patience: float) -> None:
         raise LabError(f"a speaker has not sent its status for {patience:g} s")
     stage.history.rests += rests
     for process in stage.processes.unexpected_deaths():
-        stage.history.deaths.append(Death(time.monotonic(), process.name, process.tail()))
+        last_words = f"{process.tail()}\nexit status {process.popen.returncode}"
+        stage.history.deaths.append(Death(time.monotonic(), process.name, last_words))
 
 
 def _read_processor_times() -> tuple[int, int]:

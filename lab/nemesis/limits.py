@@ -13,6 +13,8 @@ from lab.nemesis.history import Frame, History
 
 REACTION: Final = 2.0
 """Seconds in which a speaker moves its filter to the front, or tests its paths, also on a busy machine."""
+OPENING_TIME: Final = 4.0
+"""Seconds for which a node may remember a SYN."""
 STREAM_TIME: Final = 120.0
 """Seconds for which a node remembers a UDP flow."""
 
@@ -24,7 +26,8 @@ def _list_handlers(flow: Flow, request: Frame) -> list[str]:
 
 def _list_actors(flow: Flow, request: Frame, harm: Harm) -> set[str]:
     """Return the nodes that have got the packet, or have answered since.  A switch may have flooded it."""
-    answers = (each for each in flow.frames if not each.to_vip and request.at <= each.at <= harm.at)
+    since = request.at - PASSING_TIME
+    answers = (each for each in flow.frames if not each.to_vip and since <= each.at <= harm.at)
     return {*_list_handlers(flow, request), *(each.sender for each in answers)}
 
 
@@ -51,6 +54,23 @@ def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, heal
     return (is_away or is_mixed) and _meets_lossy_node(flow, request, history, health)
 
 
+def _has_two_handshakes(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
+    syns = [each for each in flow.list_requests() if "S" in each.flags and each.at <= harm.at]
+    takers = {_list_handlers(flow, syn)[-1] for syn in syns}
+    return len(takers) > 1 and harm.at < syns[-1].at + OPENING_TIME
+
+
+def _leaves_restarting_node(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    if harm.breach is not Breach.MOVED:
+        return False
+    has_trouble = not all(health.is_healthy(node, request.at, harm.at) for node in history.network.nodes)
+    return has_trouble and any(
+        span.meets(request.at, harm.at)
+        for node in flow.find_servers(request.at)
+        for span in health.list_restarts(node, Kind.UPGRADE, Kind.CRASH)
+    )
+
+
 def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     nodes = history.network.nodes
     has_trouble = not all(health.is_healthy(node, request.at - REACTION, harm.at) for node in nodes)
@@ -61,6 +81,10 @@ def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, h
 
 
 def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
+    # Its program does not know a flow that it has got before.
+    for answer in flow.list_answers(harm.at):
+        if any(span.meets(answer.at, answer.at) for span in health.list_restarts(answer.sender, Kind.POWER)):
+            return True
     # It learns no path to a node that is silent.
     silence = max((health.measure_silence(node, request.at, harm.at) for node in harm.needs), default=0.0)
     return any(
@@ -93,6 +117,8 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, _: History, 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
     "repeat": _is_repeated,
     "no-spare": _has_no_spare,
+    "handshake": _has_two_handshakes,
+    "restart": _leaves_restarting_node,
     "former-node": _returns_to_former_node,
     "booting": _is_booting,
     "new-filter": _has_new_filter,

@@ -324,7 +324,7 @@ class Flow(NamedTuple):
         return cls(*FLOW.unpack(data))
 
 
-LIMITS: Final = struct.Struct("<Q Q Q Q Q Q Q")
+LIMITS: Final = struct.Struct("<Q Q Q Q Q Q Q Q")
 
 
 class Limits(NamedTuple):
@@ -335,6 +335,7 @@ class Limits(NamedTuple):
     flood_until: int = 0
     full_until: int = 0
     sees_answers: int = 0
+    hides_until: int = 0
 
     def pack(self) -> bytes:
         return LIMITS.pack(*self)

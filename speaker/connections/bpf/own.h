@@ -12,6 +12,7 @@
 #define BOTH_FINS (FLOW_CLIENT_FIN | FLOW_SERVER_FIN)
 #define MAX_IN_FLIGHT (4 << 20) /* bytes; the largest send buffer that Linux has by default */
 #define MIN_REPEATS 3
+#define HIDING_TIME 3600 /* seconds */
 #define STREAM_AFTER 2 /* seconds; a resolver sends two queries at once, and that is no stream */
 
 enum claim { CLAIM_NO, CLAIM_YES, CLAIM_UNSURE };
@@ -92,6 +93,11 @@ static __always_inline bool is_drained(const struct frame *frame)
     return vip && vip->flags & VIP_DRAINED;
 }
 
+static __always_inline bool sees_all_answers(const struct frame *frame)
+{
+    return frame->limits->sees_answers && frame->now > frame->limits->hides_until;
+}
+
 /* Returns true if a UDP flow that has moved should leave this node, because the pod does not answer.
  *
  * Not each datagram needs an answer.  So a flow leaves only if it has always got one in time, or if the node is drained.
@@ -113,7 +119,7 @@ static __always_inline bool has_stalled_udp(const struct frame *frame, struct fl
         return false;
     if ((flow->flags & (FLOW_ANSWERED | FLOW_RARELY_ANSWERED)) == FLOW_ANSWERED)
         return true;
-    return frame->limits->sees_answers && is_drained(frame);
+    return sees_all_answers(frame) && is_drained(frame);
 }
 
 static __always_inline bool follow_client(struct frame *frame, struct flow *flow)
@@ -138,6 +144,9 @@ static __always_inline bool follow_client(struct frame *frame, struct flow *flow
 static __always_inline void establish(struct frame *frame, const struct flow *opening)
 {
     struct flow flow = *opening;
+    /* The client has got an answer to its SYN, and the program has not seen it. */
+    if ((flow.flags & (FLOW_AFTER_SYN | FLOW_ANSWERED)) == FLOW_AFTER_SYN)
+        frame->limits->hides_until = frame->now + HIDING_TIME * SECOND;
     flow.flags &= ~FLOW_AFTER_SYN;
     if (!(flow.flags & FLOW_ANSWERED)) /* only the server's packets keep `next_byte` up to date */
         flow.flags &= ~FLOW_KNOWS_NEXT_BYTE;

@@ -119,10 +119,21 @@ static __noinline void prepare_spare(struct frame *frame, struct step *question)
     question->signal = SIGNAL_CONFIRM;
 }
 
+/* While a datagram waits for its spare, a later one may find the flow.  Returns that node, or 0. */
+static __always_inline node_t find_confirmed(const struct frame *frame, struct flow *flow)
+{
+    const struct lead *lead = as_lead(flow);
+    if (!lead || !uses_spares(frame) || find_reach(frame->link->interface, lead->node) != REACH_ANSWERS)
+        return 0;
+    return lead->node;
+}
+
 static __always_inline struct step ask(struct frame *frame, struct flow *flow, struct step question, node_t share)
 {
-    if (!question.node || !may_ask(frame))
-        return give_up(frame, flow, share);
+    if (!question.node || !may_ask(frame)) {
+        node_t confirmed = find_confirmed(frame, flow);
+        return confirmed ? make_step(confirmed, SIGNAL_TAKE) : give_up(frame, flow, share);
+    }
     if (uses_spares(frame))
         prepare_spare(frame, &question);
     else
@@ -148,6 +159,10 @@ static __always_inline struct step continue_search(struct frame *frame, struct f
     struct lead *lead = as_lead(flow);
     struct step next;
     if (uses_spares(frame)) {
+        if (lead && lead->node == sender) {
+            forget_flow(&frame->packet.key);
+            flow = NULL;
+        }
         next = find_next_for_datagram(frame, sender);
     } else if (frame->packet.ip.ttl == SIGNAL_NO) {
         next = continue_first_round(frame, sender);

@@ -212,7 +212,8 @@ struct limits {
     __u64 pings;
     __u64 flood_until; /* so long, `recent` may lack connections of this node */
     __u64 full_until;  /* so long, `connections` may lack some */
-    __u64 sees_answers; /* 1 if any server's packet has passed the program; a network plugin may hide all */
+    __u64 sees_answers; /* 1 if any server's packet has passed the program */
+    __u64 hides_until;  /* so long, a network plugin is known to hide some of them */
 };
 
 /* Each CPU has its own. */

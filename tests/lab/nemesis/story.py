@@ -46,8 +46,8 @@ class Story:
     def answer(self, at, server, flags):
         self.history.frames.append(Frame(at, PORT, server, "client", False, 64, 99, flags, 0, self._number))
 
-    def exchange(self, at, server, *, pod=None, owner=None):
-        self.send(at, owner or server)
+    def exchange(self, at, server, *, pod=None, owner=None, flags=None):
+        self.send(at, owner or server, flags=flags)
         self._number += 1
         self.answer(at + 0.001, server, self._data)
         if (pod or server) != self._pod:

@@ -102,3 +102,29 @@ def test_old_program(old, fails, found):
         story.fail(C, 10, 11)
     story.reset(11, B)
     assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("first", "at", "found"), [(C, 11, "handshake"), (A, 11, Breach.ENDED), (C, 20, Breach.ENDED)]
+)
+def test_handshake(first, at, found):
+    story = Story("TCP")
+    story.fail(first, 8.9, 9.1, Kind.LOSSY)
+    story.send(9, first, flags="S")
+    story.exchange(10, A, flags="S")
+    story.exchange(10.1, A)
+    story.reset(at, B)
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("node", "fails", "found"), [(A, True, "restart"), (B, True, Breach.MOVED), (A, False, Breach.MOVED)]
+)
+def test_restart(node, fails, found):
+    story = Story("UDP")
+    story.exchange(9, A)
+    story.restart(Kind.UPGRADE, node, 9.5, 12)
+    if fails:
+        story.fail(C, 9.9, 11)
+    story.exchange(10, B)
+    assert story.judge() == [found]

@@ -200,6 +200,20 @@ def test_a_moved_flow_finds_its_node_behind_one_that_loses_the_datagram(cluster,
         assert cluster.receive(3) == "c"
 
 
+def test_a_late_spare_follows_the_flow_that_a_later_datagram_has_found(cluster, holder):
+    cluster["a"].know(cluster.nodes.values(), confirm=True, first="cb")
+    sock = cluster.open_stream(VIPS[0])
+    with cluster.silence("b"):
+        sock.send(b"?")
+    for owner in "ca":
+        cluster.move(owner)
+        sock.send(b"??")
+        assert cluster.receive(2) == "c"
+    wait_until(lambda: cluster["a"].read("streams"))
+    holder.give_back()
+    assert cluster.receive(1) == "c"
+
+
 @both_versions
 @pytest.mark.parametrize("server", ["a", "b", "c"])
 def test_a_spare_is_dropped_if_the_search_has_ended(cluster, holder, vip, server):

@@ -82,7 +82,10 @@ def test_a_flow_that_needs_no_answers_leaves_only_a_drained_node(played, answers
     assert stream.try_for(9) == end
 
 
-def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_all_answers(played):
+@pytest.mark.parametrize("seen", [[], [True, False]], ids=["all", "some"])
+def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(played, seen):
+    for sees_server in seen:
+        played.connect(VIPS[0], "b", sees_server=sees_server)
     stream = Stream(played, VIPS[0], is_answered=False)
     played["b"].write_vips(duties=Duties(drained=frozenset("*")))
     assert stream.try_for(9) == "b"
