@@ -24,6 +24,8 @@ from lab.nemesis.network import Network
 
 RESOLUTION: Final = 0.2
 """Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
+LATE_ANSWERS: Final = 2.0
+"""Seconds for which a node that returns may still answer on a connection that the owner has given up."""
 LETTING_GO: Final = 3.0
 """Seconds after --connection-wait within which a UDP flow must have left a node that does not answer."""
 
@@ -68,7 +70,9 @@ class _Checker:
                 yield from self._judge_moves(flow)
             else:
                 for request in flow.find_repeated():
-                    yield from self._judge_loss(flow, request, f"segment {request.number}")
+                    for harm in self._judge_loss(flow, request, f"segment {request.number}"):
+                        if "S" in request.flags or not self._is_forfeit(flow, request.at):
+                            yield harm
         for rest in history.rests:
             if not is_settled(rest, self._network):
                 owners = ", ".join(rest.owners) or "no node"
@@ -94,16 +98,20 @@ class _Checker:
                 yield from self._judge_loss(flow, request, f"the SYN ({ended.reason})")
             return
         needs = self._find_needs(flow, ended.at)
+        if not self._is_forfeit(flow, ended.at):
+            request = requests[-1] if requests else None
+            yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), request)
+
+    def _is_forfeit(self, flow: Flow, at: float) -> bool:
+        """Return True if a node that a connection needs was dead, or has just been silent for too long."""
+        requests = [each for each in flow.list_requests() if each.at <= at]
         # An answer in the switch may not have arrived.  Only the client's next request shows that.
-        since = min((each.at for each in requests if each.number == requests[-1].number), default=ended.at)
-        since = min(since, answers[-1].at)
-        for node in needs:
-            if self._health.has_act(node, Kind.POWER, flow.opened.at, ended.at):
-                return
-            if self._health.measure_silence(node, since, ended.at) > self._network.wait - RESOLUTION:
-                return
-        yield Harm(
-            ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), requests[-1] if requests else None
+        since = min((each.at for each in requests if each.number == requests[-1].number), default=at)
+        since = min([since, *(each.at for each in flow.list_answers(at)[-1:])]) - LATE_ANSWERS
+        return any(
+            self._health.has_act(node, Kind.POWER, flow.opened.at, at)
+            or self._health.measure_silence(node, since, at) > self._network.wait - RESOLUTION
+            for node in self._find_needs(flow, at)
         )
 
     def _judge_moves(self, flow: Flow) -> Iterator[Harm]:

@@ -14,6 +14,8 @@ SILENCE: Final = 0.2
 """Seconds without an answer to the heartbeat from which a node counts as silent: it has missed one."""
 RECOVERY: Final = 0.5
 """Seconds for which a node must answer again before it counts as healthy.  The others test it every 0.2 s."""
+MEETING: Final = 2.0
+"""Seconds in which two speakers find each other and test their paths, also on a busy machine."""
 TAKE_OVER: Final = 15.0
 """Seconds in which a new speaker replaces the program of its predecessor, also on a busy machine."""
 FAULTS: Final = frozenset([Kind.PAUSE, Kind.UNPLUG, Kind.CUT, Kind.LOSSY, Kind.POWER, Kind.PODS])
@@ -69,6 +71,18 @@ class Health:
     def is_healthy(self, node: str, begin: float, end: float) -> bool:
         """Return True if a node was healthy for the whole time."""
         return not any(span.meets(begin - RECOVERY, end) for span in self._troubles[node])
+
+    def have_met(self, nodes: Iterable[str], begin: float, end: float) -> bool:
+        """Return True if the speakers of these nodes have run undisturbed for `MEETING` within this time."""
+        restarting = (Kind.POWER, Kind.UPGRADE, Kind.CRASH)
+        spans = (
+            span for node in nodes for span in (*self._troubles[node], *self.list_restarts(node, *restarting))
+        )
+        troubles = [span for span in _join(spans) if span.meets(begin, end)]
+        borders = [begin, *(at for span in troubles for at in span), end]
+        return any(
+            after - before >= MEETING for before, after in zip(borders[::2], borders[1::2], strict=True)
+        )
 
     def measure_silence(self, node: str, begin: float, end: float) -> float:
         """Return the seconds of the longest silence that reaches into this time, counted until `end`."""

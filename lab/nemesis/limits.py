@@ -85,12 +85,12 @@ def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Heal
     for answer in flow.list_answers(harm.at):
         if any(span.meets(answer.at, answer.at) for span in health.list_restarts(answer.sender, Kind.POWER)):
             return True
-    # It learns no path to a node that is silent.
-    silence = max((health.measure_silence(node, request.at, harm.at) for node in harm.needs), default=0.0)
+    involved = _list_actors(flow, request, harm) | harm.needs
     return any(
-        span.meets(request.at - silence - REACTION, harm.at)
-        for node in _list_actors(flow, request, harm)
+        span.begin <= harm.at and not health.have_met((node, other), span.begin, request.at)
+        for node in involved
         for span in health.list_restarts(node, Kind.POWER)
+        for other in involved
     )
 
 
