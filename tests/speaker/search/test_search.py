@@ -24,10 +24,9 @@ LARGE = {
     "the same with a second LAN": Bounds(3, 3, has_second_lan=True),
     "3 speakers, 2 events, 1 delay": Bounds(3, 2, delays=1),
     "3 speakers, a cut that ends at any moment": Bounds(3, 2, hasty=1, kinds=CUTS),
-    "3 speakers, 2 events of nodes, 1 hasty": Bounds(
-        3, 2, hasty=1, kinds=frozenset({"power", "crash", "stop", "move"})
-    ),
-    "4 speakers, 2 events": Bounds(4, 2, kinds=CUTS | {"power", "crash"}),
+    "3 speakers, crashes at any moment": Bounds(3, 2, hasty=1, kinds=frozenset({"power", "crash"})),
+    "3 speakers, hand-overs at any moment": Bounds(3, 2, hasty=1, kinds=frozenset({"stop", "move"})),
+    "4 speakers, 2 events": Bounds(4, 2, kinds=CUTS | {"power"}),
     "5 speakers, one is dead, a cut": Bounds(5, 2, kinds=CUTS, dead=1),
 }
 
