@@ -136,7 +136,7 @@ class Cluster:
         self.lan.up()
         if self.settings.router:
             say(f"starting a router, {self.settings.router}")
-            await trio.to_thread.run_sync(self._start_router)
+            self._start_router()  # not in a thread: the kernel would kill the router when that thread ends
         if self.settings.kube is None:
             say("starting the Kubernetes API")
             api = Rest(await self._start_api())
