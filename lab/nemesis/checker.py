@@ -24,8 +24,6 @@ from lab.nemesis.network import Network
 
 RESOLUTION: Final = 0.2
 """Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
-LATE_ANSWERS: Final = 2.0
-"""Seconds for which a node that returns may still answer on a connection that the owner has given up."""
 LETTING_GO: Final = 3.0
 """Seconds after --connection-wait within which a UDP flow must have left a node that does not answer."""
 
@@ -103,16 +101,21 @@ class _Checker:
             yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), request)
 
     def _is_forfeit(self, flow: Flow, at: float) -> bool:
-        """Return True if a node that a connection needs was dead, or has just been silent for too long."""
+        """Return True if a node that a connection needs was dead, or silent for too long."""
         requests = [each for each in flow.list_requests() if each.at <= at]
         # An answer in the switch may not have arrived.  Only the client's next request shows that.
         since = min((each.at for each in requests if each.number == requests[-1].number), default=at)
-        since = min([since, *(each.at for each in flow.list_answers(at)[-1:])]) - LATE_ANSWERS
-        return any(
-            self._health.has_act(node, Kind.POWER, flow.opened.at, at)
-            or self._health.measure_silence(node, since, at) > self._network.wait - RESOLUTION
-            for node in self._find_needs(flow, at)
-        )
+        since = min([since, *(each.at for each in flow.list_answers(at)[-1:])])
+        owners = [each.receiver for each in requests[-1:]]
+        for node in self._find_needs(flow, at):
+            if self._health.has_act(node, Kind.POWER, flow.opened.at, at):
+                return True
+            for silence in self._health.list_silences(node, flow.opened.at, at):
+                is_long = silence.end - silence.begin > self._network.wait - RESOLUTION
+                # The owner counts the node as dead until it has found it again.
+                if is_long and not self._health.have_met((node, *owners), silence.end, since):
+                    return True
+        return False
 
     def _judge_moves(self, flow: Flow) -> Iterator[Harm]:
         for former, served in pairwise(flow.served):

@@ -84,10 +84,15 @@ class Health:
             after - before >= MEETING for before, after in zip(borders[::2], borders[1::2], strict=True)
         )
 
+    def list_silences(self, node: str, begin: float, end: float) -> list[Span]:
+        """Return the silences that reach into this time.  They count until `end`."""
+        return [
+            Span(span.begin, min(span.end, end)) for span in self._silences[node] if span.meets(begin, end)
+        ]
+
     def measure_silence(self, node: str, begin: float, end: float) -> float:
         """Return the seconds of the longest silence that reaches into this time, counted until `end`."""
-        spans = (span for span in self._silences[node] if span.meets(begin, end))
-        return max((min(span.end, end) - span.begin for span in spans), default=0.0)
+        return max((span.end - span.begin for span in self.list_silences(node, begin, end)), default=0.0)
 
     def runs_old_program(self, node: str, at: float) -> bool:
         """Return True if the node's last speaker is of the last release, or the one before it.
