@@ -31,6 +31,8 @@ VARIABLE: Final = "CRIER_BPF_PROGRAM"
 _FOR_BALANCE: Final = ("clients", "shares", "sharing")
 _UNUSED_SIZE: Final = 1
 """The size of a map that the program names, but never uses."""
+NOT_TRIED: Final = "the speaker has not loaded its BPF program"
+"""The reason in a control plane that no speaker has started."""
 OLDEST_LINUX: Final = (5, 12)
 """The first version with all features that the program uses.  A vendor may add them to an older one."""
 
@@ -126,7 +128,7 @@ def load_for_children(settings: Settings) -> None:
 
 def inherit(environ: Mapping[str, str]) -> Descriptors:
     """Return the result of `load_for_children`.  Raises NotLoaded."""
-    result = json.loads(environ.get(VARIABLE, '"the speaker has not loaded its BPF program"'))
+    result = json.loads(environ.get(VARIABLE, json.dumps(NOT_TRIED)))
     if isinstance(result, str):
         raise NotLoaded(result)
     return Descriptors(*result)

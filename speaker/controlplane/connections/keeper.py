@@ -107,7 +107,8 @@ class Keeper:
     def _fail(self, why: str) -> None:
         if self._settings.keep_connections and self._dataplane.hello.membership and why != self.error:
             log.warning("connections_not_kept", why=why)
-            self._record(events.connections_not_kept(self._dataplane.hello.node, why))
+            if why != loader.NOT_TRIED:
+                self._record(events.connections_not_kept(self._dataplane.hello.node, why))
         self.error = why
 
     # ------------------------------------------------------------------------------------------------ inputs
