@@ -421,13 +421,17 @@ class DataPlane:
 
     def _make_metadata(self) -> MemberMetadata:
         abilities = Ability.KEEPS_CONNECTIONS * self._rules.keeps | Ability.BALANCES * self._rules.spreads
+        kube_proxy = self._kube_proxy
+        if not self._rules.ready and kube_proxy is Ability.HAS_KUBE_PROXY:
+            # It would reset the connections of other nodes.  All releases give such a node no new VIP.
+            kube_proxy = Ability.LACKS_KUBE_PROXY
         return msgspec.structs.replace(
             describe_interfaces(self.l2, self._own.addresses, self._restrictions),
             stopping=self._stopping,
             failover_ms=self._failover.published,
             ranks=self._ranks,
             follows_placement=not self._metallb_election,
-            abilities=int(member_metadata.ABILITIES | abilities | self._kube_proxy),
+            abilities=int(member_metadata.ABILITIES | abilities | kube_proxy),
             unheard=self._tests.unheard if self._tests is not None else (),
             cut_off=self._tests.cut_off if self._tests is not None else (),
         )

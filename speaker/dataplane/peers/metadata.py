@@ -59,7 +59,7 @@ class Ability(enum.IntFlag):
     HAS_KUBE_PROXY = 512
     """Its node's kube-proxy works, and has written its rules."""
     LACKS_KUBE_PROXY = 1024
-    """The opposite.  Older speakers say neither."""
+    """The opposite, or its BPF program does not decide yet.  Older speakers say neither."""
     KUBE_PROXY_FAILED = 2048
     """`LACKS_KUBE_PROXY` is the result of several tests, and no short interruption."""
 

@@ -11,7 +11,7 @@ from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 from speaker.ipc import messages
-from speaker.ipc.messages import DesiredState, KubeProxyState, Vip
+from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import VIP
 
@@ -60,6 +60,15 @@ async def test_a_node_says_that_its_kube_proxy_has_failed_also_in_the_words_of_o
     plane = start()
     await plane.handle(KubeProxyState(works=False, has_failed=True))
     assert Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED in Ability(published(plane).abilities)
+
+
+async def test_a_node_says_that_it_can_serve_only_when_its_program_decides() -> None:
+    plane = start()
+    await plane.handle(KubeProxyState(works=True, has_failed=False))
+    for is_ready, said in ((False, Ability.LACKS_KUBE_PROXY), (True, Ability.HAS_KUBE_PROXY)):
+        await plane.handle(ConnectionRules(ready=is_ready, keeps=is_ready, spreads=False))
+        about_kube_proxy = Ability.HAS_KUBE_PROXY | Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED
+        assert published(plane).abilities & about_kube_proxy == said
 
 
 def test_missing_interfaces_do_not_make_the_metadata_too_long() -> None:
