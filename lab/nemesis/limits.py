@@ -13,8 +13,8 @@ from lab.nemesis.history import Frame, History
 
 REACTION: Final = 2.0
 """Seconds in which a speaker moves its filter to the front, or tests its paths, also on a busy machine."""
-OPENING_TIME: Final = 4.0
-"""Seconds for which a node may remember a SYN."""
+OPENING_TIME: Final = 3.0
+"""Seconds for which a node remembers a SYN."""
 STREAM_TIME: Final = 120.0
 """Seconds for which a node remembers a UDP flow."""
 
@@ -26,8 +26,8 @@ def _list_handlers(flow: Flow, request: Frame) -> list[str]:
 
 def _list_actors(flow: Flow, request: Frame, harm: Harm) -> set[str]:
     """Return the nodes that have got the packet, or have answered since.  A switch may have flooded it."""
-    since = request.at - PASSING_TIME
-    answers = (each for each in flow.frames if not each.to_vip and since <= each.at <= harm.at)
+    since, until = request.at - PASSING_TIME, harm.at + PASSING_TIME
+    answers = (each for each in flow.frames if not each.to_vip and since <= each.at <= until)
     return {*_list_handlers(flow, request), *(each.sender for each in answers)}
 
 
@@ -54,10 +54,13 @@ def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, heal
     return (is_away or is_mixed) and _meets_lossy_node(flow, request, history, health)
 
 
-def _has_two_handshakes(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
+def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
     syns = [each for each in flow.list_requests() if "S" in each.flags and each.at <= harm.at]
     takers = {_list_handlers(flow, syn)[-1] for syn in syns}
-    return len(takers) > 1 and harm.at < syns[-1].at + OPENING_TIME
+    if len(takers) > 1 and harm.at < syns[-1].at + OPENING_TIME + REACTION:
+        return True
+    later = [each for each in flow.list_requests() if "S" not in each.flags]
+    return bool(syns and later) and later[0].at > syns[-1].at + OPENING_TIME
 
 
 def _leaves_restarting_node(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
@@ -72,6 +75,11 @@ def _leaves_restarting_node(flow: Flow, request: Frame, harm: Harm, history: His
 
 
 def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    for answer in flow.list_answers(harm.at):  # it serves flooded frames, and does not know these flows later
+        if health.runs_old_program(answer.sender, answer.at) and health.has_act(
+            "", Kind.FLOOD, answer.at, answer.at
+        ):
+            return True
     nodes = history.network.nodes
     has_trouble = not all(health.is_healthy(node, request.at - REACTION, harm.at) for node in nodes)
     floods = health.has_act("", Kind.FLOOD, request.at - REACTION, harm.at)
@@ -82,8 +90,9 @@ def _has_old_program(flow: Flow, request: Frame, harm: Harm, history: History, h
 
 def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
     # Its program does not know a flow that it has got before.
-    for answer in flow.list_answers(harm.at):
-        if any(span.meets(answer.at, answer.at) for span in health.list_restarts(answer.sender, Kind.POWER)):
+    for frame in (each for each in flow.frames if each.at <= harm.at):
+        server = frame.receiver if frame.is_request else frame.sender
+        if any(span.meets(frame.at, frame.at) for span in health.list_restarts(server, Kind.POWER)):
             return True
     involved = _list_actors(flow, request, harm) | harm.needs
     return any(
@@ -117,7 +126,7 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, _: History, 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
     "repeat": _is_repeated,
     "no-spare": _has_no_spare,
-    "handshake": _has_two_handshakes,
+    "handshake": _has_broken_handshake,
     "restart": _leaves_restarting_node,
     "former-node": _returns_to_former_node,
     "booting": _is_booting,
