@@ -65,6 +65,13 @@ class Health:
         found = (each for each in self._history.restarts if each.event.node == node)
         return [Span(each.begin, each.end) for each in found if each.event.kind in kinds]
 
+    def list_boots(self, node: str) -> list[Span]:
+        """Return the times in which a node had power again, but no program that decides."""
+        found = (each for each in self._history.restarts if each.event.node == node)
+        return [
+            Span(each.begin + each.event.seconds, each.end) for each in found if each.event.kind is Kind.POWER
+        ]
+
     def has_act(self, node: str, kind: Kind, begin: float, end: float) -> bool:
         return any(span.meets(begin, end) for span in self.list_acts(node, kind))
 

@@ -92,13 +92,13 @@ def _is_booting(flow: Flow, request: Frame, harm: Harm, _: History, health: Heal
     # Its program does not know a flow that it has got before.
     for frame in (each for each in flow.frames if each.at <= harm.at):
         server = frame.receiver if frame.is_request else frame.sender
-        if any(span.meets(frame.at, frame.at) for span in health.list_restarts(server, Kind.POWER)):
+        if any(span.meets(frame.at, frame.at) for span in health.list_boots(server)):
             return True
     involved = _list_actors(flow, request, harm) | harm.needs
     return any(
         span.begin <= harm.at and not health.have_met((node, other), span.begin, request.at)
         for node in involved
-        for span in health.list_restarts(node, Kind.POWER)
+        for span in health.list_boots(node)
         for other in involved
     )
 
