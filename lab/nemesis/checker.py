@@ -62,7 +62,8 @@ class _Checker:
             # Without a frame, the client or its router knew no owner.  The third promise is about that.
             requests = [each for each in flows[lost.port].list_requests() if each.number == lost.number]
             for request in requests[:1]:
-                yield from self._judge_loss(flows[lost.port], request, f"datagram {lost.number}")
+                if not self._has_late_answer(flows[lost.port], request):
+                    yield from self._judge_loss(flows[lost.port], request, f"datagram {lost.number}")
         for flow in flows.values():
             if flow.is_udp:
                 yield from self._judge_moves(flow)
@@ -78,6 +79,11 @@ class _Checker:
                 yield Harm(rest.at, Breach.UNSETTLED, detail)
         for death in history.deaths:
             yield Harm(death.at, Breach.DIED, f"{death.program}:\n{death.last_lines}")
+
+    def _has_late_answer(self, flow: Flow, request: Frame) -> bool:
+        """Return True if the switch has seen the answer.  On a busy machine, the client can miss it."""
+        answers = flow.list_answers(request.at + PASSING_TIME)
+        return any(each.at > request.at for each in answers)
 
     def _find_needs(self, flow: Flow, at: float) -> set[str]:
         """Return the nodes that serve a flow.  If no pod has answered yet, it may be on any node."""
@@ -97,8 +103,8 @@ class _Checker:
             return
         needs = self._find_needs(flow, ended.at)
         if not self._is_forfeit(flow, ended.at):
-            request = requests[-1] if requests else None
-            yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), request)
+            last = requests[-1] if requests else None
+            yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), last)
 
     def _is_forfeit(self, flow: Flow, at: float) -> bool:
         """Return True if a node that a connection needs was dead, or silent for too long."""

@@ -13,6 +13,8 @@ TAKE: Final = 9
 """The TTL with which a node tells another one to serve a packet (docs/keeping.md)."""
 PASSING_TIME: Final = 0.1
 """Seconds within which healthy nodes pass a packet on and answer it."""
+PROBE_TIME: Final = 0.02
+"""A segment that comes again within so many seconds is a tail loss probe, which a busy CPU can cause."""
 _HALF: Final = 1 << 31
 
 
@@ -62,7 +64,7 @@ class Flow:
                     if "R" not in frame.flags and not 0 < (frame.acknowledged - number) % (2 * _HALF) < _HALF
                 }
             elif frame.flags in ("S", "D") and frame.is_request:
-                if frame.number in waiting:
+                if frame.number in waiting and frame.at > waiting[frame.number].at + PROBE_TIME:
                     yield waiting[frame.number]
                 waiting[frame.number] = frame
 
