@@ -147,7 +147,7 @@ class Standalone:
                 decoded = messages.decode(messages.encode(message)[messages.HEADER :])
                 assert isinstance(decoded, messages.VipStatuses)
                 self._state.record(decoded)
-            elif not isinstance(message, Hello):
+            elif not isinstance(message, Hello | messages.MemberPinged):
                 self._state.record(message)
             if isinstance(message, Members):
                 self._wakeup.set()
