@@ -117,9 +117,11 @@ class _Checker:
             if self._health.has_act(node, Kind.POWER, flow.opened.at, at):
                 return True
             for silence in self._health.list_silences(node, flow.opened.at, at):
-                is_long = silence.end - silence.begin > self._network.wait - RESOLUTION
-                # The owner counts the node as dead until it has found it again.
-                if is_long and not self._health.have_met((node, *owners), silence.end, since):
+                dead_at = silence.begin + self._network.wait - RESOLUTION
+                # An owner has taken a packet as its own, or counts the node as dead until it finds it again.
+                is_taken = any(dead_at < each.at < silence.end for each in requests)
+                is_missed = not self._health.have_met((node, *owners), silence.end, since)
+                if dead_at < silence.end and (is_taken or is_missed):
                     return True
         return False
 

@@ -63,13 +63,13 @@ def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: He
     return bool(syns and later) and later[0].at > syns[-1].at + OPENING_TIME
 
 
-def _leaves_restarting_node(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     if harm.breach is not Breach.MOVED:
         return False
-    has_trouble = not all(health.is_healthy(node, request.at, harm.at) for node in history.network.nodes)
-    return has_trouble and any(
+    return any(
         span.meets(request.at, harm.at)
-        for node in flow.find_servers(request.at)
+        and not all(health.is_healthy(each, span.begin, harm.at) for each in history.network.nodes)
+        for node in (*flow.find_servers(request.at), request.receiver)
         for span in health.list_restarts(node, Kind.UPGRADE, Kind.CRASH)
     )
 
@@ -127,7 +127,7 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "repeat": _is_repeated,
     "no-spare": _has_no_spare,
     "handshake": _has_broken_handshake,
-    "restart": _leaves_restarting_node,
+    "restart": _moves_during_restart,
     "former-node": _returns_to_former_node,
     "booting": _is_booting,
     "new-filter": _has_new_filter,

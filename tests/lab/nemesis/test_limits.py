@@ -118,7 +118,8 @@ def test_handshake(first, at, found):
 
 
 @pytest.mark.parametrize(
-    ("node", "fails", "found"), [(A, True, "restart"), (B, True, Breach.MOVED), (A, False, Breach.MOVED)]
+    ("node", "fails", "found"),
+    [(A, True, "restart"), (B, True, "restart"), (C, True, Breach.MOVED), (A, False, Breach.MOVED)],
 )
 def test_restart(node, fails, found):
     story = Story("UDP")
