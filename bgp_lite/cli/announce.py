@@ -382,11 +382,11 @@ def _check(arguments: argparse.Namespace) -> None:
         raise UsageError("--listen: contradicts --interface")
     if arguments.passive and arguments.listen is None:
         raise UsageError("--passive: needs --listen")
+    _check_health(arguments)
     for warning in _find_without_effect(arguments):
         print(f"announce: warning: {warning}", file=sys.stderr)
     if arguments.bfd is not None and arguments.minimum_ttl is not None:
         arguments.bfd = replace(arguments.bfd, minimum_ttl=arguments.minimum_ttl)
-    _check_health(arguments)
     if not 0 <= arguments.graceful_shutdown <= MAX_GRACEFUL:
         raise UsageError(f"--graceful-shutdown {arguments.graceful_shutdown}: must be 0..{MAX_GRACEFUL}")
 

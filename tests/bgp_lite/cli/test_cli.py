@@ -236,7 +236,8 @@ def test_each_read_from_stdin_is_answered_also_without_a_final_newline() -> None
 def test_a_flag_without_effect_gets_a_warning(
     flags: str, warning: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    main(["announce", *f"{GOOD} {flags} --rise 0".split()])  # the last flag ends it before it connects
+    # the last flag ends it before it connects
+    main(["announce", *f"{GOOD} {flags} --graceful-shutdown 601".split()])
     assert warning in capsys.readouterr().err
 
 
@@ -246,7 +247,7 @@ def test_a_flag_without_effect_gets_a_warning(
 def test_the_flags_of_a_check_get_no_warning_with_one(
     flags: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    main(["announce", *GOOD.split(), *flags, "--rise", "0"])
+    main(["announce", *GOOD.split(), *flags, "--rise", "5", "--graceful-shutdown", "601"])
     assert "no effect" not in capsys.readouterr().err
 
 
