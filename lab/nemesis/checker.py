@@ -103,7 +103,8 @@ class _Checker:
             return
         needs = self._find_needs(flow, ended.at)
         if not self._is_forfeit(flow, ended.at):
-            last = requests[-1] if requests else None
+            # A router may have had no route, and a node has served the flooded frames.
+            last = (requests or [each for each in flow.frames if each.to_vip])[-1]
             yield Harm(ended.at, Breach.ENDED, ended.reason, flow, frozenset(needs), last)
 
     def _is_forfeit(self, flow: Flow, at: float) -> bool:
