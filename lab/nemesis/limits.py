@@ -13,6 +13,8 @@ from lab.nemesis.history import Frame, History
 
 REACTION: Final = 2.0
 """Seconds in which a speaker moves its filter to the front, or tests its paths, also on a busy machine."""
+MAX_SWALLOWED: Final = 4
+"""So often in a row, a healthy node with a smaller MTU may lose the same segment."""
 OPENING_TIME: Final = 3.0
 """Seconds for which a node remembers a SYN."""
 STREAM_TIME: Final = 120.0
@@ -42,7 +44,18 @@ def _meets_lossy_node(flow: Flow, request: Frame, history: History, health: Heal
 
 def _is_repeated(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     is_segment = not flow.is_udp and "S" not in request.flags
-    return harm.breach is Breach.LOST and is_segment and _meets_lossy_node(flow, request, history, health)
+    if (
+        harm.breach is not Breach.LOST
+        or not is_segment
+        or not _meets_lossy_node(flow, request, history, health)
+    ):
+        return False
+    way = _list_handlers(flow, request)
+    if not health.is_healthy(way[-1], request.at, request.at + PASSING_TIME):
+        return True
+    same = (each for each in flow.list_requests() if each.number == request.number and each.at < request.at)
+    earlier = [_list_handlers(flow, each) for each in same]
+    return sum((each[0], each[-1]) == (way[0], way[-1]) for each in earlier) < MAX_SWALLOWED
 
 
 def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:

@@ -129,3 +129,12 @@ def test_restart(node, fails, found):
         story.fail(C, 9.9, 11)
     story.exchange(10, B)
     assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(("tries", "found"), [(3, ["repeat"]), (6, [Breach.LOST, "repeat"])])
+def test_a_search_must_pass_a_node_with_a_smaller_mtu(tries, found):
+    story = Story("TCP", small_node=C)
+    story.exchange(9, A)
+    for number in range(tries):
+        story.send(10 + number, B, (B, C, ASK), size=1500)
+    assert story.judge() == found
