@@ -70,7 +70,9 @@ def _has_no_spare(flow: Flow, request: Frame, harm: Harm, history: History, heal
 def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: Health) -> bool:
     syns = [each for each in flow.list_requests() if "S" in each.flags and each.at <= harm.at]
     takers = {_list_handlers(flow, syn)[-1] for syn in syns}
-    if len(takers) > 1 and harm.at < syns[-1].at + OPENING_TIME + REACTION:
+    # A node remembers the SYN while it repeats its answer.
+    last = max((each.at for each in flow.frames if "S" in each.flags and each.at <= harm.at), default=0.0)
+    if len(takers) > 1 and harm.at < last + OPENING_TIME + REACTION:
         return True
     later = [each for each in flow.list_requests() if "S" not in each.flags]
     return bool(syns and later) and later[0].at > syns[-1].at + OPENING_TIME

@@ -161,7 +161,7 @@ static __always_inline void establish(struct frame *frame, const struct flow *op
  * client has repeated its SYN, and another node has accepted that one. */
 static __always_inline bool has_missed_first_bytes(const struct flow *flow, const struct packet *packet)
 {
-    return (flow->flags & (FLOW_AFTER_SYN | FLOW_ANSWERED)) == FLOW_AFTER_SYN && packet->sequence - flow->next_byte > 1;
+    return flow->flags & FLOW_AFTER_SYN && packet->sequence - flow->next_byte > 1;
 }
 
 static __always_inline enum claim claim_recent(struct frame *frame)
@@ -225,7 +225,7 @@ static __always_inline void begin_flow(struct frame *frame)
     }
     /* After a late FIN, the server's ACK must not look like the sign of an open connection. */
     __u16 flags = packet->tcp_flags & FIN ? FLOW_CLIENT_FIN : 0;
-    if (packet->kind == KIND_FIRST)
+    if (packet->kind == KIND_FIRST && !packet->has_data) /* with TCP Fast Open, the next byte is unknown */
         flags |= FLOW_AFTER_SYN;
     expect(frame, packet->sequence, packet->key.protocol == IPPROTO_TCP ? flags | FLOW_KNOWS_NEXT_BYTE : 0);
 }
@@ -279,6 +279,10 @@ static __always_inline void learn_from_server(struct frame *frame)
     struct flow *flow = bpf_map_lookup_elem(&recent, &packet->key);
     if (flow) {
         note_answer(frame, flow);
+        if ((packet->tcp_flags & (SYN | ACK)) == (SYN | ACK))
+            set_flags(flow, FLOW_AFTER_SYN);
+        else
+            clear_flags(flow, FLOW_AFTER_SYN);
         flow->expires = after(frame, is_closed(flow) ? CLOSED_TIME : OPENING_TIME);
     }
 }

@@ -191,7 +191,7 @@ enum flow_flag {
     FLOW_STALLED = 16, /* the server has not answered for longer than `connection_wait` */
     FLOW_ADOPTED = 32, /* comes from conntrack, and the program has seen none of its packets */
     FLOW_RARELY_ANSWERED = 64, /* UDP: an answer has come after the flow had stalled */
-    FLOW_AFTER_SYN = 128,      /* only in `recent`: the client's SYN is all that this node has seen */
+    FLOW_AFTER_SYN = 128,      /* only in `recent`: this node has seen only the SYN, and perhaps its answer */
 };
 
 /* A flow that this node serves.  If `node` is not 0, the same bytes are a `struct lead` (leads.h). */

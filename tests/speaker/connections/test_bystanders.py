@@ -87,10 +87,14 @@ def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(played):
     assert played.send(packet, silent="b").end == "a"
 
 
-def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played):
+@pytest.mark.parametrize("answers", [False, True])
+def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played, answers):
     """The client has repeated its SYN, and node c has accepted that one."""
     connection = played.connect(VIPS[0], "c")
     assert connection.send("S", "b", offset=-1).end == "b"
+    if answers:
+        connection.node = "b"
+        connection.answer("SA")
     arrange(played, "bc")
     assert connection.send(offset=100).end == "dropped"
     played["b"].change_flows("recent", lambda flow: flow._replace(expires=0))
@@ -101,6 +105,12 @@ def test_a_connection_whose_first_bytes_are_lost_goes_on_when_they_come_again(pl
     connection = PlayedConnection(played, VIPS[0], 9)
     connection.send("S", offset=-1)
     assert [connection.send(offset=offset).end for offset in (100, 0, 100)] == ["dropped", "a", "a"]
+
+
+def test_the_data_in_a_syn_is_no_gap(played):
+    connection = PlayedConnection(played, VIPS[0], 9)
+    connection.send("S", offset=-1, data=bytes(100))
+    assert connection.send(offset=100).end == "a"
 
 
 def test_repeated_keepalives_cause_no_search(played):
