@@ -33,6 +33,8 @@ _UNUSED_SIZE: Final = 1
 """The size of a map that the program names, but never uses."""
 NOT_TRIED: Final = "the speaker has not loaded its BPF program"
 """The reason in a control plane that no speaker has started."""
+OLDEST_ON_ARM: Final = (5, 18)
+"""Before it, arm64 has no atomic OR and AND for BPF."""
 OLDEST_LINUX: Final = (5, 12)
 """The first version with all features that the program uses.  A vendor may add them to an older one."""
 
@@ -106,8 +108,9 @@ def _explain(problem: OSError) -> str:
         return f"the speaker lacks the capability {', '.join(each.name for each in missing)}"
     release = os.uname().release
     why = str(problem.strerror)
-    if tuple(map(int, re.findall(r"\d+", release)[:2])) < OLDEST_LINUX:
-        why = f"it needs Linux {'.'.join(map(str, OLDEST_LINUX))} or newer; {why}"
+    oldest = OLDEST_ON_ARM if os.uname().machine == "aarch64" else OLDEST_LINUX
+    if tuple(map(int, re.findall(r"\d+", release)[:2])) < oldest:
+        why = f"it needs Linux {'.'.join(map(str, oldest))} or newer; {why}"
     return f"Linux {release} refuses the BPF program: {why}"
 
 
