@@ -22,6 +22,7 @@ from crier.inspect.speaker_documents import (
 from speaker.controlplane.bgp.routes import Routes
 from speaker.controlplane.pages import host
 from speaker.controlplane.pages.build import Snapshot
+from speaker.dataplane.gossip_pings import ping_member
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
@@ -85,7 +86,7 @@ async def test_every_field_about_the_node_is_one_that_speakers_write(monkeypatch
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener:
         other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", True)
-        document = await host.document(settings(), [other])
+        document = await host.document(settings(), [other], ping=lambda each: ping_member(each, settings()))
     assert_written(document, HostDocument)
     assert_written(document["gossip"][0], PortCheck)
     assert_written(document["interfaces"][0], SpeakerInterface)
