@@ -170,8 +170,8 @@ class Settings(CommonSettings):
         default="100ms",
         minimum="20ms",
         maximum="10s",
-        help="longest time from a node's failure until others take its VIPs; a shorter time than the default"
-        " applies only while all speakers keep connections",
+        help="target for the time from a node's failure until others take its VIPs; a shorter time than the"
+        " default applies only while all speakers keep connections",
     )
     stand_in_time: int = flags.integer(
         "--stand-in-time",
