@@ -102,6 +102,7 @@ class Paths:
         self._shared: AbstractSet[bytes] = frozenset()
         """The MAC addresses that several working nodes report."""
         self._members: dict[bytes, MemberStatus] = {}
+        self._own: MemberStatus | None = None
         self._macs: dict[bytes, tuple[bytes, ...]] = {}
         self._ports: Mapping[bytes, Sequence[Port]] = {}
         self._paths: dict[tuple[int, bytes], _Path] = {}
@@ -138,6 +139,9 @@ class Paths:
         uses = Counter(mac for each in everyone.values() if _runs(each) for mac in macs.get(each.name, ()))
         self._shared = {mac for mac, count in uses.items() if count > 1}
         self._members = {node: each for node, each in everyone.items() if node != self._me}
+        if (own := everyone.get(self._me)) != self._own:  # one of its interfaces may work again
+            self._own = own
+            self._look_again(self._links.keys())
         self._macs = {
             node: tuple(mac for mac in macs.get(each.name, ()) if not self._is_shared(mac))
             for node, each in self._members.items()
@@ -151,6 +155,12 @@ class Paths:
             if new is not None and not new.balances:
                 path.serves, path.syn = False, _Trial()
         self._update_paths()
+
+    def _look_again(self, links: AbstractSet[int]) -> None:
+        """Look for the missing paths of these interfaces now.  The fault may have been this node's own."""
+        for (index, _), path in self._paths.items():
+            if index in links and not path.mac:
+                path.frame.due = -math.inf
 
     def _is_shared(self, mac: bytes) -> bool:
         return mac in self._shared or mac.startswith(_VIRTUAL_ROUTERS)
@@ -193,7 +203,7 @@ class Paths:
 
         `confirming`: those whose answers say that the node knows the signal CONFIRM.
         """
-        heard, accepted = set(numbers), []
+        heard, accepted, returned = set(numbers), [], set()
         for test, path, sent_at in [each for key, each in self._sent.items() if key in heard]:
             del self._sent[test.number]
             if test.port is not None:
@@ -202,6 +212,8 @@ class Paths:
                 path.serves, path.syn = True, _Trial(self._later(now, SHORT_INTERVAL))
                 accepted.append(test)
             elif path.silent_since is None or sent_at >= path.silent_since:
+                if path.silent_since is not None:
+                    returned.add(test.link.index)
                 if not path.answers:
                     path.mac, path.silent_since, path.frames = test.mac, None, 0
                     self.version += 1
@@ -211,6 +223,8 @@ class Paths:
                     self.version += 1
                 if test.mac == path.mac:
                     path.frame = _Trial(self._later(now, INTERVAL), sent_at=sent_at)
+        if returned:
+            self._look_again(returned)
         return accepted
 
     def _later(self, now: float, interval: float) -> float:

@@ -331,3 +331,21 @@ def test_datagrams_get_spares_only_if_all_nodes_that_answer_would_say_yes():
         lan.confirming = {mac(name) for name in knowing}
         lan.run(11.0)
         assert confirms() == expected
+
+
+@pytest.mark.parametrize("sign", ["another path returns", "its own state changes"])
+def test_a_node_looks_for_missing_paths_as_soon_as_its_interface_works_again(sign):
+    lan = Lan(names=["b", "c"] if sign == "another path returns" else ["b"])
+    lan.cut("b")
+    lan.run(1.0)
+    lan.cut("c")
+    lan.hears_lan = False
+    lan.run(70.0)
+    assert lan.paths.find_unreached() == ["b"]
+    for name in "bc":
+        lan.heal(name)
+    if sign == "its own state changes":
+        own = MemberStatus("a", "", 0, "alive", True, unable=(7,), keeps=True)
+        lan.paths.set_members([own, MemberStatus("b", "", 0, "alive", True, keeps=True)], lan.macs, lan.now)
+    lan.run(1.0)
+    assert lan.paths.find_unreached() == []
