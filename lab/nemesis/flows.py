@@ -11,6 +11,8 @@ from lab.nemesis.history import Frame, History, Opened, Served
 
 TAKE: Final = 9
 """The TTL with which a node tells another one to serve a packet (docs/keeping.md)."""
+TESTED: Final = 15
+"""The TTL with which a node says that it serves a datagram."""
 PASSING_TIME: Final = 0.1
 """Seconds within which healthy nodes pass a packet on and answer it."""
 PROBE_TIME: Final = 0.02

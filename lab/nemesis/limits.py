@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from lab.nemesis.events import Kind
-from lab.nemesis.flows import PASSING_TIME, TAKE, Flow
+from lab.nemesis.flows import PASSING_TIME, TAKE, TESTED, Flow
 from lab.nemesis.harm import Breach, Harm
 from lab.nemesis.health import Health
 from lab.nemesis.history import Frame, History
@@ -23,7 +23,7 @@ STREAM_TIME: Final = 120.0
 
 def _list_handlers(flow: Flow, request: Frame) -> list[str]:
     """Return the nodes that have got the packet, in their order."""
-    return [frame.receiver for frame in (request, *flow.list_hops(request))]
+    return [frame.receiver for frame in (request, *flow.list_hops(request)) if frame.ttl != TESTED]
 
 
 def _list_actors(flow: Flow, request: Frame, harm: Harm) -> set[str]:
