@@ -24,6 +24,7 @@ from tests.page.browser import BROWSER
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.system
+WORKS = "It works from this machine: connections open and close. No request was sent."
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
 PAGE: Final = "http://127.0.0.1:17472/"
@@ -120,13 +121,13 @@ async def _check_own_test(inside: list[str], kubeconfig: str, owners: dict[str, 
         found = json.loads((await run(*inside, "why", service, "--json", **environment)).stdout)
         (answer,) = found["answers"]
         assert answer["nodes"] == [owners[answer["address"]]]
-        assert found["conclusion"] == "It works from this machine."
+        assert found["conclusion"] == WORKS
     *enter, program = inside
     unprivileged = await run(
         *enter, "setpriv", "--bounding-set=-net_raw", program, "why", "web", **environment
     )
     lines = unprivileged.stdout.decode().splitlines()
-    assert lines[0] == "It works from this machine."
+    assert lines[0] == WORKS
     assert len(lines) <= 10
 
 
