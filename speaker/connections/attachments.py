@@ -34,6 +34,8 @@ class Attachments:
         self.uses_tcx = use_tcx
         self._open_hook: Callable[[int, Direction], Hook] = Tcx if use_tcx else ClassicTc
         self.ids = frozenset(program.id for copy in copies for program in copy)
+        self.shares_egress: dict[int, bool] = {}
+        """For each interface: True if another program may change the frames that leave, after this one."""
 
     def put_first(self, interface: int) -> Position:
         """Attach the program, or move it to the front.  Raises OSError."""
@@ -42,6 +44,7 @@ class Attachments:
         try:
             egress = self._open_hook(interface, Direction.EGRESS)
             self._put_first(egress, [copy.egress for copy in self._copies])
+            self.shares_egress[interface] = bool(self._find_foreign(egress.list_programs()))
         except OSError:  # the program keeps connections all the same
             position = Position.WITHOUT_EGRESS if position is Position.FIRST else position
         if (
@@ -85,6 +88,7 @@ class Attachments:
 
     def detach(self, interface: int) -> None:
         """Remove the program from an interface, which may be gone."""
+        self.shares_egress.pop(interface, None)
         for direction in Direction:
             with suppress(OSError):
                 hook = self._open_hook(interface, direction)

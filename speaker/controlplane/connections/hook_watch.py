@@ -61,6 +61,12 @@ class HookWatch:
     def is_attached(self) -> bool:
         return bool(self._attached)
 
+    @property
+    def sees_answers(self) -> bool:
+        """False if a network plugin may give an answer its VIP only after the program has seen it."""
+        shared = tuple(self._attachments.shares_egress.values())
+        return bool(shared) and not any(shared)
+
     def set_hooks(self, hooks: Mapping[int, LanLink]) -> None:
         """Apply the interfaces that the map `links` has."""
         if hooks != self._hooks:

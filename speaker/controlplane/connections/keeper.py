@@ -77,6 +77,7 @@ class Keeper:
             self._state_file,
             find_routed=find_routed,
             takes_new=lambda: self._lifecycle.takes_new,
+            sees_answers=lambda: self._hooks is not None and self._hooks.sees_answers,
         )
         self.paths = self._writer.paths
         self.spreading = self._writer.spreading

@@ -34,15 +34,18 @@ class MapWriter:
         *,
         find_routed: Callable[[], Iterable[str]],
         takes_new: Callable[[], bool],
+        sees_answers: Callable[[], bool],
     ) -> None:
         """`find_routed` returns the VIPs that this node announces by BGP.
 
-        `takes_new` returns whether this node may get shares of the new flows.
+        `takes_new` returns whether this node may get shares of the new flows.  `sees_answers` returns False
+        if a flow may seem unanswered although its pod works.
         """
         self._dataplane = dataplane
         self._state_file = state_file
         self._find_routed = find_routed
         self._takes_new = takes_new
+        self._sees_answers = sees_answers
         self._due = Wakeup()
         self.paths = Paths(dataplane.hello.node, settings.connection_wait, random.SystemRandom())
         self.path_tests = PathTests(self.paths, dataplane, self.wake)
@@ -145,7 +148,10 @@ class MapWriter:
         await self._wanted.update_services(plan)
         spread = () if self.spreading is None else (each.address for each in plan.grouped.vips)
         routed = frozenset(self._find_routed())
-        await self._wanted.update_vips(routed, spread, self._duties, trio.current_time())
+        duties = self._duties
+        if duties is not None and not self._sees_answers():
+            duties = duties._replace(drained=frozenset())
+        await self._wanted.update_vips(routed, spread, duties, trio.current_time())
         if self.spreading is None:
             await self._wanted.update_ports({}, trio.current_time())
         elif self.knows_members:

@@ -26,9 +26,11 @@ from speaker import settings
 from speaker.connections import leftovers, loader, memory
 from speaker.connections.attachments import Attachments
 from speaker.connections.installation import Installation
-from speaker.connections.layout import Mode
+from speaker.connections.keys import address_key
+from speaker.connections.layout import Mode, Vip, VipFlag
 from speaker.connections.program import KeepingProgram
 from speaker.controlplane.connections import hook_watch, lifecycle
+from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
 from speaker.controlplane.l2.plan import plan
@@ -363,6 +365,27 @@ async def test_the_commands_of_the_manual_limit_incoming_traffic_beside_the_prog
             node.station.run("sh", "-ec", command)
             await trio.sleep(2 * hook_watch.TEST_INTERVAL)
             assert (speaker.problem, speaker.events) == ("", [])
+
+
+@on_node_a
+async def test_a_drain_ends_no_udp_flow_beside_a_plugin_that_may_hide_the_answers(node, cluster):
+    async with node.speaker() as speaker:
+
+        def is_drained():
+            vip = Vip.unpack(speaker.keeper.program.maps["vips"].get(address_key(VIPS[0])))
+            return bool(vip.flags & VipFlag.DRAINED.value)
+
+        speaker.keeper.set_duties(Duties(drained=frozenset("*")))
+        await speaker.take_over()
+        await until(is_drained)
+        is_tcx = node.environ["CRIER_BPF_HOOK"] == "auto" and has_tcx()
+        hook = (Tcx if is_tcx else ClassicTc)(node.link.index, Direction.EGRESS)
+        await trio.to_thread.run_sync(hook.attach, cluster["a"].program.copies[0].egress, "plugin")
+        try:
+            await until(lambda: not is_drained())
+        finally:
+            (plugin,) = (each for each in hook.list_programs() if each.id in cluster["a"].attachments.ids)
+            await trio.to_thread.run_sync(hook.detach, plugin)
 
 
 @on_node_a
