@@ -206,6 +206,16 @@ class Settings(CommonSettings):
         env="CRIER_BALANCE",
         help="layer 2: spread new connections over all nodes that can serve them; needs --keep-connections",
     )
+    egress: bool = flags.switch(
+        "--egress",
+        env="CRIER_EGRESS",
+        help="pods of a Service with crier.dev/egress send from its address; needs --keep-connections",
+    )
+    egress_pools: str = flags.text(
+        "--egress-pools",
+        env="CRIER_EGRESS_POOLS",
+        help="the IPAddressPools from whose addresses pods may send, separated by commas; empty: all",
+    )
     answer_pings: bool = flags.switch(
         "--answer-pings",
         env="CRIER_ANSWER_PINGS",
@@ -308,6 +318,10 @@ class Settings(CommonSettings):
             raise SettingsError(
                 "--balance (CRIER_BALANCE): needs --keep-connections; remove one of the two flags"
             )
+        if self.egress and not self.keep_connections:
+            raise SettingsError(
+                "--egress (CRIER_EGRESS): needs --keep-connections; remove one of the two flags"
+            )
         if self.ml_bind_addr is not None and self.ml_bind_addr.is_unspecified:
             try:
                 ip_address(self.host)
@@ -337,7 +351,7 @@ def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     """Read the speaker's settings.  See `flags.parse`."""
     settings = flags.parse(Settings, PROGRAM, argv, environ)
     if settings.remove_bpf:
-        settings = replace(settings, keep_connections=False, balance=False)
+        settings = replace(settings, keep_connections=False, balance=False, egress=False)
     return replace(settings, frrk8s_namespace=settings.frrk8s_namespace or settings.namespace)
 
 

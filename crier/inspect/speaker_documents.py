@@ -198,6 +198,55 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     """See `BalancingStatus`."""
 
 
+class EgressProblem(msgspec.Struct, frozen=True):
+    """A reason why pods of a node cannot send from the address of their Service."""
+
+    kind: str = ""
+    """What is wrong, and what `subjects` names:
+
+    - `pool`: `--egress-pools` does not name the address's pool; this pool.
+    - `host_network`: pods have the node's network; these pods.
+    - `two_services`: pods send from the address of an older Service; that Service.
+    - `no_ports`: this node has got no source ports; the address.
+    - `no_rules`: the kernel refuses the nftables table; nothing.
+    - `bypassed`: the packets of pods do not pass netfilter; these pods.
+    - `no_path`: no test frame returns from nodes that get the answers; these nodes.
+    - `not_passed_on`: nodes that get the answers lack `--egress` or the BPF program; these nodes.
+    """
+    subjects: tuple[str, ...] = ()
+    text: str = ""
+    """The problem, and what the pods' packets do."""
+
+
+class EgressAddress(msgspec.Struct, frozen=True):
+    address: str
+    ports: int = 0
+    """The number of source ports that this node has for new flows."""
+    used_ports: int = 0
+    """The number of ports that flows have."""
+    keeps_source_ports: bool = False
+    """True if no other node sends from the address, so that a pod's source port stays if it is free."""
+
+
+class EgressService(msgspec.Struct, frozen=True):
+    """A Service with `crier.dev/egress` that selects pods of this node."""
+
+    service: str
+    pods: tuple[str, ...] = ()
+    """The names of the pods that send from its addresses now."""
+    waiting: tuple[str, ...] = ()
+    """The names of those that will: they have no IP address yet, or this node has no ports."""
+    addresses: tuple[EgressAddress, ...] = ()
+    problems: tuple[EgressProblem, ...] = ()
+
+
+class EgressStatus(msgspec.Struct, frozen=True):
+    """Says which pods of a node send from the address of their Service (`--egress`)."""
+
+    enabled: bool = False
+    services: tuple[EgressService, ...] = ()
+
+
 class KubeProxyStatus(msgspec.Struct, frozen=True):
     """The answer of a node's kube-proxy to its speaker's question whether it works."""
 
@@ -282,6 +331,7 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     mistakes: tuple[Mistake, ...] | None = None
     """The first mistakes, except those in pools and L2Advertisements; None if the speaker is older."""
     keeping: KeepingStatus = KeepingStatus()
+    egress: EgressStatus = EgressStatus()
     desired_state: DesiredStateStatus = DesiredStateStatus()
     cannot_serve: tuple[CannotServe, ...] = ()
     """Why this node cannot serve some addresses, once for each network."""

@@ -27,6 +27,12 @@ NODE_ANNOTATION: Final = "crier.dev/node"
 BALANCE_ANNOTATION: Final = "crier.dev/balance"
 """With "false", the node that has an address serves all new connections, in spite of `--balance`."""
 
+EGRESS_ANNOTATION: Final = "crier.dev/egress"
+"""With "true", the Service's pods send from its addresses; see `egress.py`."""
+EGRESS_TO_ANNOTATION: Final = "crier.dev/egress-to"
+"""Limits that to some destinations."""
+OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION)
+
 FORMER_ADDRESSES: Final = "crier.dev/former-addresses"
 """The controller writes the addresses that a Service has lost into this annotation."""
 
@@ -42,7 +48,7 @@ ON_SERVICES: Final = frozenset(
 """All annotations of MetalLB that a Service can have."""
 BY_LOWER_CASE: Final = {
     name.rpartition("/")[2].lower(): name
-    for name in (*(PREFIX + name for name in _READ), NODE_ANNOTATION, BALANCE_ANNOTATION)
+    for name in (*(PREFIX + name for name in _READ), NODE_ANNOTATION, BALANCE_ANNOTATION, *OF_EGRESS)
 }
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
 SET_BY_USERS: Final = frozenset((*BY_LOWER_CASE.values(), *(OLD_PREFIX + name for name in _READ)))
@@ -68,7 +74,13 @@ _FOR_FIELDS: Final = {
     "externalTrafficPolicy": re.compile(r"kubernetes\.io/external-traffic$"),
 }
 """Fields of a Service's spec, and the ends of the annotations that do their job in a cloud."""
-_KEPT: Final = ON_SERVICES | {NODE_ANNOTATION, BALANCE_ANNOTATION, FORMER_ADDRESSES, UNTRIED_ANNOTATION}
+_KEPT: Final = ON_SERVICES | {
+    NODE_ANNOTATION,
+    BALANCE_ANNOTATION,
+    FORMER_ADDRESSES,
+    UNTRIED_ANNOTATION,
+    *OF_EGRESS,
+}
 _OURS: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
 )

@@ -36,6 +36,8 @@ CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 """Annotation with addresses of other nodes that this speaker has found in use on the LAN."""
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
+EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
+"""Annotation with the node's source ports; see `egress_ports.py`.  Only a speaker with `--egress` writes it."""
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in each annotation."""
 
@@ -54,6 +56,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Value of `OTHER_HOSTS_ANNOTATION`."""
     taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
     """The addresses at which this speaker's probes have found another host."""
+    egress_ports: str | None = None
+    """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
     from_annotations: bool = False
     """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
 
@@ -71,6 +75,7 @@ class NodeFacts(PublishedFacts, Namespaced):
             confirmed=_parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
             other_hosts=annotations.get(OTHER_HOSTS_ANNOTATION, ""),
             taken=parse_taken(annotations.get(TAKEN_ANNOTATION, "")),
+            egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),
         )
 
 

@@ -201,9 +201,11 @@ class Service(Namespaced):
         meta, spec, status = _decode(data)
         if spec.type != "LoadBalancer":
             return cls(namespace=meta.namespace, name=meta.name, type=sys.intern(spec.type or "ClusterIP"))
+        may_send = notes.EGRESS_ANNOTATION in (meta.annotations or ())
         return replace(
             _make_small(meta, spec, status),
             cluster_ips=(),
+            selector=_limit_selector(spec.selector or NO_LABELS) if may_send else NO_LABELS,
             resource_version="",
             ports=_share_ports(spec) if with_ports else (),
             source_ranges=_limit_ranges(spec) if with_ports else (),

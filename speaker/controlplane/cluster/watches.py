@@ -196,7 +196,8 @@ class Watches:
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
         records = frozenset(
-            replace(each, in_minority=False, bgp_sessions="", former={}) for each in self.find_records()
+            replace(each, in_minority=False, bgp_sessions="", former={}, egress_ports=None)
+            for each in self.find_records()
         )
         if records != self._records:
             self._records = records
