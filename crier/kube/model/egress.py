@@ -27,7 +27,7 @@ class EgressRequest(NamedTuple):
 
     selector: Mapping[str, str]
     destinations: tuple[Network, ...] = ()
-    """Only connections to these networks have the address.  If there is none, all that leave the cluster do."""
+    """Only connections to these networks have the address.  Empty: all that leave the cluster."""
 
 
 def read_egress(service: Service) -> EgressRequest | None:
@@ -75,9 +75,7 @@ def _read_networks(text: str) -> tuple[Network, ...]:
     networks: list[Network] = []
     for word in filter(None, _SEPARATORS.split(text)):
         try:
-            if "%" in word:
-                raise ValueError("a zone")
-            networks.append(ip_network(word, strict=False))
+            networks.append(ip_network(word.replace("%", " "), strict=False))  # a zone is a mistake, too
         except ValueError:
             raise EgressMistake(
                 f"{field}: {word[:64]!r} is no network; write a list such as 192.0.2.0/24, 2001:db8::1"

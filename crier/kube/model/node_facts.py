@@ -37,7 +37,7 @@ CONFIRMED_ANNOTATION: Final = "crier.dev/confirmed-node-addresses"
 OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
-"""Annotation with the node's source ports; see `egress_ports.py`.  Only a speaker with `--egress` writes it."""
+"""Annotation with the node's source ports; see `egress_ports.py`.  It needs `--egress`."""
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in each annotation."""
 
