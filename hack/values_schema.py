@@ -66,6 +66,8 @@ THRESHOLD: Final = {
         "labels": {"type": "object"},
     },
 }
+POOL_NAME: Final = {"type": "string", "pattern": "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"}
+"""An empty name in `speaker.egress.pools` would allow all pools."""
 IGNORED: Final = {"global": {"type": "object"}, "enabled": {"type": "boolean"}, "USER-SUPPLIED VALUES": {}}
 """Values that Helm adds if another chart includes this one, perhaps with the condition `crier.enabled`, and
 the heading that `helm get values` prints."""
@@ -161,6 +163,8 @@ def compact(value: Any, indent: str = "") -> str:
 def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
     if name == "thresholds":
         return {"type": "array", "items": THRESHOLD}
+    if path == "speaker.egress.pools":
+        return {"type": "array", "items": POOL_NAME}
     if path in CONFIGURATION:
         return describe_objects(name)
     if name in CHOICES:

@@ -201,6 +201,11 @@ speaker:
   answerPings: true
   # layer 2: spread the new connections of each VIP over all nodes
   balance: false
+  # the pods of a Service with the annotation crier.dev/egress send from its address; the speakers may then read all pods
+  egress:
+    enabled: false
+    # names of the IPAddressPools from whose addresses pods may send; empty: all
+    pools: []
   image:
     # `make image` and a release fill it in
     repository: ""

@@ -23,7 +23,7 @@ from lab.kube.install import MANIFESTS, Accounts
 from lab.node.pods import Workloads
 from speaker import settings as speaker_settings
 from tests.manifests import helm
-from tests.manifests.render import COMPONENTS, Document, kustomize
+from tests.manifests.render import COMPONENTS, Document, find, kustomize
 
 CHECKOUT = MANIFESTS.parent
 pytestmark = pytest.mark.usefixtures("helm_program")
@@ -102,6 +102,7 @@ VARIANTS: dict[str, dict[str, Any]] = {
         "podFailover": {"enabled": True, "maxNodesDown": 2},
         "speaker": {"serviceAccount": {"name": "voice"}},
     },
+    "egress": {"speaker": {"egress": {"enabled": True, "pools": ["a"]}, "serviceAccount": {"name": "voice"}}},
     "other names": {"fullnameOverride": "lb", "nameOverride": "balancer"},
 }
 
@@ -111,7 +112,7 @@ VARIANTS: dict[str, dict[str, Any]] = {
     params=[
         "base",
         *(f"base {name}" for name in COMPONENTS),
-        "base frr pod-failover prometheus webhooks",
+        "base egress frr pod-failover prometheus webhooks",
         *(f"chart {name}" for name in VARIANTS),
     ],
 )
@@ -452,6 +453,16 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ({"speaker": {"balance": True, "keepConnections": False}}, "needs speaker.keepConnections"),
         ({"speaker": {"connectionWait": 3601}}, "at '/speaker/connectionWait': maximum"),
         ({"speaker": {"balance": True, "netAdmin": False}}, "speaker.balance: needs speaker.netAdmin"),
+        (
+            {"speaker": {"egress": {"enabled": True}, "keepConnections": False}},
+            "speaker.egress.enabled: needs speaker.keepConnections",
+        ),
+        (
+            {"speaker": {"egress": {"enabled": True}, "netAdmin": False}},
+            "speaker.egress.enabled: needs speaker.netAdmin",
+        ),
+        ({"speaker": {"egress": {"enabled": True, "pools": [""]}}}, "at '/speaker/egress/pools/0'"),
+        ({"speaker": {"egress": {"enabled": True, "pools": "a"}}}, "at '/speaker/egress/pools'"),
         ({"prometheus": {"prometheusRule": {"staleConfig": {"on": 1}}}}, "additional properties 'on' not"),
         ({"speaker": {"readinessProbe": {"port": 1}}}, "speaker.readinessProbe.port: must be the same"),
     ],
@@ -486,6 +497,38 @@ def test_the_values_for_connections(
     assert (parsed.keep_connections, parsed.connection_wait, parsed.balance) == settings
     added = speaker["securityContext"]["capabilities"]["add"]
     assert added == ["NET_RAW", "SYS_NICE", *(FOR_KEEPING if has_net_admin else ())]
+
+
+def read_egress(documents: tuple[Document, ...]) -> tuple[bool, str, list[str]]:
+    """Return the speaker's two settings for egress, and what it may do with the pods of all namespaces."""
+    spec = pods(documents)["speaker"]
+    (container,) = spec["containers"]
+    parsed = speaker_settings.parse(container["args"], read_environment(container))
+    account = {"kind": "ServiceAccount", "name": spec["serviceAccountName"], "namespace": "metallb-system"}
+    bindings = (each for each in documents if each["kind"] == "ClusterRoleBinding")
+    roles = (each["roleRef"]["name"] for each in bindings if account in each["subjects"])
+    rules = (rule for role in roles for rule in find(documents, "ClusterRole", role)["rules"])
+    verbs = [verb for rule in rules if "pods" in rule.get("resources", ()) for verb in rule["verbs"]]
+    return parsed.egress, parsed.egress_pools, verbs
+
+
+def test_only_the_component_egress_lets_speakers_read_all_pods() -> None:
+    assert read_egress(kustomize("egress")) == (True, "", ["list", "watch"])
+    assert read_egress(kustomize("balance", "pod-failover", "prometheus")) == (False, "", [])
+
+
+@pytest.mark.parametrize(
+    ("egress", "expected"),
+    [
+        (None, (False, "", [])),
+        ({"pools": ["mail"]}, (False, "", [])),
+        ({"enabled": True}, (True, "", ["list", "watch"])),
+        ({"enabled": True, "pools": ["mail", "sip"]}, (True, "mail,sip", ["list", "watch"])),
+    ],
+)
+def test_the_values_for_egress(egress: Document | None, expected: object, tmp_path: Path) -> None:
+    values = {"speaker": {"egress": egress}, "frrk8s": {"external": True}}
+    assert read_egress(helm.render(values, tmp_path)) == expected
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,7 @@
 {{- include "crier.defaults" . }}
 {{- /* The rules come from the files that the kustomize manifests use, too: service account -> kind of role -> rules. */}}
 {{- $rules := dict }}
-{{- range $account, $file := dict "controller" "base/controller" "speaker" "base/speaker" "frr-k8s" "frr-k8s/speaker" }}
+{{- range $account, $file := dict "controller" "base/controller" "speaker" "base/speaker" "egress" "egress/speaker" "frr-k8s" "frr-k8s/speaker" }}
 {{- $kinds := dict }}
 {{- range splitList "\n---\n" ($.Files.Get (printf "files/%s.yaml" $file)) }}
 {{- with fromYaml . }}
@@ -98,32 +98,34 @@ subjects:
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if and .Values.rbac.create .Values.speaker.enabled .Values.frrk8s.external }}
-{{- $name := printf "%s:speaker-frr-k8s" (include "crier.fullname" .) }}
+{{- range $feature, $enabled := dict "egress" .Values.speaker.egress.enabled "frr-k8s" .Values.frrk8s.external }}
+{{- if and $.Values.rbac.create $.Values.speaker.enabled $enabled }}
+{{- $name := printf "%s:speaker-%s" (include "crier.fullname" $) $feature }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "crier.labels" . | nindent 4 }}
+    {{- include "crier.labels" $ | nindent 4 }}
 rules:
-  {{- index $rules "frr-k8s" "ClusterRole" | toYaml | nindent 2 }}
+  {{- index $rules $feature "ClusterRole" | toYaml | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: {{ $name }}
   labels:
-    {{- include "crier.labels" . | nindent 4 }}
+    {{- include "crier.labels" $ | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: {{ $name }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "crier.account" (dict "root" . "component" "speaker") }}
-    namespace: {{ .Release.Namespace }}
+    name: {{ include "crier.account" (dict "root" $ "component" "speaker") }}
+    namespace: {{ $.Release.Namespace }}
+{{- end }}
 {{- end }}
 {{- if and .Values.rbac.create .Values.speaker.enabled }}
 ---

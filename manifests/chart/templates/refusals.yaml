@@ -47,6 +47,12 @@
 {{- if and .balance (not .netAdmin) }}
 {{- $wrong = append $wrong "speaker.balance: needs speaker.netAdmin, because a BPF program spreads the connections" }}
 {{- end }}
+{{- if and .egress.enabled (not .keepConnections) }}
+{{- $wrong = append $wrong "speaker.egress.enabled: needs speaker.keepConnections, because its BPF program passes each answer to the node of the pod" }}
+{{- end }}
+{{- if and .egress.enabled (not .netAdmin) }}
+{{- $wrong = append $wrong "speaker.egress.enabled: needs speaker.netAdmin, because the speaker writes an nftables table and attaches a BPF program" }}
+{{- end }}
 {{- if and (not .memberlist.enabled) .nodeSelector }}
 {{- $wrong = append $wrong "speaker.nodeSelector: needs speaker.memberlist.enabled; without gossip, speakers must run on all nodes, because they do not know where the others run" }}
 {{- end }}

@@ -72,6 +72,12 @@ spec:
             {{- if $values.balance }}
             - --balance
             {{- end }}
+            {{- if $values.egress.enabled }}
+            - --egress
+            {{- with $values.egress.pools }}
+            - --egress-pools={{ join "," . }}
+            {{- end }}
+            {{- end }}
             {{- if .Values.podFailover.enabled }}
             - --pod-failover
             {{- end }}
