@@ -332,6 +332,10 @@ class Settings(CommonSettings):
                 ) from None
 
     @property
+    def egress_pool_names(self) -> frozenset[str]:
+        return frozenset(self.egress_pools.replace(",", " ").split())
+
+    @property
     def membership(self) -> bool:
         """True if gossip runs.  As in MetalLB, it needs both `--ml-bindaddr` and `--ml-labels`."""
         return self.ml_bind_addr is not None and self.ml_labels != ""

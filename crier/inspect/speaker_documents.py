@@ -202,7 +202,7 @@ class EgressProblem(msgspec.Struct, frozen=True):
     """A reason why pods of a node cannot send from the address of their Service."""
 
     kind: str = ""
-    """What is wrong, and what `subjects` names:
+    """The kinds, each with the meaning of `subjects`:
 
     - `pool`: `--egress-pools` does not name the address's pool; this pool.
     - `host_network`: pods have the node's network; these pods.

@@ -6,6 +6,7 @@ of other addresses without decoding them.
 
 from __future__ import annotations
 
+import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
@@ -53,33 +54,36 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
         # The first attribute has the addresses.
         start = _HEADER.size + 4 * _ATTRIBUTE + length
         with suppress(OSError, netlink.BadNetlink, struct.error):
-            for body in islice(_dump(family), MAX_READ):
+            for body in islice(dump(family), MAX_READ):
                 if widen(body[start : start + length]) in vips and (tracked := _decode(body)):
                     yield tracked
 
 
-def _dump(family: int) -> Iterator[bytes]:
-    """Yield each entry of one IP version.  Raises OSError."""
+def dump(family: int, selection: bytes = b"") -> Iterator[bytes]:
+    """Yield each entry of one IP version that fits the attributes in `selection`.  Raises OSError."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as sock:
         sock.settimeout(_TIMEOUT)
-        sock.send(netlink.encode(_GET, netlink.DUMP, _HEADER.pack(family, 0)))
+        sock.send(netlink.encode(_GET, netlink.DUMP, _HEADER.pack(family, 0) + selection))
         while True:
             for message in netlink.messages(sock.recv(1 << 18)):
-                if message.kind in (netlink.DONE, netlink.ERROR):
+                if message.kind == netlink.DONE:
                     return
+                if message.kind == netlink.ERROR:
+                    error = -int.from_bytes(message.body[:4], "little", signed=True)
+                    raise OSError(error, os.strerror(error))
                 yield message.body
 
 
-def _read_attributes(data: bytes) -> dict[int, bytes]:
+def read_attributes(data: bytes) -> dict[int, bytes]:
     return {kind & _TYPE_BITS: value for kind, value in netlink.attributes(data)}
 
 
 def _decode(body: bytes) -> Tracked | None:
     """Return None for a connection that has ended, and for a protocol without flows."""
-    properties = _read_attributes(body[_HEADER.size :])
-    parts = _read_attributes(properties.get(_TUPLE, b""))
-    addresses = _read_attributes(parts.get(_ADDRESSES, b""))
-    ports = _read_attributes(parts.get(_PORTS, b""))
+    properties = read_attributes(body[_HEADER.size :])
+    parts = read_attributes(properties.get(_TUPLE, b""))
+    addresses = read_attributes(parts.get(_ADDRESSES, b""))
+    ports = read_attributes(parts.get(_PORTS, b""))
     if len(addresses) < 2 or not {_PROTOCOL, _SOURCE_PORT, _TARGET_PORT} <= ports.keys():
         return None
     protocol = int.from_bytes(ports[_PROTOCOL])

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 from typing import Final
 
 from speaker.connections.keys import Entries
@@ -19,12 +20,17 @@ def _hash(address: bytes) -> int:
     return product >> 32 - Bound.HINT_BITS
 
 
-def build(vips: Entries, ports: Entries) -> bytes:
-    """Return the array for these entries of `vips` and `ports`."""
+def build(
+    vips: Entries, ports: Entries, senders: Iterable[bytes] = (), untranslated: Iterable[bytes] = ()
+) -> bytes:
+    """Return the array for these entries of the maps with the same names."""
     hints = bytearray(1 << Bound.HINT_BITS)
     for address in vips:
         hints[_hash(address)] = _VIP
     for key, value in ports.items():
         if Port.unpack(value).flags & _GONE:
             hints[_hash(PortKey.unpack(key).vip)] |= HintFlag.GONE
+    for addresses, flag in ((senders, int(HintFlag.SENDS)), (untranslated, int(HintFlag.POD))):
+        for address in addresses:
+            hints[_hash(address)] |= flag
     return bytes(hints)

@@ -45,6 +45,11 @@ class Installation:
     def pin_dir(self) -> Path:
         return self.bpffs_dir / f"{self.name}-{self.node}"
 
+    @property
+    def egress_table(self) -> str:
+        """The name of the nftables table of `--egress`."""
+        return f"{self.name}-egress"
+
     def list_other_state_files(self) -> list[Path]:
         """Return the state files of the other installations on this node."""
         return [

@@ -13,6 +13,8 @@ from typing import Final, NamedTuple
 class Bound(enum.IntEnum):
     MAX_ASKED = 64
     ROWS_IN_BLOCK = 16
+    PORTS_IN_BLOCK = 256
+    PORT_BLOCKS = 256
     HINT_BITS = 18
     TEST_PORTS = 65280
     SPARE_ETHER_TYPE = 34997
@@ -124,6 +126,8 @@ class Vip(NamedTuple):
 class HintFlag(enum.IntFlag):
     VIP = 1
     GONE = 2
+    SENDS = 4
+    POD = 8
 
 
 PING_RANGE: Final = struct.Struct("<I 16s 16s")
@@ -161,6 +165,7 @@ class PortKey(NamedTuple):
 class PortFlag(enum.IntFlag):
     STICKY = 1
     GONE = 2
+    OF_SERVICE = 4
 
 
 PORT: Final = struct.Struct("<8s Q I I")
@@ -224,6 +229,20 @@ class SharingKey(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> SharingKey:
         return cls(*SHARING_KEY.unpack(data))
+
+
+SENDERS: Final = struct.Struct("<2048s")
+
+
+class Senders(NamedTuple):
+    of_block: bytes = bytes(2048)
+
+    def pack(self) -> bytes:
+        return SENDERS.pack(*self)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Senders:
+        return cls(*SENDERS.unpack(data))
 
 
 PEER_KEY: Final = struct.Struct("<8s I 4x")

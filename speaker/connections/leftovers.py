@@ -17,12 +17,16 @@ _TABLES: Final = ((_NETDEV, "crier"), (_INET, "crier"), (_NETDEV, "crier-balance
 """The family and the name of each nftables table with which releases up to 400494e kept connections."""
 
 
-def remove_tables() -> None:
+def remove_tables(tables: Iterable[tuple[int, str]] = _TABLES) -> None:
     from crier.net.kernel_messages import delete_table
 
-    for family, name in _TABLES:
+    for family, name in tables:
         with suppress(OSError):  # there is none, or the speaker lacks the capability NET_ADMIN
             delete_table(family, name)
+
+
+def remove_egress_table(installation: Installation) -> None:
+    remove_tables([(_INET, installation.egress_table)])
 
 
 def remove_programs(installation: Installation, interfaces: Iterable[int], *, keep: AbstractSet[int]) -> None:
@@ -48,6 +52,7 @@ def remove_all(installation: Installation) -> None:
         with suppress(OSError):
             ClassicTc(interface, Direction.INGRESS).remove_unused_qdisc()
     remove_tables()
+    remove_egress_table(installation)
     pins.remove(installation.pin_dir)
     with suppress(OSError):
         installation.state_file.unlink()

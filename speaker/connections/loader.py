@@ -29,6 +29,7 @@ OBJECT: Final = Path(__file__).parent / "bpf" / "keep.bpf.o"
 VARIABLE: Final = "CRIER_BPF_PROGRAM"
 """Environment variable with a `Descriptors` as JSON, or with the reason why there is no program."""
 _FOR_BALANCE: Final = ("clients", "shares", "sharing")
+_FOR_EGRESS: Final = ("senders", "untranslated")
 _UNUSED_SIZE: Final = 1
 """The size of a map that the program names, but never uses."""
 NOT_TRIED: Final = "the speaker has not loaded its BPF program"
@@ -55,11 +56,13 @@ class NotLoaded(Exception):
     """The text says what the node or the pod lacks."""
 
 
-def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True) -> Descriptors:
+def load(pin_dir: Path, sizes: Sizes, *, balances: bool = True, has_egress: bool = True) -> Descriptors:
     """Load the program with the flows of its predecessor, if they are pinned.  Raises NotLoaded."""
     chosen = {"connections": sizes.connections, "streams": sizes.first_streams, "clients": sizes.clients}
     if not balances:
         chosen |= dict.fromkeys(_FOR_BALANCE, _UNUSED_SIZE)
+    if not has_egress:
+        chosen |= dict.fromkeys(_FOR_EGRESS, _UNUSED_SIZE)
     earlier = _find_earlier_maps(pin_dir)
     if balances and earlier and Map(earlier["clients"]).max_entries == _UNUSED_SIZE:
         os.close(earlier.pop("clients"))
@@ -122,7 +125,7 @@ def load_for_children(settings: Settings) -> None:
     if settings.membership and (settings.keep_connections or installation.state_file.exists()):
         try:
             sizes = memory.choose_sizes(memory.read_limit())
-            loaded = load(installation.pin_dir, sizes, balances=settings.balance)
+            loaded = load(installation.pin_dir, sizes, balances=settings.balance, has_egress=settings.egress)
         except NotLoaded as problem:
             os.environ[VARIABLE] = json.dumps(str(problem))
         else:

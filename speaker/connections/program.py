@@ -19,9 +19,10 @@ SPEAKER_TIME: Final = 3
 """Seconds after the last `renew` at which the program begins to test the other nodes by itself."""
 WRITTEN: Final = (
     *("members", "listening", "peers", "orders", "traffic", "links"),
-    *("shares", "sharing", "ports", "ping_ranges", "vips"),
+    *("shares", "sharing", "ports", "ping_ranges", "senders", "untranslated", "vips"),
 )
 """The maps that the speaker fills.  An entry refers only to maps that come earlier."""
+_WITH_HINTS: Final = frozenset({"vips", "ports", "senders", "untranslated"})
 _ONLY: Final = number(0)
 """The key in a map with one entry."""
 
@@ -97,7 +98,7 @@ class KeepingProgram:
         before = {name: self._take_written(name) for name in names}
         for name in names:
             self._add(self.maps[name], before[name], contents[name])
-        if {"vips", "ports"}.intersection(names):
+        if _WITH_HINTS.intersection(names):
             self._write_hints(contents)
         for name in reversed(names):
             for key in before[name].keys() - contents[name].keys():
@@ -105,10 +106,10 @@ class KeepingProgram:
             self._written[name] = contents[name]
 
     def _write_hints(self, contents: Mapping[str, Entries]) -> None:
-        vips, ports = (
-            contents[name] if name in contents else self.maps[name].read() for name in ("vips", "ports")
-        )
-        self.maps["hints"].put(_ONLY, hints.build(vips, ports))
+        entries = {
+            name: contents[name] if name in contents else self.maps[name].read() for name in _WITH_HINTS
+        }
+        self.maps["hints"].put(_ONLY, hints.build(**entries))
 
     def _take_written(self, name: str) -> Entries:
         """Return the entries of a map.  They are read from the kernel at first, and after an error."""
@@ -173,6 +174,14 @@ class KeepingProgram:
             for node, value in self.maps["traffic"].read().items()
         }
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
+
+    def take_untranslated(self) -> dict[bytes, bytes]:
+        """Return the pods that have sent from their own address since the last call, each with a target."""
+        pods = self.maps["untranslated"]
+        found = {pod: target for pod, target in pods.read().items() if any(target)}
+        for pod in found.keys() & self._written.get("untranslated", {}).keys():
+            pods.put(pod, bytes(pods.value_size))
+        return found
 
     def was_full(self) -> bool:
         """Return whether a connection has found no room in the last seconds."""

@@ -12,11 +12,12 @@ import signal
 import sys
 from collections.abc import Iterator
 from itertools import chain
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import trio
 
 from crier.election.candidates import ServiceOptions
+from crier.inspect.speaker_documents import EgressStatus
 from crier.kube import metrics_server
 from crier.kube.client import Api
 from crier.kube.events import Recorder
@@ -41,6 +42,7 @@ from speaker.controlplane.cluster.watches import Listeners, Watches
 from speaker.controlplane.connections.duties import find_duties
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
+from speaker.controlplane.egress.lease import ClaimsWriter
 from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2.announced_services import AnnouncedServices
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
@@ -76,6 +78,9 @@ from speaker.ipc.messages import (
 )
 from speaker.metrics import Metrics
 from speaker.settings import PROBES_HOST, BgpType, Settings
+
+if TYPE_CHECKING:
+    from speaker.controlplane.egress.driver import Egress
 
 log = logs.get(__name__)
 
@@ -135,6 +140,7 @@ class ControlPlane:
             on_ready=self._plan_due.set,
         )
         self._keeping = Report(settings, self.dataplane, self._keeper)
+        self._egress = self._make_egress() if settings.egress else None
         self._documents = Documents(
             settings,
             api,
@@ -146,6 +152,7 @@ class ControlPlane:
             kube_proxy=self._kube_proxy,
             keeper=self._keeper,
             report=self._keeping,
+            describe_egress=self._egress.describe if self._egress else EgressStatus,
         )
         self._probes = Probes(
             settings.gossip_key_file, self.dataplane, self.watches, self._config, self.bgp, lambda: self.plan
@@ -190,6 +197,12 @@ class ControlPlane:
             on_error=on_error,
         )
         self._node_reports = NodeReportWriter(api, settings, self.dataplane, self.watches, on_error)
+        self._claims = ClaimsWriter(api, settings, self.watches.node_records, on_error)
+
+    def _make_egress(self) -> Egress:
+        from speaker.controlplane.egress.driver import Egress  # other speakers need no memory for it
+
+        return Egress(self._settings, self.dataplane, self.watches, self._keeper, record=self._record)
 
     def _make_metrics(self) -> Metrics:
         is_native = self._settings.bgp_type is BgpType.NATIVE
@@ -205,6 +218,7 @@ class ControlPlane:
             more=(
                 *metrics.families(lambda: self.bgp.sessions, native=is_native),
                 *self._keeping.metrics(),
+                *(self._egress.metrics() if self._egress else ()),
                 *process_metrics.families(),
                 *process_metrics.families("crier_speaker_dataplane", os.getppid()),
             ),
@@ -222,7 +236,7 @@ class ControlPlane:
             l2_statuses=self._l2_statuses.wake,
             bgp_statuses=self._bgp_statuses.wake,
             config_states=self._config_state.wake,
-            node_records=self._wake_fact_writers,
+            node_records=self._on_node_records,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._link.send_waiting)
@@ -237,6 +251,9 @@ class ControlPlane:
             nursery.start_soon(self.bgp.run)
             nursery.start_soon(self._keeper.run)
             nursery.start_soon(self._kube_proxy.run, self._settings.balance)
+            nursery.start_soon(self._claims.run)
+            if self._egress is not None:
+                nursery.start_soon(self._egress.run, self._api, self._claims)
             await nursery.start(self.watches.run, self._api, listeners)
             nursery.start_soon(self._make_plans)
             if self._settings.pod_failover:
@@ -297,6 +314,8 @@ class ControlPlane:
                 duties = find_duties(self._config.in_use, node, has_routers=self.bgp.has_peers(node))
                 self._keeper.set_duties(duties)
                 self._keeper.set_plan(self.plan)
+                if self._egress is not None:
+                    self._egress.set_plan(self.plan, self._config.in_use.pools)
             self._send_desired_state()
             self._report_due.set()
 
@@ -423,6 +442,8 @@ class ControlPlane:
             log.info("connectivity_changed", side=count.side.value, reached=count.reached, known=count.known)
         if isinstance(message, Members | NodeAddresses | VipStatuses):
             self._keeper.update()
+        if isinstance(message, Members | NodeAddresses) and self._egress is not None:
+            self._egress.wake()
         if self._has_metallb_election != had_metallb_election:
             log.info("election_changed", metallb=not had_metallb_election)
             self._plan_due.set()
@@ -491,6 +512,12 @@ class ControlPlane:
                 writer.pod = pod
                 nursery.start_soon(writer.run)
                 writer.wake()
+
+    def _on_node_records(self) -> None:
+        self._wake_fact_writers()
+        self._claims.wake()
+        if self._egress is not None:
+            self._egress.wake()
 
     def _wake_fact_writers(self) -> None:
         self._node_record.wake()

@@ -2,6 +2,7 @@
  *
  *     a frame for no VIP                               goes on unchanged
  *     a frame for a VIP, but for another MAC address   skips the network plugin, and the kernel ignores or bridges it
+ *     an answer to a pod that sends from the VIP       goes to the node of its port
  *     a packet of a flow that this node has            goes on to the network plugin and the kernel
  *     a first packet                                   the same, or with --balance to the node of its share
  *     any other packet                                 goes to another node, which serves it or returns it
@@ -12,12 +13,13 @@
 #include "ping.h"
 #include "search.h"
 #include "send.h"
+#include "senders.h"
 #include "strays.h"
 #include "tests.h"
 
 static __always_inline bool belongs_to_flow(const struct packet *packet)
 {
-    return packet->kind != KIND_OTHER && packet->kind != KIND_PING;
+    return packet->kind != KIND_OTHER && packet->kind != KIND_PING && packet->kind != KIND_PONG;
 }
 
 /* Gives the packet to this node's network plugin and kernel. */
@@ -111,12 +113,28 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
 
+/* Handles the answer to a pod of `node`.  A node that knows no ports may have sent it as a question. */
+static __noinline int handle_answer(struct frame *frame, node_t node, node_t sender)
+{
+    if (frame->packet.ip.fragment == FIRST_FRAGMENT)
+        forget_fragments(frame);
+    if (node != frame->settings->node) {
+        struct peer *peer = find_peer(frame->link->interface, node);
+        return peer ? send_to_peer(frame, node, peer, SIGNAL_TAKE) : DROP;
+    }
+    if (sender && frame->packet.ip.ttl == SIGNAL_CONFIRM && !confirm(frame, sender))
+        return DROP;
+    serve(frame, sender);
+    note_unclaimed(frame, sender); /* only conntrack knows whether a pod has asked for it */
+    return GO_ON;
+}
+
 /* Handles nearly all packets for VIPs, with a single look-up: those of a flow that this node serves, if nothing in
  * them needs a change.  `claim` would have the same result. */
 static __always_inline bool serve_at_once(struct frame *frame, struct flow *flow, __u8 hints)
 {
     const struct packet *packet = &frame->packet;
-    if (!flow || flow->node || hints & HINT_GONE || frame->skb->pkt_type != PACKET_HOST)
+    if (!flow || flow->node || hints & (HINT_GONE | HINT_SENDS) || frame->skb->pkt_type != PACKET_HOST)
         return false;
     if ((packet->kind != KIND_SEGMENT && packet->kind != KIND_DATAGRAM) || packet->ip.fragment != WHOLE)
         return false;
@@ -180,6 +198,9 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
         if (!sender)
             return DROP;
     }
+    node_t node = decides ? find_sending_node(&frame, hints) : 0;
+    if (node && (node == frame.settings->node || !may_be_signal(ttl)))
+        return handle_answer(&frame, node, sender);
     return handle_packet(&frame, flow, sender);
 }
 
@@ -194,13 +215,16 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     struct address source, target;
     if (!is_untagged_ip(skb) || !read_source(skb, &source) || !read_target(skb, &target))
         return GO_ON;
-    bool may_be_from_vip = find_hints(&source) & HINT_VIP, may_be_to_vip = find_hints(&target) & HINT_VIP;
-    if (!may_be_from_vip && !may_be_to_vip)
+    __u8 of_source = find_hints(&source);
+    bool may_be_from_vip = of_source & HINT_VIP, may_be_to_vip = find_hints(&target) & HINT_VIP;
+    if (!of_source && !may_be_to_vip)
         return GO_ON;
 
     struct frame frame = {};
     if (!open_frame(&frame, skb))
         return GO_ON;
+    if (of_source & HINT_POD)
+        note_untranslated(&frame);
     frame.vip = may_be_to_vip ? bpf_map_lookup_elem(&vips, &target) : NULL;
     if (frame.vip && is_from_this_node(&frame)) {
         if (is_spare(&frame))
@@ -215,6 +239,8 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     if (!may_be_from_vip || !belongs_to_flow(packet) || packet->kind == KIND_ERROR || packet->ip.ttl <= SIGNAL_TESTED)
         return GO_ON;
     turn_key(&frame.packet);
+    if (of_source & HINT_SENDS && find_node_of_port(&packet->key))
+        return GO_ON;
     if (!follow_server(&frame) && bpf_map_lookup_elem(&vips, &source) && is_from_this_node(&frame))
         learn_from_server(&frame);
     return GO_ON;

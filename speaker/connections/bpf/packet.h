@@ -39,6 +39,7 @@ enum kind {
     KIND_DATAGRAM, /* UDP */
     KIND_ERROR,    /* an ICMP error about a packet of a flow */
     KIND_PING,
+    KIND_PONG,     /* the answer to a ping from a VIP, or an error about it.  Its identifier counts as its port */
 };
 
 /* The fields that IPv4 and IPv6 have in common. */
@@ -89,7 +90,8 @@ struct icmp_header {
     __u8 type;
     __u8 code;
     __be16 checksum;
-    __be32 rest;
+    __be16 identifier; /* of a ping */
+    __be16 number;
 };
 
 /* The first eight bytes of each IPv6 extension header.  Only a fragment header has the last two fields. */
@@ -267,25 +269,38 @@ static __always_inline enum kind read_udp(struct __sk_buff *skb, struct packet *
 static __always_inline enum kind read_error(struct __sk_buff *skb, struct packet *packet)
 {
     struct ip_header quoted = {};
-    struct port_pair pair;
+    union {
+        struct port_pair pair;
+        struct icmp_header ping;
+    } start;
     if (!read_ip(skb, packet->ip.transport + sizeof(struct icmp_header), packet->is_ipv6, &quoted))
         return KIND_OTHER;
     if (quoted.fragment == LATER_FRAGMENT || !is_same_address(&quoted.source, &packet->ip.target))
         return KIND_OTHER;
-    if (quoted.protocol != IPPROTO_TCP && quoted.protocol != IPPROTO_UDP && quoted.protocol != IPPROTO_SCTP)
+    if (!READ(skb, quoted.transport, &start))
         return KIND_OTHER;
-    if (!READ(skb, quoted.transport, &pair))
+    if (quoted.protocol == packet->ip.protocol) {
+        packet->key.vip_port = start.ping.identifier;
+        return KIND_PONG;
+    }
+    if (quoted.protocol != IPPROTO_TCP && quoted.protocol != IPPROTO_UDP && quoted.protocol != IPPROTO_SCTP)
         return KIND_OTHER;
     packet->key.client = quoted.target;
     packet->key.protocol = quoted.protocol;
-    set_ports(&packet->key, pair.target, pair.source);
+    set_ports(&packet->key, start.pair.target, start.pair.source);
     return KIND_ERROR;
 }
 
 static __always_inline enum kind read_icmp(struct __sk_buff *skb, struct packet *packet)
 {
     struct icmp_header icmp;
-    if (packet->ip.fragment != WHOLE || !READ(skb, packet->ip.transport, &icmp))
+    if (!READ(skb, packet->ip.transport, &icmp))
+        return KIND_OTHER;
+    if (icmp.type == (packet->is_ipv6 ? ICMP6_PONG : ICMP_PONG)) {
+        packet->key.vip_port = icmp.identifier;
+        return KIND_PONG;
+    }
+    if (packet->ip.fragment != WHOLE)
         return KIND_OTHER;
     if (icmp.type == (packet->is_ipv6 ? ICMP6_PING : ICMP_PING))
         return KIND_PING;

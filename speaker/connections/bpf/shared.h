@@ -17,6 +17,8 @@ struct address {
 enum bound {
     MAX_ASKED = 64,      /* nodes in a search */
     ROWS_IN_BLOCK = 16,  /* rows of a table of shares in one entry of `shares` */
+    PORTS_IN_BLOCK = 256, /* source ports that belong to one node together */
+    PORT_BLOCKS = 256,
     HINT_BITS = 18,      /* of the hash of an address in `hints` */
     TEST_PORTS = 0xFF00, /* the lowest source port of the SYNs with which speakers test each other's nodes */
     SPARE_ETHER_TYPE = 0x88B5, /* of a spare on its way to the speaker; IEEE 802 reserves it for local use */
@@ -99,6 +101,8 @@ struct vip {
 enum hint_flag {
     HINT_VIP = 1,
     HINT_GONE = 2, /* the VIP has a port with PORT_GONE */
+    HINT_SENDS = 4, /* the VIP has an entry in `senders` */
+    HINT_POD = 8,   /* the address has an entry in `untranslated` */
 };
 
 /* A range of `loadBalancerSourceRanges`. */
@@ -118,11 +122,13 @@ struct port_key {
 enum port_flag {
     PORT_STICKY = 1, /* sessionAffinity: ClientIP */
     PORT_GONE = 2,   /* flows need a pod on this node, and there is none */
+    PORT_OF_SERVICE = 4, /* clients use it, although pods send from the VIP */
 };
 
-/* A port of a VIP.  It has an entry if it is UDP, if it is spread, or if its pods are gone. */
+/* A port of a VIP.  It has an entry if it is UDP, if it is spread, if its pods are gone, or if pods send from
+ * the VIP. */
 struct port {
-    node_t table;   /* the number of its table of shares */
+    node_t table;   /* the number of its table of shares.  Without `rows`: the only node that sends from it, or 0 */
     __u64 paid_until; /* written by the program; see `is_within_rate` */
     __u32 rows;     /* the size of this table; 0 if the port is not spread */
     __u32 flags;    /* enum port_flag */
@@ -144,6 +150,11 @@ struct block {
 struct sharing_key {
     node_t table;
     node_t node;
+};
+
+/* The node that has each block of a VIP's source ports, or 0. */
+struct senders {
+    node_t of_block[PORT_BLOCKS];
 };
 
 struct peer_key {

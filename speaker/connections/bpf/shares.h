@@ -58,8 +58,10 @@ static __always_inline bool is_spread(const struct frame *frame)
 static __always_inline node_t choose_share(struct frame *frame)
 {
     const struct port *port = frame->port;
-    if (!port || !port->rows)
+    if (!port)
         return 0;
+    if (!port->rows) /* a datagram may answer one that a pod has sent from this port */
+        return port->table && find_reach(frame->link->interface, port->table) == REACH_ANSWERS ? port->table : 0;
     node_t node = port->flags & PORT_STICKY ? choose_for_client(frame, port) : look_up_share(frame, port);
     return node == frame->settings->node ? 0 : node;
 }

@@ -44,6 +44,7 @@ from crier.kube.watch import Mirror, watch
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.controlplane.cluster.endpoint_table import EndpointTable
 from speaker.controlplane.cluster.overwritten_statuses import OverwrittenStatuses
+from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.settings import BgpType, Settings
 
 EXTRAS: Final = "bgpextras"
@@ -97,6 +98,7 @@ class Watches:
         self._settings = settings
         self._endpoints = EndpointTable(self.slices, self.nodes, settings.node_name)
         self._overwritten = OverwrittenStatuses()
+        self._unready = UnreadySenders()
         self._views = 0
         self._configuration: Configuration | None = None
         """The configuration for which the next three were found."""
@@ -224,9 +226,11 @@ class Watches:
         self._read_node_facts(configuration)
         self._views += 1
         services = {**self.services.objects, **self._overwritten.restored}
+        if self._settings.egress:
+            self._unready.update(changed, services, self._endpoints.by_service)
         return ClusterView(
             services,
-            dict(self._endpoints.by_service),
+            self._endpoints.by_service | self._unready.slices,
             nodes,
             configuration,
             without_own_api_servers(self._node_addresses, services.values()),

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -27,6 +27,15 @@ FEW_NODES: Final = 8
 MAX_VIPS: Final = 65536
 MAX_HOOKS: Final = 4096
 """The sizes of the maps `vips` and `links`."""
+
+
+class Steering(NamedTuple):
+    """With `--egress`: says which node gets the answers to pods that send from a VIP."""
+
+    senders: Mapping[bytes, bytes] = {}
+    ports: Mapping[shares.Port, bytes] = {}
+    """The ports of the Services of these VIPs, each with the only node that sends from it, or `NO_NODE`."""
+    untranslated: Mapping[bytes, bytes] = {}
 
 
 def list_hooks(links: Iterable[LanLink]) -> dict[int, LanLink]:
@@ -66,14 +75,22 @@ def list_vips(
 
 
 def list_ports(
-    kept: KeptServices, wanted: shares.Shares, tables: Mapping[shares.Port, shares.Table]
+    kept: KeptServices,
+    wanted: shares.Shares,
+    tables: Mapping[shares.Port, shares.Table],
+    beside_senders: Mapping[shares.Port, bytes] | None = None,
 ) -> Entries:
-    entries = {}
-    for port in islice(dict.fromkeys((*wanted, *kept.ports)), vips.MAX_PORTS):
+    """`beside_senders`: see `Steering.ports`."""
+    entries, beside_senders = {}, beside_senders or {}
+    for port in islice(dict.fromkeys((*beside_senders, *wanted, *kept.ports)), vips.MAX_PORTS):
         flags = kept.ports.get(port, PortFlag(0))
         if port in wanted and wanted[port].sticky:
             flags |= PortFlag.STICKY
         table = tables.get(port, shares.Table(NO_NODE, 0))
+        if port in beside_senders:
+            flags |= PortFlag.OF_SERVICE
+            if beside_senders[port] != NO_NODE:
+                table = shares.Table(beside_senders[port], 0)
         entries[port_key(*port)] = layout.Port(table.number, rows=table.rows, flags=flags).pack()
     return entries
 
@@ -146,11 +163,13 @@ class WantedContents:
                 {node for vip, node in before.items() if self._former.get(vip, node) != node}, now
             )
 
-    async def update_ports(self, wanted: shares.Shares, now: float) -> None:
+    async def update_ports(self, wanted: shares.Shares, now: float, steering: Steering | None = None) -> None:
+        steering = steering or Steering()
         if wanted is not self._shares and wanted != self._shares:
             self.maps |= await trio.to_thread.run_sync(self._tables.list_entries, wanted)
             self._paths.prefer(self._tables.losers, now)
         self._shares = wanted
-        if self._of_ports != (inputs := (self._kept, wanted, self._tables.of_ports)):
+        if self._of_ports != (inputs := (self._kept, wanted, self._tables.of_ports, steering.ports)):
             self.maps["ports"] = await trio.to_thread.run_sync(list_ports, *inputs)
         self._of_ports = inputs
+        self.maps |= {"senders": steering.senders, "untranslated": steering.untranslated}

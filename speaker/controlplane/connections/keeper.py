@@ -25,7 +25,7 @@ from speaker.connections.layout import Mode
 from speaker.connections.program import KeepingProgram, make_settings
 from speaker.connections.state_file import StateFile
 from speaker.controlplane.connections import cleaning
-from speaker.controlplane.connections.contents import list_hooks
+from speaker.controlplane.connections.contents import Steering, list_hooks
 from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.hook_results import HookResults
 from speaker.controlplane.connections.hook_watch import HookWatch
@@ -120,6 +120,9 @@ class Keeper:
 
     def set_duties(self, duties: Duties) -> None:
         self._writer.set_duties(duties)
+
+    def set_steering(self, steering: Steering) -> None:
+        self._writer.set_steering(steering)
 
     def update(self) -> None:
         """Apply the newest reports of the data plane."""

@@ -14,7 +14,7 @@ import trio
 from crier.ops.pacing import Wakeup
 from speaker.connections.program import KeepingProgram
 from speaker.connections.state_file import StateFile
-from speaker.controlplane.connections.contents import WantedContents, list_hooks
+from speaker.controlplane.connections.contents import Steering, WantedContents, list_hooks
 from speaker.controlplane.connections.duties import Duties
 from speaker.controlplane.connections.path_tests import PathTests
 from speaker.controlplane.connections.paths import Paths
@@ -52,6 +52,8 @@ class MapWriter:
         self.spreading = Spreading(dataplane, self.paths, self.wake) if settings.balance else None
         self._wanted = WantedContents(self.paths, dataplane, answers_pings=settings.answer_pings)
         self._plan: L2Plan | None = None
+        self._steering = None if settings.egress else Steering()
+        """None until it is known.  Without it, the program must not replace one that has it."""
         self._duties: Duties | None = None
         self._members: Members | None = None
         self.links: tuple[LanLink, ...] = ()
@@ -64,6 +66,11 @@ class MapWriter:
     def set_plan(self, plan: L2Plan) -> None:
         self._plan = plan
         self.wake()
+
+    def set_steering(self, steering: Steering) -> None:
+        if steering != self._steering:
+            self._steering = steering
+            self.wake()
 
     def set_duties(self, duties: Duties) -> None:
         if duties.interfaces == frozenset() and self._duties is not None:
@@ -134,8 +141,8 @@ class MapWriter:
             try:
                 # The nodes come first, because one of them may have failed just now.
                 links_written(await self._write(program))
-                if self._plan is not None:
-                    await self._list_services(self._plan)
+                if self._plan is not None and self._steering is not None:
+                    await self._list_services(self._plan, self._steering)
                     links_written(await self._write(program))
             except OSError as problem:
                 done(problem)
@@ -143,20 +150,22 @@ class MapWriter:
                 done(None)
             await self._due.wait()
 
-    async def _list_services(self, plan: L2Plan) -> None:
+    async def _list_services(self, plan: L2Plan, steering: Steering) -> None:
         version = self.paths.version
         await self._wanted.update_services(plan)
-        spread = () if self.spreading is None else (each.address for each in plan.grouped.vips)
+        spread = {port.address for port in steering.ports}
+        if self.spreading is not None:
+            spread.update(each.address for each in plan.grouped.vips)
         routed = frozenset(self._find_routed())
         duties = self._duties
         if duties is not None and not self._sees_answers():
             duties = duties._replace(drained=frozenset())
         await self._wanted.update_vips(routed, spread, duties, trio.current_time())
         if self.spreading is None:
-            await self._wanted.update_ports({}, trio.current_time())
+            await self._wanted.update_ports({}, trio.current_time(), steering)
         elif self.knows_members:
             shares = self.spreading.plan(plan, serves=self._takes_new())
-            await self._wanted.update_ports(shares, trio.current_time())
+            await self._wanted.update_ports(shares, trio.current_time(), steering)
         if self.paths.version != version:
             self.path_tests.wake()
 

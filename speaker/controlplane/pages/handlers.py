@@ -14,6 +14,7 @@ from crier.inspect.speaker_documents import (
     Connection,
     ControlPlaneStatus,
     DesiredStateStatus,
+    EgressStatus,
     Mistake,
     SpeakerDocument,
     WhyDocument,
@@ -64,11 +65,12 @@ class Documents:
         kube_proxy: KubeProxyWatch,
         keeper: Keeper,
         report: Report,
+        describe_egress: Callable[[], EgressStatus] = EgressStatus,
     ) -> None:
         """`planned` returns the present plan.  `send` passes a message to the data plane."""
         self._settings, self._api, self._dataplane = settings, api, dataplane
         self._watches, self._bgp, self._kube_proxy = watches, bgp, kube_proxy
-        self._keeper, self._report = keeper, report
+        self._keeper, self._report, self._describe_egress = keeper, report, describe_egress
         self._planned, self._send = planned, send
         self.pings = PingRequests(send)
         self._started_at = trio.current_time()
@@ -102,6 +104,7 @@ class Documents:
             balancing=self._report.describe_balancing(),
             kube_proxy=self._kube_proxy.status,
             keeping=self._report.describe_keeping(connections),
+            egress=self._describe_egress(),
             desired_state=DesiredStateStatus(self._planned().generation),
         )
         return Response.long_json(

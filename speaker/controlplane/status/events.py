@@ -84,6 +84,11 @@ def connections_not_kept(node: str, why: str) -> Event:
     return Event(about, "Warning", "ConnectionsNotKept", message)
 
 
+def egress_problem(service: Service, node: str, problem: str) -> Event:
+    """Return the event which says that pods of a node cannot send from the address of their Service."""
+    return Event(_about(service), "Warning", "EgressProblem", f"on node {node}, {problem}")
+
+
 def refused(about: Reference, why: str) -> Event:
     """Return the event for a configuration object that the speaker does not use."""
     return Event(about, "Warning", "configurationError", why)

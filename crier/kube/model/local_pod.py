@@ -1,0 +1,68 @@
+"""LocalPod: what a speaker with `--egress` knows about each pod of its node."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgspec
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.wire import NO_LABELS, MetaWire, Namespaced, ObjectDecoder, select_labels
+
+
+class _SpecWire(msgspec.Struct, frozen=True, gc=False, rename="camel"):
+    host_network: bool | None = None
+
+
+class _AddressWire(msgspec.Struct, frozen=True, gc=False):
+    ip: str = ""
+
+
+class _ConditionWire(msgspec.Struct, frozen=True, gc=False):
+    type: str = ""
+    status: str = ""
+
+
+class _StatusWire(msgspec.Struct, frozen=True):
+    pod_ip: str | None = msgspec.field(default=None, name="podIP")
+    pod_ips: tuple[_AddressWire, ...] | None = msgspec.field(default=None, name="podIPs")
+    phase: str | None = None
+    conditions: tuple[_ConditionWire, ...] | None = None
+
+
+_DECODER: Final = ObjectDecoder(MetaWire, _SpecWire, _StatusWire)
+_NO_SANDBOX: Final = _ConditionWire("PodReadyToStartContainers", "False")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LocalPod(Namespaced):
+    namespace: str
+    name: str
+    uid: str = ""
+    labels: Mapping[str, str] = field(default=NO_LABELS)
+    addresses: tuple[Address, ...] = ()
+    """Empty while it has no network: before its start, and after a boot of its node."""
+    host_network: bool = False
+    has_ended: bool = False
+    """True if its containers have ended and do not start again.  Another pod may have its addresses."""
+    created: str = ""
+
+    @classmethod
+    def decode(cls, data: bytes, labels: AbstractSet[str]) -> LocalPod:
+        """Decode the JSON of a Pod, and of its labels only these.  Raises DecodeError if it is invalid."""
+        meta, spec, status = _DECODER.decode(data)
+        texts = [each.ip for each in (status.pod_ips or ())[:2]] or [status.pod_ip or ""]
+        has_network = _NO_SANDBOX not in (status.conditions or ())
+        return cls(
+            namespace=meta.namespace or "",
+            name=meta.name,
+            uid=meta.uid or "",
+            labels=select_labels(meta.labels, labels),
+            addresses=tuple(valid_addresses(texts)) if has_network else (),
+            host_network=bool(spec.host_network),
+            has_ended=status.phase in ("Succeeded", "Failed"),
+            created=meta.creation_timestamp or "",
+        )

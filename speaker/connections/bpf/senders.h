@@ -1,0 +1,40 @@
+/* With --egress: pods send from a VIP, and each node has source ports of its own (docs/egress.md).
+ *
+ * The port alone says where an answer belongs.  So such a flow needs no entry and no search.
+ */
+#pragma once
+
+#include "peers.h"
+
+/* Returns the node whose pods send from the VIP's port, or 0. */
+__noinline node_t find_node_of_port(const struct flow_key *key)
+{
+    const struct senders *all = key ? bpf_map_lookup_elem(&senders, &key->vip) : NULL;
+    if (!all)
+        return 0;
+    const struct port *port = find_port(key);
+    if (port && port->flags & PORT_OF_SERVICE)
+        return 0;
+    return all->of_block[bpf_ntohs(key->vip_port) / PORTS_IN_BLOCK];
+}
+
+/* Returns the node whose pod has caused a packet for a VIP, or 0. */
+static __always_inline node_t find_sending_node(const struct frame *frame, __u8 hints)
+{
+    enum kind kind = frame->packet.kind;
+    if (!(hints & HINT_SENDS) || kind == KIND_OTHER || kind == KIND_FIRST || kind == KIND_PING)
+        return 0;
+    return find_node_of_port(&frame->packet.key);
+}
+
+/* Judges a packet that leaves with the address of a pod.  If the pod should send from a VIP, and the packet is for no
+ * node, a network plugin may have taken it past netfilter.  The speaker finds out. */
+static __always_inline void note_untranslated(struct frame *frame)
+{
+    const struct packet *packet = &frame->packet;
+    if (packet->kind != KIND_FIRST && packet->kind != KIND_DATAGRAM)
+        return;
+    struct address *target = bpf_map_lookup_elem(&untranslated, &packet->ip.source);
+    if (target && find_link(frame) && !find_member(frame->ethernet.h_dest))
+        *target = packet->ip.target;
+}

@@ -1,0 +1,247 @@
+"""Gives the planner what the API and the kernel say, and writes its results."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import trio
+
+from crier.inspect.speaker_documents import EgressStatus
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.addresses import Address, parse_address
+from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.pool import PoolIndex
+from crier.kube.selected_labels import SelectedLabels
+from crier.kube.watch import watch
+from crier.ops import logs
+from crier.ops.metrics import Family
+from crier.ops.pacing import Wakeup
+from speaker.connections.installation import Installation
+from speaker.connections.keys import address_text
+from speaker.controlplane.cluster.watches import Watches
+from speaker.controlplane.connections.keeper import LEASE_MARGIN, Keeper
+from speaker.controlplane.egress import report
+from speaker.controlplane.egress.lease import ClaimsWriter
+from speaker.controlplane.egress.planner import EgressPlanner
+from speaker.controlplane.egress.problems import LastingProblems, NodeState, find_bypassing
+from speaker.controlplane.egress.sources import Sources, find_sources
+from speaker.controlplane.egress.translation import find_surroundings
+from speaker.controlplane.l2.plan import L2Plan
+from speaker.controlplane.status import events
+from speaker.egress import flows, rules
+from speaker.egress.rules import Surroundings
+from speaker.egress.table import KernelTable
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.settings import Settings
+
+log = logs.get(__name__)
+
+CHECK_INTERVAL: Final = 2.0
+"""Seconds between two checks that no other program has deleted the table."""
+RENEW_INTERVAL: Final = 60.0
+"""Seconds between two renewals of the table's lease, and of all its contents."""
+COUNT_INTERVAL: Final = 5.0
+"""Shortest time in seconds between two counts of the flows, unless a change needs one."""
+COUNT_SHARE: Final = 0.02
+"""The largest part of a CPU that such counts take."""
+
+
+class Egress:
+    def __init__(
+        self,
+        settings: Settings,
+        dataplane: DataPlaneState,
+        watches: Watches,
+        keeper: Keeper,
+        *,
+        record: Callable[[events.Event], None],
+    ) -> None:
+        self._settings, self._dataplane, self._watches = settings, dataplane, watches
+        self._keeper, self._record = keeper, record
+        self._node = settings.node_name
+        self._planner = EgressPlanner(self._node, random.SystemRandom())
+        self._labels = SelectedLabels()
+        self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
+        self._table = KernelTable(Installation.of(settings).egress_table)
+        self._problems = LastingProblems()
+        self._due, self._count_due = Wakeup(), Wakeup()
+        self._sources: Sources | None = None
+        """None before the first plan."""
+        self._of_sources: tuple[object, ...] = (None, None)
+        self._around = Surroundings()
+        self._of_around: tuple[object, ...] = ()
+        self._is_written = False
+        """True while the kernel has the planner's newest result."""
+        self._kernel_error = ""
+        self._bypassing: frozenset[Address] = frozenset()
+        self._renewed_at = -math.inf
+
+    def wake(self) -> None:
+        """Note a change of the Leases, of the members or of this node's interfaces."""
+        self._due.set()
+
+    def set_plan(self, plan: L2Plan, pools: PoolIndex) -> None:
+        if plan.services is not self._of_sources[0] or pools is not self._of_sources[1]:
+            self._of_sources = plan.services, pools
+            sources = find_sources(plan, pools, self._settings.egress_pool_names)
+            self._sources = self._sources if sources == self._sources else sources
+        self.wake()
+
+    async def run(self, api: Api, lease: ClaimsWriter) -> None:
+        """Run until cancelled.  The table outlives this process."""
+        own_pods = partial(watch, field_selector=f"spec.nodeName={self._node}")
+        with closing(self._table):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(own_pods, api, resources.PODS, self._pods, self.wake)
+                nursery.start_soon(self._keep_counting)
+                while True:
+                    self._plan(lease)
+                    await self._write_table()
+                    now = trio.current_time()
+                    await self._due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
+
+    # ----------------------------------------------------------------------------------------------- the plan
+
+    def _plan(self, lease: ClaimsWriter) -> None:
+        planner, sources, records = self._planner, self._sources, self._watches.node_records
+        if sources is None or not records.synced:
+            return
+        planner.claims.update(records.objects.values())
+        dead = self._find_dead()
+        has_pods = self._labels.need(sources.list_labels()) and self._pods.synced
+        is_ready = has_pods and self._dataplane.addresses is not None
+        if is_ready and (self._pods.take_changes() or sources is not planner.sources):
+            planner.sources = sources
+            planner.set_pods(self._pods.objects.values())
+        if planner.knows_pods:
+            planner.update_ports(dead, trio.current_time())
+            lease.publish(planner.describe_claims())
+        self._keeper.set_steering(planner.plan_steering(sources, dead))
+
+    def _find_dead(self) -> set[str]:
+        """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong."""
+        nodes, working = self._watches.nodes.objects, self._dataplane.availability.working
+        if not self._dataplane.knows_members:
+            return set()
+        lost = self._planner.claims.nodes - working
+        return {name for name in lost if name not in nodes or not nodes[name].ready}
+
+    def _find_surroundings(self) -> Surroundings:
+        nodes, addresses = dict(self._watches.nodes.objects), self._dataplane.addresses
+        if (nodes, addresses) != self._of_around and addresses is not None:
+            self._of_around = nodes, addresses
+            interfaces = (link.name for link in addresses.links)
+            self._around = find_surroundings(nodes.values(), interfaces, addresses.default_gateways)
+        return self._around
+
+    # ---------------------------------------------------------------------------------------------- the table
+
+    async def _write_table(self) -> None:
+        planner = self._planner
+        self._is_written = False
+        is_renewed = trio.current_time() >= self._renewed_at + RENEW_INTERVAL
+        if is_renewed:
+            self._renewed_at = trio.current_time()
+            self._table.forget_contents()
+        try:
+            if planner.needs_table:
+                wanted = planner.plan_translation(self._find_surroundings())
+                table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
+                await trio.to_thread.run_sync(self._table.write, table)
+            elif planner.knows_pods:
+                await trio.to_thread.run_sync(self._table.remove)
+            elif is_renewed:
+                with suppress(FileNotFoundError):  # the last speaker's table works until the API is back
+                    await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
+        except OSError as problem:
+            if str(problem.strerror) != self._kernel_error:
+                log.warning("egress_table_not_written", error=problem)
+            self._kernel_error = str(problem.strerror)
+            return
+        self._kernel_error, self._is_written = "", planner.knows_pods
+        if any(each.needs_count for each in planner.own.values()):
+            self._count_due.set()
+
+    # ---------------------------------------------------------------------------------------------- the flows
+
+    async def _keep_counting(self) -> None:
+        """Count the flows and review the problems, now and then.  Never returns."""
+        count_at = -math.inf
+        while True:
+            await self._count_due.wait(trio.current_time() + COUNT_INTERVAL)
+            own, began_at = self._planner.own, trio.current_time()
+            is_due = began_at >= count_at or any(each.needs_count for each in own.values())
+            if own and is_due and self._is_written:
+                try:
+                    await self._count_flows()
+                except OSError as problem:
+                    log.warning("egress_flows_not_counted", error=problem)
+                count_at = began_at + (trio.current_time() - began_at) / COUNT_SHARE
+                self.wake()
+            self._review_problems()
+
+    async def _count_flows(self) -> None:
+        planner = self._planner
+        counted = dict(planner.own)
+        for each in counted.values():
+            each.begin_count()
+        untranslated = self._take_untranslated()
+        usage = await trio.to_thread.run_sync(flows.count, counted)
+
+        def must_end(pod: Address, address: Address) -> bool:
+            return not planner.pods.may_send(pod, address)
+
+        # Such a flow would keep its port for up to a day, and use an address that may go to another Service.
+        if any(must_end(pod, address) for address, each in usage.items() for pod in each.pods):
+            await trio.to_thread.run_sync(flows.end, counted, must_end)
+            usage = await trio.to_thread.run_sync(flows.count, counted)
+        for address, each in counted.items():
+            each.end_count(usage[address].ports)
+        self._bypassing = find_bypassing(self._bypassing, untranslated, planner.senders, self._around, usage)
+
+    def _take_untranslated(self) -> dict[Address, Address]:
+        found = {} if self._keeper.program is None else self._keeper.program.take_untranslated()
+        return {
+            parse_address(address_text(pod)): parse_address(address_text(to)) for pod, to in found.items()
+        }
+
+    # -------------------------------------------------------------------------------------------- the reports
+
+    def _review_problems(self) -> None:
+        pods = self._planner.pods
+        state = self._read_state() if pods.of_services else NodeState(self._node)
+        for key, problem in self._problems.update(pods, state, trio.current_time()):
+            log.warning("egress_problem", service=key, kind=problem.kind, why=problem.text)
+            self._record(
+                events.egress_problem(pods.of_services[key].source.service, self._node, problem.text)
+            )
+
+    def _read_state(self) -> NodeState:
+        planner, keeper = self._planner, self._keeper
+        running = [each for each in self._dataplane.member_statuses if each.reachable]
+        return NodeState(
+            self._node,
+            planner.ports.keys(),
+            {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
+            set(keeper.paths.find_unreached()) if keeper.works else {each.name for each in running},
+            {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
+            self._kernel_error,
+            self._bypassing,
+        )
+
+    def _list_facts(self) -> report.Facts:
+        planner = self._planner
+        used = {address: each.used_ports for address, each in planner.own.items()}
+        return report.Facts(planner.pods, planner.ports, used, self._problems.of_services)
+
+    def describe(self) -> EgressStatus:
+        return report.describe(self._list_facts())
+
+    def metrics(self) -> Iterator[Family]:
+        return report.list_metrics(self._list_facts)

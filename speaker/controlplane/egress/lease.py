@@ -1,0 +1,71 @@
+"""Writes this node's claims into its Lease.  Without `--egress`, removes claims, table and flows."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+
+import trio
+
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.model.names import speaker_name
+from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, NodeFacts
+from crier.kube.watch import Mirror
+from crier.ops import logs
+from speaker.connections import leftovers
+from speaker.connections.installation import Installation
+from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
+from speaker.settings import Settings
+
+log = logs.get(__name__)
+
+
+class ClaimsWriter(Writer):
+    kind = resources.LEASES.kind
+
+    def __init__(
+        self, api: Api, settings: Settings, records: Mirror[NodeFacts], on_error: Callable[[str], None]
+    ) -> None:
+        super().__init__(api, settings, on_error)
+        self._settings, self._records = settings, records
+        self._wanted: str | None = None
+        """With `--egress`, None until the speaker knows its pods."""
+        self._sent: tuple[str | None, float] = None, -math.inf
+
+    def publish(self, claims: str) -> None:
+        if claims != self._wanted:
+            self._wanted = claims
+            self.wake()
+
+    async def write(self) -> float:
+        name = speaker_name(self._node)
+        record = self._records.objects.get(f"{self._namespace}/{name}")  # `NodeRecordWriter` creates it
+        wanted, (sent, awaited_until) = self._wanted, self._sent
+        if record is None or (self._settings.egress and wanted is None):
+            return math.inf
+        if trio.current_time() < awaited_until:  # the record may be older than the last write
+            if wanted == sent:
+                return awaited_until
+        elif wanted == record.egress_ports:
+            return math.inf
+        if wanted is None:
+            await trio.to_thread.run_sync(
+                _clean_up, Installation.of(self._settings), record.egress_ports or ""
+            )
+        patch = {"metadata": {"annotations": {EGRESS_PORTS_ANNOTATION: wanted}}}
+        await self._api.patch(resources.LEASES, name, patch, namespace=self._namespace)
+        self._sent = wanted, trio.current_time() + WATCH_TIMEOUT
+        return self._sent[1]
+
+
+def _clean_up(installation: Installation, claims: str) -> None:
+    from crier.kube.model.egress_ports import parse_claims
+    from speaker.egress import flows
+
+    leftovers.remove_egress_table(installation)
+    try:
+        flows.end(parse_claims(claims), lambda _pod, _address: True)
+    except OSError as problem:
+        log.warning("egress_flows_not_ended", error=problem)
+    log.info("egress_removed")

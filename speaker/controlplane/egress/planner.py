@@ -1,0 +1,87 @@
+"""Puts the parts together: from Services, pods and claims to this node's claims, table and maps."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterable
+from collections.abc import Set as AbstractSet
+
+from crier.kube.model.addresses import Address
+from crier.kube.model.egress_ports import MAX_ADDRESSES, Claim, format_claims
+from crier.kube.model.local_pod import LocalPod
+from speaker.controlplane.connections.contents import Steering
+from speaker.controlplane.egress.claims import PublishedClaims
+from speaker.controlplane.egress.pods import NodePods, choose_services
+from speaker.controlplane.egress.ports import OwnPorts
+from speaker.controlplane.egress.sources import Sources
+from speaker.controlplane.egress.steering import plan_steering
+from speaker.controlplane.egress.translation import find_senders, list_source_ports
+from speaker.egress.rules import Sender, SourcePorts, Surroundings, Translation
+
+
+class EgressPlanner:
+    def __init__(self, node: str, rng: random.Random) -> None:
+        self._node, self._rng = node, rng
+        self.claims = PublishedClaims()
+        self.sources = Sources()
+        self.pods = NodePods()
+        self.knows_pods = False
+        self.own: dict[Address, OwnPorts] = {}
+        self.ports: dict[Address, SourcePorts] = {}
+        """The addresses for which this node has ports for new flows."""
+        self.senders: dict[Address, Sender] = {}
+        self._arrivals = 0
+
+    def set_pods(self, pods: Iterable[LocalPod]) -> None:
+        """Apply all pods of this node.  Call it after a change of `sources`, too."""
+        before, self.pods = self.pods, choose_services(self.sources, pods)
+        self._arrivals += bool(self.pods.expected - before.expected)
+        if not self.knows_pods:
+            published = self.claims.of_node(self._node)
+            self.own = {address: OwnPorts(self._node, each, self._rng) for address, each in published.items()}
+        self.knows_pods = True
+
+    def update_ports(self, dead: AbstractSet[str], now: float) -> None:
+        """`dead`: the nodes whose claims are void."""
+        wanted = dict.fromkeys(self.pods.list_wanted())
+        for address in wanted:
+            if address not in self.own and len(self.own) < MAX_ADDRESSES:
+                self.own[address] = OwnPorts(self._node, Claim(), self._rng)
+        self.ports = {}
+        for address, own in tuple(self.own.items()):
+            own.update(self.claims.of_address(address), dead, now, has_pods=address in wanted)
+            if own.for_new_flows:
+                self._add_ports(address, own)
+            elif address not in wanted and not own.claim.held and not own.claim.asked:
+                del self.own[address]
+        self.senders = find_senders(self.pods, self.ports)
+
+    def _add_ports(self, address: Address, own: OwnPorts) -> None:
+        of_services, own_udp_ports = self.sources.ports[address], self.sources.own_udp_ports[address]
+        ports = list_source_ports(own.for_new_flows, of_services, own_udp_ports)
+        if ports.shared_out:
+            self.ports[address] = ports
+
+    def next_deadline(self, now: float) -> float:
+        return min((each.next_deadline(now) for each in self.own.values()), default=math.inf)
+
+    # ----------------------------------------------------------------------------------------------- results
+
+    def describe_claims(self) -> str:
+        return format_claims({address: each.claim for address, each in self.own.items()})
+
+    @property
+    def needs_table(self) -> bool:
+        return any(each.chosen for each in self.pods.of_services.values())
+
+    def plan_translation(self, around: Surroundings) -> Translation:
+        pods = self.pods
+        return Translation(
+            self.senders, pods.by_address, self.ports, around, bool(pods.expected), self._arrivals
+        )
+
+    def plan_steering(self, sources: Sources, dead: AbstractSet[str]) -> Steering:
+        """`sources` may be newer than those of the pods."""
+        sending = (pod for pod, sender in self.senders.items() if sender.address is not None)
+        return plan_steering(sources, self.claims, dead, sending)

@@ -1,0 +1,178 @@
+"""Gets this node blocks of source ports that no other node uses, for one address.
+
+There is no arbiter.  A speaker *asks* for free blocks in its own Lease.  The API server shows all speakers
+the changes of the Leases in one order.  So when its watch returns its question, it has seen all earlier ones.
+It then *holds* the blocks that no other node has named, and asks again if they are too few.
+
+A node holds the blocks that it gives to new flows, and those in which it still has flows.  A node that is
+alone holds the `REST` instead, so that its pods keep their source ports.  When a second node comes, the first
+one asks for the blocks of its flows, and then gives the `REST` up.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from functools import reduce
+from itertools import chain, islice
+from operator import or_
+from typing import Final, NamedTuple
+
+from crier.kube.model.egress_ports import MAX_SERIAL, PORTS_IN_BLOCK, REST, Blocks, Claim, list_blocks
+
+
+def between(first_port: int, end_port: int) -> Blocks:
+    return (1 << end_port // PORTS_IN_BLOCK) - (1 << first_port // PORTS_IN_BLOCK)
+
+
+USABLE: Final = between(1024, 65536)
+"""Servers trust the lower ports, so only a flow that has one already may keep it."""
+FOR_NEWCOMERS: Final = between(63488, 65536)
+"""The holder of the `REST` never uses these, so a second node need not wait for it."""
+EPHEMERAL: Final = between(32768, 61184)
+"""Linux takes source ports from here, so the holder of the `REST` probably has flows in them."""
+FIRST_COUNT: Final = 8
+"""The number of blocks with which a node begins."""
+REST_TIME: Final = 3.0
+"""Seconds for which a node waits until another one gives the `REST` up.  That one's speaker may be away."""
+
+
+class _Others(NamedTuple):
+    """The claims of the other nodes."""
+
+    living: int
+    taken: Blocks
+    newer: Blocks
+    """The blocks that they have got later than this node has got its own."""
+    of_dead_nodes: Blocks
+
+
+def _join(blocks: Iterable[Blocks]) -> Blocks:
+    return reduce(or_, blocks, 0)
+
+
+def _take(blocks: Blocks, count: int, first: int = 0) -> Blocks:
+    """Return at most so many of the blocks, from the one with the number `first` on."""
+    later = blocks >> first << first
+    numbers = chain(list_blocks(later), list_blocks(blocks ^ later))
+    return _join(1 << each for each in islice(numbers, count))
+
+
+class OwnPorts:
+    def __init__(self, node: str, claim: Claim, rng: random.Random) -> None:
+        """`claim`: what an earlier speaker of this node has published."""
+        self._node, self._rng = node, rng
+        self.claim = claim
+        self.for_new_flows: Blocks = 0
+        """Either some of the held blocks, or `REST`."""
+        self.used_ports = 0
+        self._may_have_flows: Blocks = claim.held
+        self._used_since_count: Blocks = 0
+        self._rest_seen_at = math.inf
+
+    # ------------------------------------------------------------------------------------------------ flows
+
+    def begin_count(self) -> None:
+        """Note that a count of the flows begins.  By now, the kernel must use only `for_new_flows`."""
+        self._used_since_count = self.for_new_flows
+
+    def end_count(self, ports: AbstractSet[int]) -> None:
+        """Apply the ports that the count has found."""
+        self.used_ports = len(ports)
+        with_flows = _join(1 << block for block in {port // PORTS_IN_BLOCK for port in ports})
+        self._may_have_flows = with_flows | self._used_since_count
+
+    @property
+    def needs_count(self) -> bool:
+        """True if another node may wait for a block that this one has used until a moment ago."""
+        return bool(self._used_since_count & ~self.for_new_flows)
+
+    # --------------------------------------------------------------------------------------------- decisions
+
+    def next_deadline(self, now: float) -> float:
+        end_of_wait = self._rest_seen_at + REST_TIME
+        return end_of_wait if end_of_wait > now else math.inf
+
+    def update(
+        self, published: Mapping[str, Claim], dead: AbstractSet[str], now: float, *, has_pods: bool
+    ) -> None:
+        """`published`: the claims in the API, by node.  `dead`: the nodes whose claims are void."""
+        others = self._read_others(published, dead)
+        self._rest_seen_at = min(self._rest_seen_at, now) if others.taken & REST else math.inf
+        self._settle(published.get(self._node), others)
+        if not has_pods:
+            self._use(0)
+            missing = self._release(0)
+        elif others.living:
+            missing = self._use_blocks(others, now) | self._release(self._find_unnamed(others))
+        else:
+            missing = self._use_rest(others)
+        if missing and not self.claim.asked:
+            newest = max((each.serial for each in published.values()), default=0)
+            serial = min(max(newest, self.claim.serial) + 1, MAX_SERIAL)
+            self.claim = Claim(serial, self.claim.held, missing)
+
+    def _read_others(self, published: Mapping[str, Claim], dead: AbstractSet[str]) -> _Others:
+        others = {node: each for node, each in published.items() if node != self._node}
+        living = {node: each for node, each in others.items() if node not in dead}
+        own_rank = self.claim.serial, self._node
+        return _Others(
+            len(living),
+            _join(each.held | each.asked for each in living.values()),
+            _join(each.held for node, each in others.items() if (each.serial, node) > own_rank),
+            _join(each.held | each.asked for node, each in others.items() if node in dead),
+        )
+
+    def _settle(self, own: Claim | None, others: _Others) -> None:
+        """Take the answer to the last question.  Drop what others have taken while this node seemed dead."""
+        serial, held, asked = self.claim
+        if asked and own is not None and (own.serial, own.asked) == (serial, asked):
+            held, asked = held | asked & ~others.taken, 0
+        self.claim = Claim(serial, held & ~others.newer, asked)
+
+    def _use(self, blocks: Blocks) -> None:
+        self.for_new_flows = blocks
+        self._used_since_count |= blocks
+        self._may_have_flows |= blocks
+
+    def _use_rest(self, others: _Others) -> Blocks:
+        """Choose the ports of a node that is alone.  Return the blocks to ask for."""
+        # Answers for a block would go to the dead node that names it.
+        missing = (REST | others.of_dead_nodes) & ~self.claim.held
+        self._use(self.for_new_flows & self.claim.held if missing else REST)
+        return missing
+
+    def _use_blocks(self, others: _Others, now: float) -> Blocks:
+        """Choose the ports of one node among several.  Return the blocks to ask for."""
+        held = self.claim.held & USABLE
+        in_use = self.for_new_flows & held
+        needed = max(FIRST_COUNT, in_use.bit_count(), 2 * math.ceil(self.used_ports / PORTS_IN_BLOCK))
+        # Half of all blocks stay free, because a block with a long flow cannot change its node.
+        count = min(needed, max(1, USABLE.bit_count() // (2 * (others.living + 1))))
+        chosen = _take(in_use, count)
+        chosen |= _take(held & ~chosen, count - chosen.bit_count())
+        self._use(chosen or self.claim.held & REST)
+        return self._choose_free(count - chosen.bit_count(), others, now)
+
+    def _choose_free(self, count: int, others: _Others, now: float) -> Blocks:
+        free = USABLE & ~others.taken & ~self.claim.held
+        if others.taken & REST:
+            free &= FOR_NEWCOMERS if now < self._rest_seen_at + REST_TIME else ~EPHEMERAL
+        free = free & ~others.of_dead_nodes or free
+        if not count or not free:
+            return 0
+        return _take(free, count, self._rng.choice(list(list_blocks(free))))
+
+    def _find_unnamed(self, others: _Others) -> Blocks:
+        """Return the blocks that flows have only by way of the `REST`, once a count has found them all."""
+        if not self.claim.held & REST or self._may_have_flows & REST:
+            return 0
+        return self._may_have_flows & ~(self.claim.held | others.taken)
+
+    def _release(self, unnamed: Blocks) -> Blocks:
+        """Give up the blocks without flows.  Keep the `REST` for `unnamed` ones, and return those."""
+        kept = self._may_have_flows | (REST if unnamed else 0)
+        self.claim = self.claim._replace(held=self.claim.held & kept)
+        return unnamed

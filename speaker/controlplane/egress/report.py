@@ -1,0 +1,77 @@
+"""Makes the part of `/status` about egress, and its metrics."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
+
+from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
+from crier.kube.model.addresses import Address
+from crier.ops.metrics import Family, Reported, reading
+from speaker.controlplane.egress.pods import NodePods, SelectedPods
+from speaker.egress.rules import SourcePorts
+
+
+class Facts(NamedTuple):
+    pods: NodePods
+    ports: Mapping[Address, SourcePorts]
+    used_ports: Mapping[Address, int]
+    problems: Mapping[str, tuple[EgressProblem, ...]]
+
+
+def describe(facts: Facts) -> EgressStatus:
+    selected = sorted(facts.pods.of_services.items())
+    return EgressStatus(True, tuple(_describe_service(key, each, facts) for key, each in selected))
+
+
+def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressService:
+    addresses = selected.source.addresses if selected.chosen else ()
+    has_ports = bool(addresses) and all(each in facts.ports for each in addresses)
+    sending = {pod.name for pod in selected.chosen if pod.addresses and has_ports}
+    return EgressService(
+        key,
+        tuple(sorted(sending)),
+        tuple(sorted({pod.name for pod in selected.chosen} - sending)),
+        tuple(_describe_address(each, facts) for each in addresses),
+        facts.problems.get(key, ()),
+    )
+
+
+def _describe_address(address: Address, facts: Facts) -> EgressAddress:
+    ports = facts.ports.get(address, SourcePorts(()))
+    count = sum(map(len, ports.shared_out))
+    return EgressAddress(str(address), count, facts.used_ports.get(address, 0), bool(ports.kept))
+
+
+def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
+    def list_addresses() -> list[EgressAddress]:
+        facts = read()
+        return [_describe_address(each, facts) for each in facts.used_ports]
+
+    yield Reported(
+        "crier_egress_ports",
+        "Source ports of a Service's address that this node has for new flows of its pods.",
+        "gauge",
+        lambda: [((each.address,), each.ports) for each in list_addresses()],
+        ("address",),
+    )
+    yield Reported(
+        "crier_egress_ports_used",
+        "Source ports of a Service's address that flows of this node's pods have.",
+        "gauge",
+        lambda: [((each.address,), each.used_ports) for each in list_addresses()],
+        ("address",),
+    )
+    yield reading(
+        "crier_egress_pods",
+        "Pods of this node that send from the address of their Service.",
+        lambda: sum(len(each.pods) for each in describe(read()).services),
+    )
+    yield Reported(
+        "crier_egress_problems",
+        "Services whose pods on this node cannot send from their address, by the reason.",
+        "gauge",
+        lambda: Counter((each.kind,) for found in read().problems.values() for each in found).items(),
+        ("kind",),
+    )

@@ -1,0 +1,91 @@
+"""Plans what the nftables table must do: for which pods, to which destinations, and with which ports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from ipaddress import ip_network
+from typing import Final
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.cluster_networks import find_pod_ranges
+from crier.kube.model.egress_ports import PORTS_IN_BLOCK, REST, Blocks, list_blocks
+from crier.kube.model.node import Node
+from crier.kube.model.service import ServicePort
+from speaker.controlplane.egress.pods import NodePods
+from speaker.controlplane.egress.ports import FOR_NEWCOMERS, USABLE, between
+from speaker.controlplane.egress.sources import Source
+from speaker.egress.rules import Sender, SourcePorts, Surroundings
+
+MAX_RANGES: Final = 16
+"""Limit for each kind of port ranges of one address, because each range needs its own rules."""
+_PRIVILEGED: Final = between(0, 1024)
+
+
+def find_surroundings(
+    nodes: Iterable[Node], interfaces: Iterable[str], gateways: Iterable[str]
+) -> Surroundings:
+    """`gateways`: this node's default gateways.  They lead to the outside, even if they are nodes."""
+    nodes = tuple(nodes)
+    addresses = frozenset(
+        valid_addresses(ip for node in nodes for ip in (*node.internal_ips, *node.external_ips))
+    )
+    inside = frozenset((*map(ip_network, addresses), *find_pod_ranges(nodes)))
+    return Surroundings(frozenset(interfaces), inside, addresses.difference(valid_addresses(gateways)))
+
+
+def find_senders(pods: NodePods, ports: Mapping[Address, SourcePorts]) -> dict[Address, Sender]:
+    """`ports`: the addresses for which this node has ports."""
+    found = (
+        (pod, _make_sender(source, pod.version, ports)) for pod, source in pods.by_address.items() if source
+    )
+    return {pod: sender for pod, sender in found if sender is not None}
+
+
+def _make_sender(source: Source, version: int, ports: Mapping[Address, SourcePorts]) -> Sender | None:
+    address = next((each for each in source.addresses if each.version == version), None)
+    if address is None and source.addresses:  # the Service has only the other family
+        return None
+    return Sender(address if address in ports else None, source.service.key, source.request.destinations)
+
+
+@lru_cache(maxsize=512)
+def list_source_ports(
+    blocks: Blocks, of_services: frozenset[ServicePort], own_udp_ports: frozenset[int]
+) -> SourcePorts:
+    """Return the ports in `OwnPorts.for_new_flows` that no Service has."""
+    closed = sorted({port.port for port in of_services})
+    if blocks != REST:
+        return SourcePorts(_choose_largest(_list_ranges(blocks, closed)))
+    usable = _choose_largest(_list_ranges(USABLE & ~FOR_NEWCOMERS, closed))
+    kept = _choose_largest(_list_ranges(_PRIVILEGED, [0, *closed])) + usable
+    following = {each.start: each for each in kept}
+    # The kernel takes another port only from the same range.  So that goes on to the next Service's port.
+    for_udp = tuple(
+        (own, range(own.start, following.get(own.stop, own).stop))
+        for own in _choose_largest(_merge(range(port, port + 1) for port in sorted(own_udp_ports)))
+    )
+    return SourcePorts(usable, kept, for_udp)
+
+
+def _list_ranges(blocks: Blocks, closed: list[int]) -> Iterator[range]:
+    """Yield the ports of the blocks, without those in the sorted list."""
+    of_blocks = (range(each * PORTS_IN_BLOCK, (each + 1) * PORTS_IN_BLOCK) for each in list_blocks(blocks))
+    for whole in _merge(of_blocks):
+        start = whole.start
+        for port in (*(each for each in closed if each in whole), whole.stop):
+            if port > start:
+                yield range(start, port)
+            start = port + 1
+
+
+def _merge(ranges: Iterable[range]) -> list[range]:
+    merged: list[range] = []
+    for each in ranges:
+        touches = bool(merged) and merged[-1].stop == each.start
+        merged.append(range(merged.pop().start, each.stop) if touches else each)
+    return merged
+
+
+def _choose_largest(ranges: Iterable[range]) -> tuple[range, ...]:
+    return tuple(sorted(ranges, key=len, reverse=True)[:MAX_RANGES])

@@ -1,0 +1,215 @@
+"""Says which sets and chains a node's table has.  Does no I/O.
+
+    outgoing ---> ipv4 ---> by the pod: [a Service's destinations] ---> from-ADDRESS    translates
+                       \\--> an unknown source, while a pod is expected: wait-ipv4       drops for a while
+
+Only the first packet of a flow comes here.  `accept` leaves it to the network plugin, which comes next.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from functools import lru_cache
+from ipaddress import collapse_addresses
+from socket import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
+from typing import Final, NamedTuple
+
+from crier.kube.model.addresses import Address, Network
+from speaker.egress import expressions as nft
+from speaker.egress.expressions import FAMILIES, Family, Meta, Verdict
+from speaker.egress.table import Element, Kind, Set, SetFlag, Table
+
+PRIORITY: Final = 90
+"""Network plugins masquerade at 100."""
+WAIT_TIME: Final = 30
+"""Longest time in seconds for which the new flows of one source wait."""
+SEEN_TIME: Final = 3600
+"""A source that has been silent for so many seconds waits again."""
+LEASE: Final = "lease"
+"""The set whose elements expire if no speaker renews them.  Then the table translates no new flow."""
+LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.number])) for family in FAMILIES.values())
+_WITH_PORTS: Final = (IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP)
+_NFPROTO, _IFNAME = 2, 41
+"""The numbers by which nft(8) knows how to print a key."""
+_ACCEPT: Final = nft.decide(Verdict.ACCEPT)
+
+
+class SourcePorts(NamedTuple):
+    """The ports of one address that this node gives to new flows."""
+
+    shared_out: tuple[range, ...]
+    """A flow gets one of these, unless it keeps its own."""
+    kept: tuple[range, ...] = ()
+    """A flow keeps such a port if it is free."""
+    kept_for_udp: tuple[tuple[range, range], ...] = ()
+    """The same for ports of the Service.  If one is not free, the flow gets a port of the second range."""
+
+
+class Sender(NamedTuple):
+    """What becomes of the flows from one IP address of a pod."""
+
+    address: Address | None
+    """Their new source; None if they must wait for it."""
+    service: str = ""
+    destinations: tuple[Network, ...] = ()
+
+
+class Surroundings(NamedTuple):
+    """Says which flows leave the cluster."""
+
+    interfaces: frozenset[str] = frozenset()
+    """Those that lead to a LAN."""
+    inside: frozenset[Network] = frozenset()
+    """The addresses of nodes, and the ranges of pods."""
+    next_hops: frozenset[Address] = frozenset()
+    """A route by way of one of these leads to the pods of another node."""
+
+
+class Translation(NamedTuple):
+    senders: Mapping[Address, Sender]
+    """By the IP address of the pod."""
+    pods: Iterable[Address]
+    """The IP addresses of all pods of this node."""
+    ports: Mapping[Address, SourcePorts]
+    surroundings: Surroundings
+    expects_pod: bool = False
+    """True while a pod that must send from an address has no known IP address."""
+    arrivals: int = 0
+    """Grows with each such pod.  It may get the IP address of a source that has already waited."""
+
+
+def build_table(wanted: Translation, lease_time: int) -> Table:
+    """`lease_time`: seconds for which the table works after `LEASE` was filled."""
+    around = wanted.surroundings
+    lans = frozenset(Element(nft.interface_key(name)) for name in around.interfaces)
+    sets = {
+        LEASE: Set(Kind(_NFPROTO, 1, SetFlag.EXPIRES, lease_time), LEASE_ELEMENTS),
+        "lans": Set(Kind(_IFNAME, len(nft.interface_key("")), is_text=True), lans),
+    }
+    chains = {"outgoing": _OUTGOING}
+    for version, family in FAMILIES.items():
+        sets |= _list_sets(wanted, version)
+        chains[family.name] = _choose_pod(family, expects_pod=wanted.expects_pod)
+        chains[f"wait-{family.name}"] = _wait(family)
+    for address, ports in wanted.ports.items():
+        chains[_name_address(address)] = _translate(address, ports)
+    for version, sender in {(pod.version, sender) for pod, sender in wanted.senders.items()}:
+        if sender.destinations:
+            chains[_name_chain(version, sender)] = _choose_destinations(version, sender)
+    return Table(sets, chains, PRIORITY)
+
+
+# ---------------------------------------------------------------------------------------------------- sets
+
+
+def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
+    family = FAMILIES[version]
+    plain = Kind(family.key_type, family.size)
+    growing = plain._replace(flags=SetFlag.EXPIRES | SetFlag.ADDED_BY_RULES)
+    pods = {pod: Element(pod.packed, Verdict.ACCEPT) for pod in wanted.pods if pod.version == version}
+    for pod, sender in wanted.senders.items():
+        if pod.version == version:
+            pods[pod] = Element(pod.packed, Verdict.GOTO, _name_chain(version, sender))
+    inside, next_hops = _list_surroundings(wanted.surroundings, version)
+    sets = {
+        "pods": Set(plain._replace(flags=SetFlag.VERDICTS), frozenset(pods.values())),
+        "inside": Set(plain._replace(flags=SetFlag.INTERVALS), inside),
+        "nodes": Set(plain, next_hops),
+        "seen": Set(growing._replace(seconds=SEEN_TIME), version=wanted.arrivals),
+        "waiting": Set(growing._replace(seconds=WAIT_TIME), version=wanted.arrivals),
+    }
+    return {f"{name}-{family.name}": each for name, each in sets.items()}
+
+
+@lru_cache(maxsize=2)
+def _list_surroundings(around: Surroundings, version: int) -> tuple[frozenset[Element], frozenset[Element]]:
+    size = FAMILIES[version].size
+    networks = collapse_addresses(each for each in around.inside if each.version == version)  # type: ignore[type-var]
+    firsts, ends = set(), set()
+    for network in networks:
+        firsts.add(int(network.network_address))
+        ends.add(int(network.broadcast_address) + 1)
+    # Networks that touch make one interval.  One that includes the last address has no end.
+    inside = {Element(each.to_bytes(size)) for each in firsts - ends}
+    inside |= {Element(each.to_bytes(size), ends_interval=True) for each in ends - firsts - {256**size}}
+    next_hops = (Element(each.packed) for each in around.next_hops if each.version == version)
+    return frozenset(inside), frozenset(next_hops)
+
+
+# -------------------------------------------------------------------------------------------------- chains
+
+_OUTGOING: Final = (
+    nft.meta(Meta.NFPROTO) + nft.is_not_in(LEASE) + _ACCEPT,
+    nft.meta(Meta.OIFNAME) + nft.is_not_in("lans") + _ACCEPT,
+    nft.has_new_target() + _ACCEPT,  # it is for a Service
+    *(nft.is_family(family) + nft.decide(Verdict.GOTO, family.name) for family in FAMILIES.values()),
+)
+
+
+@lru_cache(maxsize=4096)
+def _name_address(address: Address) -> str:
+    return f"from-{address}".replace(":", "_")
+
+
+def _name_chain(version: int, sender: Sender) -> str:
+    """Return the chain that gets the flows of a pod."""
+    family = FAMILIES[version].name
+    if sender.destinations:
+        return f"service-{sender.service}-{family}"
+    return f"wait-{family}" if sender.address is None else _name_address(sender.address)
+
+
+@lru_cache
+def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
+    ours = nft.is_family(family)
+    known = (
+        ours + nft.target(family) + nft.is_in(f"inside-{family.name}") + _ACCEPT,
+        ours + nft.next_hop(family) + nft.is_in(f"nodes-{family.name}") + _ACCEPT,
+        ours + nft.source(family) + nft.decide_by(f"pods-{family.name}"),
+    )
+    unknown = (
+        nft.meta(Meta.IIFNAME) + nft.is_in("lans") + _ACCEPT,
+        nft.is_from_this_node() + _ACCEPT,
+        nft.decide(Verdict.GOTO, f"wait-{family.name}"),
+    )
+    return known + unknown if expects_pod else known
+
+
+@lru_cache
+def _wait(family: Family) -> tuple[bytes, ...]:
+    """A dropped first packet leaves nothing in conntrack, so its repetition is judged again."""
+    source = nft.is_family(family) + nft.source(family)
+    seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
+    return (
+        source + nft.is_not_in(seen) + nft.source(family) + nft.add_to(waiting),
+        source + nft.add_to(seen, renews=True),
+        source + nft.is_in(waiting) + nft.decide(Verdict.DROP),
+    )
+
+
+@lru_cache(maxsize=1024)
+def _choose_destinations(version: int, sender: Sender) -> tuple[bytes, ...]:
+    go_on = nft.decide(Verdict.GOTO, _name_chain(version, Sender(sender.address)))
+    return tuple(nft.is_to(each) + go_on for each in sender.destinations if each.version == version)
+
+
+@lru_cache(maxsize=512)
+def _translate(address: Address, ports: SourcePorts) -> tuple[bytes, ...]:
+    keeping = [(IPPROTO_UDP, *each) for each in ports.kept_for_udp]
+    keeping += [(protocol, each, each) for protocol in _WITH_PORTS for each in ports.kept]
+    rules = [
+        nft.is_protocol(protocol) + nft.is_from_ports(own) + nft.translate(address, possible)
+        for protocol, own, possible in keeping
+    ]
+    for protocol in (*_WITH_PORTS, FAMILIES[address.version].icmp):
+        rules += (nft.is_protocol(protocol) + each for each in _share_out(address, ports.shared_out))
+    return tuple(rules)
+
+
+def _share_out(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
+    """A rule has only one range.  So each range gets a part of the flows that fits its size."""
+    left = sum(map(len, ranges))
+    for each in ranges:
+        chance = nft.by_chance(len(each), left) if len(each) < left else b""
+        yield chance + nft.translate(address, each)
+        left -= len(each)

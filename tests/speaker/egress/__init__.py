@@ -1,0 +1,1 @@
+"""Tests speaker/egress/ and speaker/controlplane/egress/."""
