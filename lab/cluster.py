@@ -35,7 +35,10 @@ from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.kubelet import CONTROLLER_POD, SECRET, SYSTEM, Kubelet, speaker_pod
 from lab.node.plugin.kernel import list_programs
 from lab.node.plugin.settings import ATTACHED, PluginSettings
+from lab.node.pod_network import PodNetwork
 from lab.node.pods import Launch, PodPlacement, Workloads
+from lab.outside import network as outside
+from lab.outside.server import SERVING
 from lab.rest import Object, Rest
 from lab.router import Neighbour, Router
 from lab.services import ROUTED_NETWORKS, LabService, routed_manifests
@@ -102,6 +105,8 @@ class ClusterSettings:
     node has a BPF file system."""
     wiring: Wiring | None = None
     """MTUs and flooding.  If None, the defaults of Linux."""
+    egress: bool = False
+    """If True, the speakers have --egress, `Cluster.pods` starts pods that send, and a server is outside."""
 
     def __post_init__(self) -> None:
         if self.plugin is not None and self.kube_proxy:
@@ -128,6 +133,9 @@ class Cluster:
         self.router: Router | None = None
         self._program_flags = ("--pod-failover",) if settings.pod_failover else ()
         self.kubelet: Kubelet
+        self.pods: PodNetwork
+        self._gateway: Host | None = None
+        """The nodes' way to the server outside."""
 
     # -- coming up
 
@@ -137,6 +145,9 @@ class Cluster:
         if self.settings.router:
             say(f"starting a router, {self.settings.router}")
             self._start_router()  # not in a thread: the kernel would kill the router when that thread ends
+        if self.settings.egress:
+            say("starting a server outside")
+            await self._start_outside()
         if self.settings.kube is None:
             say("starting the Kubernetes API")
             api = Rest(await self._start_api())
@@ -153,6 +164,7 @@ class Cluster:
             pod_failover=self.settings.pod_failover,
         )
         await trio.to_thread.run_sync(self.kubelet.populate)
+        self.pods = PodNetwork(self.run, self.lan, api)
         command = [sys.executable, "-m", "lab.node.endpoints", *self._api_flags()]
         self.processes.start("endpoints", command, namespace=self.lan.control_plane.netns)
         say("starting the controller")
@@ -180,6 +192,16 @@ class Cluster:
         ways = zip(ROUTED_NETWORKS, (started.host.ipv4, started.host.ipv6), strict=True)
         netns.ip(self.lan.client.netns, *(f"route replace {pool} via {way}" for pool, way in ways))
         self.router = started
+
+    async def _start_outside(self) -> None:
+        self.lan.limit_frames()
+        gateway = self.router.host if self.router else self.lan.plug_in("gateway", outside.GATEWAY_NUMBER)
+        namespace, addresses = self.run.netns("outside"), (*outside.SERVER, *outside.NARROW_SERVER)
+        outside.add_outside_host(namespace, gateway)
+        self._gateway = gateway
+        await self._wait_for_line(
+            outside.start_server(self.processes, "outside", namespace, addresses), SERVING
+        )
 
     def _announcement(self) -> list[Object] | None:
         if self.router is None:
@@ -223,7 +245,7 @@ class Cluster:
 
     async def _start_kube(self, programs: KubePrograms) -> Rest:
         host, directory = self.lan.control_plane, make_private(self.run.directory / "kube")
-        components = ["pod-failover"] if self.settings.pod_failover else []
+        components = ["pod-failover"] * self.settings.pod_failover + ["egress"] * self.settings.egress
         self._plane = await start_plane(programs, self.processes, host, directory, "kube-system", components)
         await trio.to_thread.run_sync(self.kubeconfig.symlink_to, self._plane.kube.kubeconfig)
         return self._plane.kube.rest
@@ -286,6 +308,9 @@ class Cluster:
         """Start the programs of a node: the backends of the Services, the data path and the speaker."""
         host = self.lan.nodes[name]
         self.host_files(name).create()
+        if self._gateway is not None:
+            outside.set_gateway(host, self._gateway)
+            await trio.to_thread.run_sync(self.pods.boot, name)
         plugin = self.settings.plugin
         if self.settings.bpffs or plugin is not None:
             await self._mount_bpffs(name)
@@ -368,6 +393,7 @@ class Cluster:
             "CRIER_STATE_DIR": str(self.host_files(name).state),
             "CRIER_BPFFS_DIR": str(self.host_files(name).bpffs),
             **({"CRIER_BPF_HOOK": "tc"} if plugin is not None and plugin.hook == "tc" else {}),
+            **({"CRIER_EGRESS": "true"} if self.settings.egress else {}),
             **(more or {}),
         }
         if self.settings.failover_time is not None:

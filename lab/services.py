@@ -13,6 +13,8 @@ POOL: Final = ("172.30.0.200-172.30.0.250", "fd00:c71e:7::200-fd00:c71e:7::250")
 ROUTED_POOL: Final = ("198.51.100.1-198.51.100.50", "fd00:c71e:9::1-fd00:c71e:9::50")
 ROUTED_NETWORKS: Final = ("198.51.100.0/24", "fd00:c71e:9::/64")
 """The networks of `ROUTED_POOL`.  They are not on the LAN, so clients reach them only through the router."""
+POD_NETWORKS: Final = ("10.244.0.0/16", "fd00:244::/32")
+"""The addresses of the pods that have a network namespace of their own."""
 
 
 @dataclass(frozen=True, slots=True)

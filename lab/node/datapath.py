@@ -25,6 +25,7 @@ from typing import Any, Final, NoReturn
 
 from lab.node.conntrack import IPAddress, Place, delete_udp_flows
 from lab.rest import Object, Rest, add_api_flags, api_of
+from lab.services import POD_NETWORKS
 
 SERVICES: Final = "/api/v1/services"
 SLICES: Final = "/apis/discovery.k8s.io/v1/endpointslices"
@@ -116,6 +117,7 @@ def _render_family(family: str, fronts: list[Front]) -> str:
     vips = ", ".join(sorted({str(front.address) for front in fronts}))
     # After destination NAT, only packets without a backend still have a VIP as their destination.
     stray = f"    {family} daddr {{ {vips} }} drop\n" if vips else ""
+    pods = POD_NETWORKS[family == "ip6"]  # their answers come back without help, as with --cluster-cidr
     return f"""table {family} {TABLE}
 delete table {family} {TABLE}
 table {family} {TABLE} {{
@@ -131,7 +133,7 @@ table {family} {TABLE} {{
   }}
   chain postrouting {{
     type nat hook postrouting priority srcnat; policy accept;
-    ct status dnat masquerade
+    ct status dnat {family} saddr != {pods} masquerade
   }}
   chain forward {{
     type filter hook forward priority filter; policy accept;

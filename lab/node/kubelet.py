@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -261,6 +261,11 @@ class Kubelet:
         """Let other nodes take all VIPs of a node, as `crier drain` does, or end that."""
         annotations = {"crier.dev/drain": "*" if drained else None}
         self.api.merge(f"/api/v1/nodes/{node}", {"metadata": {"annotations": annotations}})
+
+    def annotate(self, service: str, annotations: Mapping[str, str | None]) -> None:
+        """Change annotations of a Service, as a user does.  None removes one."""
+        path = f"/api/v1/namespaces/{NAMESPACE}/services/{service}"
+        self.api.merge(path, {"metadata": {"annotations": dict(annotations)}})
 
     def exclude(self, node: str, excluded: bool) -> None:
         """Take a node out of all load balancers, which is the way to drain it with MetalLB, or end that."""

@@ -1,0 +1,167 @@
+"""Gives pods network namespaces of their own, as a network plugin does, and keeps their Pod objects.
+
+Node N has the ranges 10.244.N.0/24 and fd00:244:N::/64, and routes to those of the other nodes.  It
+masquerades what its pods send to other hosts than pods and nodes.  No program runs in a pod: the lab opens
+sockets in it.  The pods are in no EndpointSlice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from lab.errors import LabError
+from lab.host import netns
+from lab.host.run_directory import Run
+from lab.lan import Host, Lan
+from lab.rest import Object, Rest
+from lab.services import NAMESPACE, POD_NETWORKS
+
+PODS: Final = f"/api/v1/namespaces/{NAMESPACE}/pods"
+TABLE: Final = "crier-lab-plugin"
+_NUMBERS: Final = range(2, 255)
+"""The last parts of the pods' addresses.  The node has the first."""
+_LINK_LOCAL_GATEWAY: Final = "fe80::1"
+
+
+@dataclass(frozen=True, slots=True)
+class Pod:
+    name: str
+    node: str
+    app: str
+    """The value of its label `app`.  A Service of the lab selects the pods with its name there."""
+    netns: str
+    number: int
+
+    @property
+    def addresses(self) -> tuple[str, str]:
+        return _addresses(self.node, self.number)
+
+    @property
+    def interface(self) -> str:
+        """The node's end of the pod's link."""
+        return f"veth{self.number}"
+
+    def manifest(self) -> Object:
+        return {
+            "apiVersion": "v1",
+            "kind": "Pod",
+            "metadata": {"name": self.name, "namespace": NAMESPACE, "labels": {"app": self.app}},
+            "spec": {"nodeName": self.node, "containers": [{"name": "app", "image": "app"}]},
+        }
+
+
+def _addresses(node: str, number: int) -> tuple[str, str]:
+    index = node.removeprefix("node-")
+    return f"10.244.{index}.{number}", f"fd00:244:{index}::{number or ''}"
+
+
+def ranges_of(node: str) -> tuple[str, str]:
+    first4, first6 = _addresses(node, 0)
+    return f"{first4}/24", f"{first6}/64"
+
+
+def running_status(addresses: Iterable[str]) -> Object:
+    """Return the status of a pod that runs, and is not ready yet."""
+    entries = [{"ip": address} for address in addresses]
+    conditions = [
+        {"type": "PodReadyToStartContainers", "status": "True"},
+        {"type": "Ready", "status": "False"},
+    ]
+    return {"phase": "Running", "podIP": entries[0]["ip"], "podIPs": entries, "conditions": conditions}
+
+
+def render_masquerading(nodes: Iterable[Host]) -> str:
+    pairs = [(host.internal4, host.internal6) for host in nodes]
+    rules = "".join(
+        f"    {family} saddr {pods} {family} daddr != {{ {pods}, {', '.join(map(str, own))} }} masquerade\n"
+        for family, pods, own in zip(("ip", "ip6"), POD_NETWORKS, zip(*pairs, strict=True), strict=True)
+    )
+    hook = "type nat hook postrouting priority srcnat; policy accept;"
+    return f"table inet {TABLE} {{\n  chain postrouting {{\n    {hook}\n{rules}  }}\n}}\n"
+
+
+class PodNetwork:
+    """All methods block for a short time."""
+
+    def __init__(self, run: Run, lan: Lan, api: Rest) -> None:
+        self._run, self._lan, self._api = run, lan, api
+        self.all: dict[str, Pod] = {}
+        self._plugged: set[Pod] = set()
+
+    def boot(self, node: str) -> None:
+        """Set up a node that has just got power.  Its pods get new network namespaces."""
+        hosts = self._lan.nodes
+        self._api.merge(
+            f"/api/v1/nodes/{node}", {"spec": {"podCIDR": ranges_of(node)[0], "podCIDRs": ranges_of(node)}}
+        )
+        routes = (
+            f"route add {network} via {address}"
+            for other in hosts.values()
+            if other.name != node
+            for network, address in zip(
+                ranges_of(other.name), (other.internal4, other.internal6), strict=True
+            )
+        )
+        netns.ip(hosts[node].netns, *routes)
+        netns.nft(hosts[node].netns, render_masquerading(hosts.values()))
+        for pod in [each for each in self._plugged if each.node == node]:
+            netns.delete(pod.netns)
+            self.plug_in(pod)
+
+    def start(self, name: str, node: str, app: str) -> Pod:
+        pod = self.schedule(name, node, app)
+        self.plug_in(pod)
+        self.report(pod)
+        return pod
+
+    def schedule(self, name: str, node: str, app: str) -> Pod:
+        """Create a Pod without an address.  Raises LabError if the node has none left."""
+        used = {pod.number for pod in self.all.values() if pod.node == node}
+        number = next((each for each in _NUMBERS if each not in used), None)
+        if number is None:
+            raise LabError(f"{node} has no address for another pod")
+        pod = self.all[name] = Pod(name, node, app, self._run.netns(f"pod-{name}"), number)
+        self._api.create(PODS, pod.manifest())
+        self._api.merge(f"{PODS}/{name}/status", {"status": {"phase": "Pending"}})
+        return pod
+
+    def plug_in(self, pod: Pod) -> None:
+        """Give a pod its network.  It can send now, and the API does not have its addresses yet."""
+        gateway4, gateway6 = _addresses(pod.node, 1)
+        mtu = self._lan.mtu_of(pod.node)
+        netns.add(pod.netns)
+        self._plugged.add(pod)
+        netns.set_sysctls(pod.netns, {"ipv6/conf/default/accept_dad": 0})
+        netns.ip(
+            self._lan.nodes[pod.node].netns,
+            f"link add {pod.interface} mtu {mtu} type veth peer name eth0 mtu {mtu} netns {pod.netns}",
+            f"link set {pod.interface} up",
+            f"addr add {gateway4}/32 dev {pod.interface}",
+            f"addr add {gateway6}/128 dev {pod.interface} nodad",
+            f"addr add {_LINK_LOCAL_GATEWAY}/64 dev {pod.interface} nodad",
+            *(f"route add {address} dev {pod.interface}" for address in pod.addresses),
+        )
+        netns.ip(
+            pod.netns,
+            "link set lo up",
+            "link set eth0 up",
+            f"addr add {pod.addresses[0]}/32 dev eth0",
+            f"addr add {pod.addresses[1]}/128 dev eth0 nodad",
+            f"route add default via {gateway4} dev eth0 onlink",
+            f"route add default via {_LINK_LOCAL_GATEWAY} dev eth0",
+        )
+
+    def report(self, pod: Pod) -> None:
+        """Write the addresses of a pod to the API, as its kubelet does."""
+        self._api.merge(f"{PODS}/{pod.name}/status", {"status": running_status(pod.addresses)})
+
+    def remove(self, pod: Pod) -> None:
+        if pod in self._plugged:
+            if self._lan.is_on(pod.node):
+                netns.ip(self._lan.nodes[pod.node].netns, f"link delete {pod.interface}")
+            netns.delete(pod.netns)
+            self._plugged.remove(pod)
+        self._api.request("DELETE", f"{PODS}/{pod.name}?gracePeriodSeconds=0")
+        del self.all[pod.name]

@@ -1,0 +1,52 @@
+"""Starts pods that send from the address of their Service, for the demo, the nemesis and benchmarks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final
+
+import trio
+
+from crier.kube.model.annotations import EGRESS_ANNOTATION
+from lab.cluster import START_PATIENCE, Cluster
+from lab.errors import LabError
+from lab.node.pod_network import Pod
+from lab.rest import Object
+
+POLL: Final = 0.1
+
+
+async def start_senders(cluster: Cluster, service: str, nodes: Iterable[str]) -> list[Pod]:
+    """Annotate a Service, and start a pod of it on each of these nodes.  Raises LabError."""
+    await trio.to_thread.run_sync(cluster.kubelet.annotate, service, {EGRESS_ANNOTATION: "true"})
+    pods = [
+        await trio.to_thread.run_sync(cluster.pods.start, f"{service}-{node}", node, service)
+        for node in nodes
+    ]
+    await wait_for_senders(cluster, pods)
+    return pods
+
+
+async def wait_for_senders(cluster: Cluster, pods: Iterable[Pod]) -> None:
+    """Wait until the speakers say that these pods send from the address.  Raises LabError."""
+    for pod in pods:
+        await wait_for_status(cluster, pod.node, f"let {pod.name} send", partial(_has_sender, pod))
+
+
+def list_senders(status: Object) -> list[str]:
+    return [name for service in status["egress"]["services"] for name in service["pods"]]
+
+
+def _has_sender(pod: Pod, status: Object) -> bool:
+    return pod.name in list_senders(status)
+
+
+async def wait_for_status(cluster: Cluster, node: str, what: str, is_right: Callable[[Object], bool]) -> None:
+    """Wait until the `/status` of a speaker is right.  Raises LabError, which says `what` it must do."""
+    with trio.move_on_after(START_PATIENCE):
+        while True:
+            if (status := await cluster.status(node)) is not None and is_right(status):
+                return
+            await trio.sleep(POLL)
+    raise LabError(f"waited {START_PATIENCE:g} s for the speaker of {node} to {what}")
