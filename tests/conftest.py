@@ -28,6 +28,7 @@ pytest.register_assert_rewrite(
     "tests.cli.command",
     "tests.diagnosis.findings",
     "tests.e2e.probed_cluster",
+    "tests.e2e.senders",
     "tests.manifests.metrics",
     "tests.memberlist.simulated_cluster",
     "tests.migration.steps",

@@ -1,0 +1,232 @@
+"""Pods send from the address of their Service, as a server outside sees it.  The tests share one cluster."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+import trio
+
+from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION
+from lab.host import netns
+from lab.outside.calls import ask
+from lab.outside.network import NARROW_MTU, NARROW_SERVER, SERVER, start_server
+from lab.outside.server import SERVING
+from tests.e2e.senders import MAIL, NODES, SIP, SIP_PORT, open_senders
+from tests.waiting import PATIENCE, eventually, wait_until
+
+pytestmark = pytest.mark.system
+
+CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
+CUT = 2.0
+
+
+@pytest.fixture(scope="module")
+def shared_lab():
+    with open_senders(MAIL, SIP) as senders:
+        yield senders
+
+
+@pytest.fixture
+def lab(shared_lab):
+    shared_lab.settle()
+    yield shared_lab
+    shared_lab.clear()
+
+
+def addresses_of(lab, node):
+    host = lab.lan.nodes[node]
+    return [str(host.ipv4), str(host.ipv6)]
+
+
+def test_tcp_udp_and_pings_of_pods_on_all_nodes_have_the_address(lab):
+    pods = lab.start_pods()
+    answers = lab.check(lab.open_calls(pods, 5))
+    assert len({(call.protocol, *answer) for call, answer in answers.items()}) == len(answers)
+
+    outside = lab.cluster.run.netns("outside")
+    (vip4, vip6), hook = lab.vips["mail"], "type filter hook input priority 0"
+    others = (
+        f"icmp type echo-request ip saddr != {vip4} drop; icmpv6 type echo-request ip6 saddr != {vip6} drop"
+    )
+    netns.nft(outside, f"table inet allow {{ chain pings {{ {hook}; {others}; }}; }}")
+    lab.cleanup.callback(netns.nft, outside, "delete table inet allow")
+    for pod in pods:
+        for server in SERVER:
+            lab.run_on(pod.netns, "ping", "-c1", f"-w{PATIENCE:.0f}", server)
+
+
+def test_icmp_errors_and_fragments_reach_the_pod(lab):
+    pods = lab.start_pods()
+    lab.check([lab.call(pod, server) for pod in pods for server in NARROW_SERVER], size=5000)
+    for pod in pods:
+        for server in NARROW_SERVER:
+            assert f"mtu {NARROW_MTU}" in lab.run_on(pod.netns, "ip", "route", "get", server)
+
+    calls = lab.open_calls(pods, protocols=["UDP"])
+    lab.check(calls, size=5000)
+    for call in calls:
+        call.sock.connect((call.server, 9))
+    assert {answer.error for answer in ask(calls, PATIENCE).values()} == {"Connection refused"}
+
+
+def test_a_pod_that_connects_before_the_api_has_its_address_waits(lab):
+    lab.switch_on()
+    pods = [lab.pods.schedule(f"early-{node}", node, "mail") for node in NODES]
+    for pod in pods:
+        lab.wait_for(pod, "waiting")
+        lab.pods.plug_in(pod)
+    calls = lab.open_calls(pods)
+    for call in calls:
+        if call.protocol == "UDP":
+            call.send()
+    for pod in pods:
+        lab.pods.report(pod)
+    lab.check(calls)
+
+
+def test_a_pod_sends_before_its_service_has_a_ready_endpoint(lab):
+    for node in NODES:
+        path = f"/api/v1/namespaces/default/pods/backend-{node}/status"
+        lab.cleanup.callback(lab.cluster.kubelet.set_pods_ready, node, True)
+        lab.cluster.kubelet.api.merge(
+            path, {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
+        )
+    for attempt in eventually():
+        with attempt:
+            assert not any(vip["answering"] for node in NODES for vip in lab.status(node)["vips"])
+    lab.run_on(lab.lan.host("gateway").netns, "ip", "neigh", "flush", "all")
+    lab.check(lab.open_calls(lab.start_pods()))
+
+
+def test_a_drain_a_move_an_upgrade_and_a_cut_end_no_connection(lab):
+    lab.move("node-1")
+    pods = lab.start_pods()
+    calls = lab.open_calls(pods, 17, ["TCP"]) + lab.open_calls(pods, 2, ["UDP"])
+    first = lab.check(calls)
+
+    def check():
+        assert lab.check(calls) == first
+        lab.check(lab.open_calls(pods))
+
+    lab.cluster.kubelet.drain("node-1", True)
+    lab.settle(lambda owner: owner != "node-1")
+    check()
+    lab.cluster.kubelet.drain("node-1", False)
+    lab.move("node-3")
+    check()
+
+    for node in NODES:
+        lab.stop_speaker(node)
+        check()
+        lab.cluster.start_speaker(node)
+        owner = lab.settle()
+        check()
+
+    lab.lan.cut(owner, silent=True)
+    for call in calls:
+        call.send()
+    time.sleep(CUT)
+    lab.lan.heal(owner)
+    lab.settle()
+    check()
+
+
+def test_the_death_of_the_owner_ends_only_the_connections_of_its_own_pods(lab):
+    lab.move("node-2")
+    pods = lab.start_pods()
+    living = [pod for pod in pods if pod.node != "node-2"]
+    calls = lab.open_calls(living, 13)
+    first = lab.check(calls)
+    lab.check(lab.open_calls(pods))
+
+    lab.cluster.power_off("node-2")
+    try:
+        assert lab.check(calls) == first
+        lab.check(lab.open_calls(living))
+    finally:
+        trio.run(lab.cluster.power_on, "node-2")
+    lab.settle()
+    lab.wait_for(pods[1], "pods")
+    lab.check(lab.open_calls(pods))
+    assert lab.check(calls) == first
+
+
+def test_pods_keep_the_address_without_the_api_server(lab):
+    lab.move("node-1")
+    pods = lab.start_pods()
+    calls = lab.open_calls(pods, 3)
+    first = lab.check(calls)
+
+    lab.lan.cut("control-plane")
+    lab.cleanup.callback(lab.lan.heal, "control-plane")
+    for node in ("node-1", "node-2"):
+        lab.restart_speaker(node)
+        wait_until(lambda node=node: lab.status(node))
+        assert lab.check(calls) == first
+        lab.check(lab.open_calls(pods))
+
+
+def test_pods_nodes_and_cluster_ips_see_the_pod_and_other_pods_leave_as_before(lab):
+    (pod,) = lab.start_pods(["node-1"])
+    near, far = (lab.pods.start(f"other-{node}", node, "other") for node in NODES[:2])
+    places = {near.netns: near.addresses, far.netns: far.addresses}
+    places |= {lab.lan.nodes[node].netns: addresses_of(lab, node) for node in NODES[:2]}
+    for number, (namespace, addresses) in enumerate(places.items()):
+        server = start_server(lab.cluster.processes, f"inside-{number}", namespace, addresses)
+        lab.cleanup.callback(server.popen.wait, PATIENCE)
+        lab.cleanup.callback(server.kill_tree)
+        wait_until(lambda server=server: server.has_logged(SERVING))
+    node, hook = lab.lan.nodes[pod.node].netns, "type nat hook prerouting priority dstnat"
+    rules = (
+        f"{family} daddr {cluster_ip} dnat {family} to {address}"
+        for family, cluster_ip, address in zip(("ip", "ip6"), CLUSTER_IPS, far.addresses, strict=True)
+    )
+    netns.nft(node, f"table inet services {{ chain cluster {{ {hook}; {'; '.join(rules)}; }}; }}")
+    lab.cleanup.callback(netns.nft, node, "delete table inet services")
+
+    for pair in (*places.values(), CLUSTER_IPS):
+        assert tuple(lab.source(pod, server) for server in pair) == pod.addresses
+    assert [lab.source(pod, server) for server in SERVER] == lab.vips["mail"]
+    assert [lab.source(near, server) for server in SERVER] == addresses_of(lab, near.node)
+
+
+def test_a_second_annotation_limits_the_destinations(lab):
+    lab.cluster.kubelet.annotate("mail", {EGRESS_ANNOTATION: "true", EGRESS_TO_ANNOTATION: ", ".join(SERVER)})
+    (pod,) = lab.start_pods(["node-1"])
+    assert [lab.source(pod, server) for server in SERVER] == lab.vips["mail"]
+    assert [lab.source(pod, server) for server in NARROW_SERVER] == addresses_of(lab, pod.node)
+
+
+def test_one_node_keeps_source_ports_and_its_flows_survive_when_another_joins(lab):
+    lab.move("node-1", "sip")
+    pods = lab.start_pods(["node-2"], "sip")
+    calls = lab.open_calls(pods, 10)
+    calls += [lab.call(pods[0], server, "UDP", source_port=SIP_PORT) for server in SERVER]
+    first = lab.check(calls)
+    assert [answer.port for answer in first.values()] == [call.source_port for call in calls]
+
+    pods += lab.start_pods(["node-3"], "sip")
+    lab.check(lab.open_calls(pods, 10))
+    assert lab.check(calls) == first
+
+
+def test_nothing_stays_without_the_annotation_or_the_flag(lab):
+    pods = lab.start_pods(NODES[:2])
+    assert [lab.has_rules(node) for node in NODES] == [True, True, False]
+    calls = lab.open_calls(pods, protocols=["UDP"])
+    lab.check(calls)
+    lab.cluster.kubelet.annotate("mail", {EGRESS_ANNOTATION: None})
+    lab.wait_for_no_rules()
+    for attempt in eventually():
+        with attempt:
+            for call, answer in ask(calls, PATIENCE).items():
+                assert answer.address in addresses_of(lab, call.pod.node)
+
+    lab.switch_on()
+    for pod, change in zip(pods, ({"CRIER_EGRESS": "false"}, {"CRIER_REMOVE_BPF": "true"}), strict=True):
+        lab.wait_for(pod, "pods")
+        lab.cleanup.callback(lab.restart_speaker, pod.node)
+        lab.restart_speaker(pod.node, **change)
+        lab.wait_for_no_rules([pod.node])
+        assert [lab.source(pod, server) for server in SERVER] == addresses_of(lab, pod.node)

@@ -1,0 +1,32 @@
+"""Pods send from the address of their Service behind a BGP router, which gives answers to all nodes."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.e2e.senders import MAIL, NODES, open_senders
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.system
+
+
+def test_flows_have_the_address_and_survive_when_a_node_withdraws_and_joins():
+    with open_senders(MAIL, router="bird") as lab:
+
+        def wait_for_next_hops(count):
+            wait_until(
+                lab.cluster.router.fib, lambda fib: [len(hops) for hops in fib.values()] == [count] * 2
+            )
+
+        wait_for_next_hops(3)
+        lab.settle()
+        pods = lab.start_pods()
+        calls = lab.open_calls(pods, 9)
+        first = lab.check(calls)
+        lab.stop_speaker(NODES[0])
+        wait_for_next_hops(2)
+        assert lab.check(calls) == first
+        lab.cluster.start_speaker(NODES[0])
+        wait_for_next_hops(3)
+        assert lab.check(calls) == first
+        lab.check(lab.open_calls(pods, 3))
