@@ -14,7 +14,7 @@ from crier.ops.settings.duration import parse_seconds
 from lab import router
 from lab.cluster import ClusterSettings, check_machine
 from lab.comparison import metallb
-from lab.demo.report import SCENARIOS, STORY
+from lab.demo.report import EGRESS, SCENARIOS, STORY
 from lab.demo.run import USAGE_ERROR, Demo, Options, remove
 from lab.demo.scenarios import parse_scenarios
 from lab.errors import LabError, NotPossible
@@ -71,7 +71,8 @@ def parser() -> argparse.ArgumentParser:
         "--scenario",
         type=_checked(parse_scenarios),
         metavar="NAMES",
-        help=f"all, or some of {', '.join(SCENARIOS)}, separated by commas (a story of half a minute)",
+        help=f"all, or some of {', '.join(SCENARIOS)}, {EGRESS}, separated by commas "
+        "(a story of half a minute)",
     )
     flags.add_argument(
         "--runs",
@@ -170,6 +171,8 @@ def main(argv: list[str]) -> int:
     for first, second in CONFLICTS:
         if getattr(options, first) and getattr(options, second):
             flags.error(f"--{first} does not work with --{second}")
+    if options.compare and EGRESS in (options.scenario or ()):
+        flags.error(f"--compare does not work with --scenario {EGRESS}")
     if options.record is not None and options.record.is_dir():
         flags.error(f"--record: {options.record} is a directory")
     if options.interactive and not (sys.stdin.isatty() and sys.stdout.isatty()):
@@ -224,6 +227,7 @@ def _plan_clusters(options: argparse.Namespace) -> dict[str, ClusterSettings]:
         # Behind a router, the client finds out by the pod that answers which node has its flow.  In a
         # comparison, the pods of a dead node would hide MetalLB's failover for 45 s.
         pod_failover=not (story or options.bgp or options.compare),
+        egress=EGRESS in (options.scenario or ()),
     )
     if not options.compare:
         return {"Crier": ours}

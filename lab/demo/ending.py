@@ -98,6 +98,8 @@ def tabulate(reports: Mapping[str, DemoReport]) -> Iterator[Text]:
                 )
                 figures = f"{vip.outage_ms:8.0f}{failed:>13}{reset:>13}{gap:>7}"
                 yield Text(f"  {vip.address:21}{before:8}{after:8}{figures}", "" if vip.healthy else BAD)
+            if phase.outgoing is not None:
+                yield Text(f"  {phase.outgoing.describe()}", BAD if phase.outgoing.problem() else "")
         vips = [vip for scenario in report.scenarios for vip in scenario.phase.vips]
         if report.settings.get("pod_failover") and any(v.requests_failed_ms > v.outage_ms for v in vips):
             yield from map(Text, DEAD_PODS)

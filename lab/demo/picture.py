@@ -14,6 +14,7 @@ from rich.text import Text
 
 from lab.client.probes import Segment
 from lab.demo.observe import HISTORY, Snapshot
+from lab.demo.report import OutgoingResult
 from lab.demo.scenarios import Event, Fault
 from lab.demo.wire import Frame
 
@@ -37,6 +38,7 @@ class Scene:
     faults: Mapping[str, Fault]
     events: Sequence[Event]
     wire: Sequence[Frame] = ()
+    outgoing: OutgoingResult | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +129,10 @@ def _draw_nodes(scene: Scene, width: int, span: float) -> list[Text]:
         lines.append(Text.assemble(name, state, strip, f"{count:4}", (bar, colour)))
     probes = [period for vip in vips for period in vip.served]
     strip = axis.draw((FINE, "dim", probes), (LOST, BAD, (p for p in probes if not p.answerers)))
-    return [*lines, Text.assemble("client".ljust(left), strip)]
+    lines.append(Text.assemble("client".ljust(left), strip))
+    if scene.outgoing is not None:
+        lines.append(Text(scene.outgoing.describe(), BAD if scene.outgoing.problem() else "green"))
+    return lines
 
 
 def _name_state(scene: Scene, node: str) -> Text:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,6 +13,9 @@ from lab.client.prober import ConnectionCounts, ProbedVip, VipRecord
 
 SCHEMA: Final = 1
 SCENARIOS: Final = ("stop", "kill", "drain", "partition", "power-off", "return", "hiccup", "update")
+"""The scenarios of `--scenario all`."""
+EGRESS: Final = "egress"
+"""A further scenario.  It changes the cluster for all others: pods keep connections to a server outside."""
 STORY: Final = ("power-off", "return", "hiccup", "drain", "update")
 """The scenarios of a demo without `--scenario`."""
 
@@ -119,6 +122,28 @@ def _ms(seconds: float) -> float:
 
 
 @dataclass(frozen=True, slots=True)
+class OutgoingResult:
+    """The connections of the pods after an event, as the server outside sees them."""
+
+    address: str
+    """The address of the pods' Service."""
+    connections_open: int
+    """Number of connections at the time of the event."""
+    connections_reset: int
+    sources: Mapping[str, int]
+    """For new connections: how many have each source, or each error."""
+
+    def describe(self) -> str:
+        total, kept = sum(self.sources.values()), self.connections_open - self.connections_reset
+        seen = ", ".join(f"{source} on {count} of {total}" for source, count in self.sources.items())
+        old = f"; {kept} of {self.connections_open} kept" if self.connections_open else ""
+        return f"outside sees {seen} new connections{old}"
+
+    def problem(self) -> str | None:
+        return None if set(self.sources) == {self.address} else self.describe()
+
+
+@dataclass(frozen=True, slots=True)
 class EventResult:
     """An event and its effects on all VIPs."""
 
@@ -133,6 +158,7 @@ class EventResult:
     value."""
     backend_late_ms: float
     """The longest time for which a probe waited in a backend's socket before the backend read it."""
+    outgoing: OutgoingResult | None = None
 
     @property
     def outage_ms(self) -> float:
@@ -153,6 +179,7 @@ class EventResult:
             "client_late_ms": self.client_late_ms,
             "backend_late_ms": self.backend_late_ms,
             "vips": [vip.document() for vip in self.vips],
+            **({} if self.outgoing is None else {"outgoing": asdict(self.outgoing)}),
         }
 
 
@@ -174,8 +201,8 @@ class ScenarioResult:
         return [
             f"{self.name} #{self.run}, {phase.event}: {problem}"
             for phase in self.phases()
-            for vip in phase.vips
-            if (problem := vip.problem()) is not None
+            for result in (*phase.vips, phase.outgoing)
+            if result is not None and (problem := result.problem()) is not None
         ]
 
     def document(self) -> dict[str, Any]:

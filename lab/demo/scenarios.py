@@ -20,7 +20,16 @@ import trio
 from lab.client.prober import Prober, VipView
 from lab.cluster import Cluster
 from lab.demo.observe import Observer, Snapshot, find_client_problem, find_homeless, find_problem
-from lab.demo.report import SCENARIOS, EventResult, ScenarioResult, VipResult, vip_result
+from lab.demo.outgoing import Outgoing
+from lab.demo.report import (
+    EGRESS,
+    SCENARIOS,
+    EventResult,
+    OutgoingResult,
+    ScenarioResult,
+    VipResult,
+    vip_result,
+)
 from lab.demo.wire import Tap
 from lab.errors import LabError
 from lab.node.kubelet import GRACE
@@ -72,8 +81,8 @@ def parse_scenarios(text: str) -> tuple[str, ...]:
         return SCENARIOS
     names = tuple(name.strip() for name in text.split(","))
     for name in names:
-        if name not in SCENARIOS:
-            raise LabError(f"{name!r} is none of all, {', '.join(SCENARIOS)}")
+        if name not in (*SCENARIOS, EGRESS):
+            raise LabError(f"{name!r} is none of all, {', '.join(SCENARIOS)}, {EGRESS}")
     return names
 
 
@@ -107,6 +116,7 @@ class Director:
         nursery: trio.Nursery,
         cue: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
         tap: Tap | None = None,
+        outgoing: Outgoing | None = None,
     ) -> None:
         """`cue`: waits for the moment of the next event.  `tap`: captures the frames of failovers."""
         self._cluster = cluster
@@ -118,6 +128,7 @@ class Director:
         self._nursery = nursery
         self._cue = cue
         self._tap = tap
+        self._outgoing = outgoing
         self._absences: dict[str, trio.CancelScope] = {}
         self._kubelet_busy = trio.Lock()
         self._homes: dict[str, str] = {}
@@ -142,7 +153,7 @@ class Director:
             self._say("first a node is powered off, so that it can return")
             await self.strike("power-off", node)
             return ScenarioResult(name, number, node, await self.mend(node), None)
-        phase = await self.strike(name, node)
+        phase = await self.strike("power-off" if name == EGRESS else name, node)
         lasts = node in self.faults and name != "power-off"
         return ScenarioResult(name, number, node, phase, await self.mend(node) if lasts else None)
 
@@ -285,8 +296,19 @@ class Director:
         for result in results:
             self._say(describe(result))
         client, backend = round(late.client * 1000, 1), round(late.backend * 1000, 1)
-        event.result = EventResult(text, at - self._started_at, took, results, client, backend)
+        outgoing = await self._look_from_outside()
+        event.result = EventResult(text, at - self._started_at, took, results, client, backend, outgoing)
         return event.result
+
+    async def _look_from_outside(self) -> OutgoingResult | None:
+        if self._outgoing is None:
+            return None
+        result = await self._outgoing.look(
+            unreachable=[node for node, fault in self.faults.items() if fault in (Fault.OFF, Fault.CUT)],
+            without_speaker=[node for node, fault in self.faults.items() if fault is Fault.NO_SPEAKER],
+        )
+        self._say(f"  {result.describe()}")
+        return result
 
     async def _look(self) -> Snapshot:
         """Wait for a snapshot of the lab that begins after this call, and return it."""

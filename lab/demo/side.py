@@ -24,6 +24,7 @@ from lab.client.queries import (
 from lab.cluster import STATUS_PORT, Cluster, machine
 from lab.demo import timeline
 from lab.demo.observe import Observer
+from lab.demo.outgoing import Outgoing
 from lab.demo.picture import Scene
 from lab.demo.report import DemoReport
 from lab.demo.scenarios import Director
@@ -77,6 +78,7 @@ class Side:
         self.director: Director
         self._prober: Prober
         self._observer: Observer
+        self._outgoing: Outgoing | None = None
 
     async def start(
         self,
@@ -104,13 +106,18 @@ class Side:
         self._observer = Observer(cluster, self._prober, vips, time.monotonic())
         nursery.start_soon(self._observer.run)
         tapped = cluster.router is None and cluster.runs_crier and await self.tap.prepare(say)
+        if cluster.settings.egress:
+            self._outgoing = Outgoing(cluster, vips[0].service.name, vips[0].address)
         self.director = Director(
             cluster, self._prober, self._observer, rng=self._rng, started_at=started_at, say=say,
-            nursery=nursery, cue=cue, tap=self.tap if tapped else None,
+            nursery=nursery, cue=cue, tap=self.tap if tapped else None, outgoing=self._outgoing,
         )  # fmt: skip
         await self.director.steady()
         await self._prober.renew_connections()
         say("steady: one node answers for each address, and the client loses nothing")
+        if self._outgoing is not None:
+            say(f"pods of {vips[0].service.key} on all nodes connect to a server outside")
+            say(f"  {(await self._outgoing.start()).describe()}")
 
     async def _watch_processes(self) -> None:
         """Raise LabError if a program ends unexpectedly.  Otherwise run until cancelled."""
@@ -125,6 +132,7 @@ class Side:
             return None
         settings = self.cluster.settings
         flags = " --balance" * settings.balance + " --pod-failover" * settings.pod_failover
+        flags += " --egress" * settings.egress
         return Scene(
             self.name + flags,
             self.since,
@@ -132,6 +140,7 @@ class Side:
             self.director.faults,
             self.director.events,
             self.tap.shown,
+            self._outgoing.latest if self._outgoing else None,
         )
 
     def forward_status_page(self) -> str:

@@ -76,6 +76,14 @@ def test_the_story_loses_connections_only_with_the_power(tmp_path: Path) -> None
     assert "1 A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
 
 
+def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path) -> None:
+    (scenario,) = run_demo(tmp_path, "--scenario", "egress", "--services", "web")["scenarios"]
+    off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]
+    assert off["sources"] == back["sources"] == {"172.30.0.200": 100}
+    assert off["connections_reset"] in (33, 34)
+    assert (back["connections_open"], back["connections_reset"]) == (100, 0)
+
+
 def test_metallb_has_the_same_accidents(tmp_path: Path) -> None:
     report = run_demo(tmp_path, "--compare", "metallb", "--scenario", "power-off,return,drain")
     theirs = json.loads((tmp_path / "metallb/report.json").read_text(encoding="utf-8"))

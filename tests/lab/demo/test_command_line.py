@@ -29,6 +29,7 @@ from lab.errors import NotPossible
         (["--data-path", "kube-proxy"], "--data-path: kube-proxy needs --api kube"),
         (["--bgp", "quagga"], "argument --bgp: invalid choice: 'quagga'"),
         (["--node", "3"], "unrecognized arguments: --node 3"),
+        (["--compare", "metallb", "--scenario", "egress"], "--compare does not work with --scenario egress"),
         (["--compare", "metallb", "--bgp"], "--compare does not work with --bgp"),
         (["--interactive", "--scenario", "kill"], "--interactive does not work with --scenario"),
         (["--interactive"], "--interactive needs a terminal"),
