@@ -21,6 +21,7 @@ from allocator.addresses.node_addresses import ReservedNodeAddresses
 from allocator.addresses.reconcile import Allocator, StatusWrite
 from allocator.addresses.table import Reservation
 from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
+from allocator.egress_warnings import EgressWarnings
 from allocator.events import ServiceEvent
 from allocator.placement import Placement
 from allocator.writes.overwrites import OverwriteDetector, Pause, name_last_writer
@@ -131,6 +132,7 @@ class Controller:
         """Unix time at which the first taken address is free again."""
         self._had_peers = False
         self._placement = Placement(options)
+        self._egress = EgressWarnings(options.lb_class)
         self._advertisements_seen: tuple[object, ...] | None = None
 
     @property
@@ -205,14 +207,14 @@ class Controller:
             self._reconcile()
             if self.reconciliations == 1:
                 task_status.started()
-            timers = self.allocator.next_at, self._placement.next_at, self._node_addresses.next_at
-            next_at = min(*timers, self.allocator.trials.next_at, self._taken_until, *self._paused.values())
+            timed = self.allocator, self.allocator.trials, self._placement, self._node_addresses, self._egress
+            next_at = min(*(each.next_at for each in timed), self._taken_until, *self._paused.values())
             await self._wakeup.wait(trio.current_time() + max(0.0, next_at - self._now()))
 
     async def _repeat_warnings(self) -> None:
         while True:
             await trio.sleep(EVENT_REPEAT_INTERVAL)
-            for event in self.allocator.reported.warnings:
+            for event in (*self.allocator.reported.warnings, *self._egress.reported.warnings):
                 self._report(event)
             # The other load balancer may write no more.
             self._paused |= dict.fromkeys(self.overwrites.end_sharing(), 0.0)
@@ -239,7 +241,7 @@ class Controller:
         changed.update(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
         plan = self.allocator.reconcile(services, changed, busy, now=now)
         trials.set_ends(trials.services if has_other_ways else changed | moved, self._find_trial_time, now)
-        for event in plan.events:
+        for event in (*plan.events, *self._egress.review(services, received, now)):
             self._report(event)
         placed = (self._placement.place(write, services[write.service]) for write in plan.writes)
         self._send(placed, received, now)
@@ -266,6 +268,8 @@ class Controller:
         self._taken_until = min((each.until for each in taken.values()), default=inf)
         self.allocator.set_taken(taken)
         self._placement.set_nodes(nodes, states, records)
+        if self.node_records.synced:
+            self._egress.set_speakers(states, records, now)
 
     def _read_peers(self) -> bool:
         """Return True if the cluster has got its first BGPPeer."""
