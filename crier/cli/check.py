@@ -25,6 +25,7 @@ from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
 from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete
 from crier.cli._documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
+from crier.cli._egress_check import Senders, Workload, read_workload
 from crier.cli._output import MAX_TEXT, Output
 from crier.cli._without_effect import (
     Remark,
@@ -36,9 +37,10 @@ from crier.cli._without_effect import (
 )
 from crier.kube import resources as api
 from crier.kube.model.addresses import Family, family_of_all
-from crier.kube.model.annotations import ADDRESS_POOL
+from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, OF_EGRESS
 from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
 from crier.kube.model.common_mistakes import annotations_as_labels
+from crier.kube.model.egress import EgressMistake
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
@@ -46,7 +48,7 @@ from crier.kube.model.pool import Pool, PoolIndex, read_pools
 from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
-from crier.ops.text import printable
+from crier.ops.text import find_variable, printable
 
 SUMMARY = "find mistakes in manifests before you apply them"
 _DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
@@ -107,6 +109,7 @@ class Checker:
         self._unread: set[str] = set()
         """The kinds of which an object may be missing because of an error."""
         self._old_configurations: list[tuple[_Source, Remark]] = []
+        self._workloads: list[tuple[_Source, Workload]] = []
 
     def read(self, file: str, data: bytes) -> None:
         try:
@@ -122,6 +125,7 @@ class Checker:
         self._check_configuration(pools)
         self._check_services(pools)
         self._check_labels(pools)
+        self._check_egress()
         for source, (line, cause, fix) in self._old_configurations:  # beside pools, it is only a leftover
             self._report(source, cause, fix, error=not self._sources[api.IP_ADDRESS_POOLS], line=line)
         return sorted(set(self._findings))
@@ -171,6 +175,8 @@ class Checker:
             self._add_service(source)
         elif version == "v1" and kind in _CORE:
             self._decode(source, _CORE[kind], "default")
+        elif workload := read_workload(kind, source.document):
+            self._workloads.append((source, workload))
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
@@ -361,6 +367,24 @@ class Checker:
                 is_error = not label.endswith(ADDRESS_POOL)  # a pool in another file may select by this one
                 self._report(source, cause, "move it to metadata.annotations", error=is_error)
 
+    def _check_egress(self) -> None:
+        senders = Senders()
+        for source in self._sources[api.SERVICES].values():
+            try:
+                senders.add(source.decoded)
+            except EgressMistake as mistake:
+                self._report_egress(source, mistake)
+        for source, workload in self._workloads:
+            self._warn(source, senders.find_mistakes(workload))
+
+    def _report_egress(self, source: _Source, mistake: EgressMistake) -> None:
+        """Report a wrong annotation as an error.  A wrong spec is a warning: a patch can add a selector."""
+        is_annotation = mistake.field in OF_EGRESS
+        key = mistake.field if is_annotation else EGRESS_ANNOTATION
+        if not find_variable(source.decoded.annotations[key]):  # that has a warning of its own
+            line = find_line(source.document, f"metadata.annotations[{key}]")
+            self._report(source, mistake.cause, mistake.fix, error=is_annotation, line=line)
+
     def _read_request(self, source: _Source, table: AllocationTable, has_pools: bool) -> AddressRequest:
         """Read a Service's request.  Assume that the cluster's IP families fit."""
         service: Service = source.decoded
@@ -388,6 +412,8 @@ def _explain_decode_error(cause: str) -> tuple[str, str]:
         cause = ("spec.ports" if cause[1].isdigit() else "metadata.labels") + cause
     if re.search(r"expected `str`, got `(int|float|bool)`", cause):
         return cause, "put the value in quotes"
+    if cause.startswith("metadata.annotations") and "expected `str`, got `array`" in cause:
+        return cause, "write the list as one text, with commas between its entries"
     if re.search(r"expected `(int|bool)`, got `str`", cause):
         return cause, "write a number, true or false without quotes"
     return cause, _CORRECT

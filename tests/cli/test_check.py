@@ -32,6 +32,17 @@ def peer(spec: str, version: str = "v1beta2") -> str:
     return ours("BGPPeer", spec, version=f"metallb.io/{version}")
 
 
+def sender(name: str = "mail", annotations: str = "crier.dev/egress: 'true'", meta: str = "") -> str:
+    return service(name, "selector: {app: mail, tier: out}", f"annotations: {{{annotations}}}, {meta}")
+
+
+def workload(spec: str = "", labels: str = "app: mail, tier: out, more: x", kind: str = "Deployment") -> str:
+    template = f"template: {{metadata: {{labels: {{{labels}}}}}, spec: {{{spec}}}}}"
+    return ours(
+        kind, f"jobTemplate: {{spec: {{{template}}}}}" if kind == "CronJob" else template, version="a/v1"
+    )
+
+
 def check(text: str | bytes) -> list[Finding]:
     checker = Checker()
     checker.read("f", text.encode() if isinstance(text, str) else text)
@@ -85,6 +96,13 @@ MISTAKES = [
         4,
         "move it to metadata.annotations",
     ),
+    (sender(annotations="crier.dev/egress: true"), 4, "put the value in quotes"),
+    (sender(annotations="crier.dev/egress: 'on'"), 4, 'write "true" or "false"'),
+    (sender(annotations="crier.dev/egress: "), 4, "is no switch"),
+    (sender(annotations="crier.dev/egress: 'true',\n crier.dev/egress-to: a.example"), 5, "is no network"),
+    (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: [192.0.2.1]"), 4, "one text"),
+    (sender(annotations="crier.dev/egress-to: 192.0.2.1"), 4, "no effect alone"),
+    (sender(annotations="", meta="labels: {crier.dev/egress: 'true'}"), 4, "as a label"),
     ("a: 1\nb: {{ .Values.b }}\n", 2, "helm template"),
     ("a:\n\tb: 1\n", 2, "tabs"),
     ("a:\xa01\nb: 1\n", 2, "no-break"),
@@ -117,6 +135,10 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
         ),
         peer("passwordSecret: {name: elsewhere, namespace: x}, disableMP: true"),
         peer("peerPort: 0", "v1beta1"),
+        sender() + workload("hostNetwork: false") + sender("b", "crier.dev/egress: 'false'"),
+        sender() + workload("hostNetwork: true", "app: mail"),
+        sender(meta="namespace: other") + sender() + workload(),
+        sender() + workload("hostNetwork: true", "app: [mail]") + ours("Pod", "", "labels: 1", "v1"),
         service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),
         SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
         + service("a", meta="labels: {metallb.io/address-pool: a}"),
@@ -150,6 +172,13 @@ def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
         (service("a", meta="annotations: {metallb.io/allow-shared-ip: '${KEY}'}"), 4, "${KEY}"),
         (service("a", meta="annotations: {metallb.io/address-pool: '${POOL}'}"), 4, "the variable"),
         (service("a", "externalIPs: ['${IP}']"), 5, "spec.externalIPs[0]: nothing has replaced"),
+        (sender(annotations="crier.dev/egres: 'true'"), 4, 'did you mean "crier.dev/egress"'),
+        (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: '${TO}'"), 4, "the variable"),
+        (service("a", meta="annotations: {crier.dev/egress: 'true'}"), 4, "needs it to find the pods"),
+        (sender().replace("LoadBalancer", "NodePort"), 4, "is not LoadBalancer"),
+        (sender() + workload("\n hostNetwork: true"), 11, "not from that of Service mail"),
+        (workload("hostNetwork: true", kind="CronJob") + sender(), 5, "remove hostNetwork"),
+        (sender() + sender("b") + workload(), 15, "the Services b, mail have crier.dev/egress"),
         (peer("password: 'hunter2${X}'"), 5, "spec.password: nothing has replaced"),
         (ours("Service", "", "name: a, annotations: {crier.dev/node: n}", "v1"), 4, "is not LoadBalancer"),
         (
