@@ -13,10 +13,12 @@ from crier.cli._client_way import CHECK, ClientWay, OwnTest, Tests, drop_disprov
 from crier.cli._cluster import read_cluster
 from crier.cli._command import CliError, Command, Exit, run_verb, verb_parser
 from crier.cli._conclusion import add_cause, conclude
+from crier.cli._egress import Sender, describe_senders, find_senders, make_senders_table
 from crier.cli._output import Styled, Table
 from crier.cli._own_test import try_from_here
 from crier.cli._service_check import check_service, connect_as_client
 from crier.cli._way import NodeRole, Way
+from crier.diagnosis.checks.egress import EGRESS
 from crier.diagnosis.finding import Finding, Grade, State
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, ReadOptions
@@ -29,6 +31,8 @@ MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
 MAIN_STEPS: Final = ("allocation", "endpoints", "answer", "bgp", CHECK, "lan", "port", "here")
 """The steps that the short form shows although nothing is wrong, the most important first."""
+MAX_SENDERS: Final = 10
+"""Number of nodes in the short form of the table of pods that send from the address."""
 NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
 
 
@@ -41,10 +45,13 @@ class Step:
     text: str
     remedy: str = ""
     grade: str = ""
+    command: str = ""
+    """The command with which the remedy ends."""
 
     @classmethod
     def of(cls, finding: Finding) -> Step:
-        return cls(finding.check, finding.state, str(finding), str(finding.remedy), finding.shown_grade)
+        fix = finding.remedy
+        return cls(finding.check, finding.state, str(finding), str(fix), finding.shown_grade, fix.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +78,8 @@ class Explanation:
     """How well the cause in the conclusion is known; "" if it names no fault."""
     untested: tuple[str, ...] = ()
     """The parts of a client's way that no test has covered, if all tests have succeeded."""
+    egress: tuple[Sender, ...] = ()
+    """With `crier.dev/egress`: the nodes that have pods of the Service."""
 
     @property
     def fix(self) -> Remedy:
@@ -155,6 +164,8 @@ def explain(
         for vip in way.vips:
             steps += ClientWay(cluster, service, vip).judge(tests, own_tests.get(vip.address))
     conclusion = conclude(way, steps, own)
+    senders = find_senders(cluster, service)
+    steps += describe_senders(cluster, service, senders)
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,
@@ -170,26 +181,32 @@ def explain(
         command=conclusion.remedy.command,
         grade=conclusion.grade,
         untested=conclusion.untested,
+        egress=senders,
     )
 
 
 def render(command: Command, explanation: Explanation) -> None:
     """Print the verdict, what to do, and the steps that matter."""
     _render_verdict(command, explanation)
-    steps = choose_steps(explanation)
+    steps = [*choose_steps(explanation), *_select_egress(explanation)]
     state_width = max((len(step.state) for step in steps), default=0)
     name_width = max((len(step.step) for step in steps), default=0)
     for step in steps:
         text = "see the first line" if _is_told(step, explanation) else step.text
         gap = " " * (state_width - len(step.state))
         command.say(tables.mark(step.state), f"{gap}  {step.step:{name_width}}  {text}")
+        if step.step == EGRESS:  # the verdict and its remedy are only about clients
+            command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
+    if explanation.egress:
+        command.say()
+        command.table(make_senders_table(explanation.egress, MAX_SENDERS))
     wide = shell("crier", "why", explanation.service, "-o", "wide")
     command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
 
 
 def choose_steps(explanation: Explanation) -> list[Step]:
     """Return the steps for the short form, in the order of the way."""
-    steps = explanation.steps
+    steps = [step for step in explanation.steps if step.step != EGRESS]
     failed = [step for step in steps if step.state == "fail"]
     warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]
     # of several addresses or tests, the last one stands for all: it is the nearest to the client
@@ -197,6 +214,10 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     main = [last[name] for name in MAIN_STEPS if name in last]
     chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
     return [step for step in steps if step in chosen]
+
+
+def _select_egress(explanation: Explanation) -> list[Step]:
+    return [step for step in explanation.steps if step.step == EGRESS]
 
 
 def _is_told(step: Step, explanation: Explanation) -> bool:
@@ -214,6 +235,11 @@ def render_all(command: Command, explanation: Explanation) -> None:
     command.table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
     if explanation.nodes:
         command.table(_make_nodes_table(explanation.nodes))
+    if explanation.egress:
+        command.table(make_senders_table(explanation.egress))
+    for step in _select_egress(explanation):
+        if step.remedy:
+            command.out.finding(tables.mark(step.state), step.text, Remedy.read(step.remedy, step.command))
     for event in explanation.events:
         command.say(event)
 

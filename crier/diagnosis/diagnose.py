@@ -10,6 +10,7 @@ from crier.diagnosis.checks import (
     addresses,
     bgp,
     configuration,
+    egress,
     failover,
     gossip,
     hosts,
@@ -37,6 +38,7 @@ RULES: Final = tuple(
         hosts,
         kernel,
         serving,
+        egress,
     )
     for rule in vars(module).values()
     if isinstance(rule, Rule)

@@ -14,6 +14,7 @@ from crier.cli import drain, rebalance, undrain, verify, why
 from crier.cli._address_query import Answer
 from crier.cli._command import Exit
 from crier.cli._drain_steps import Moved, Stuck
+from crier.cli._egress import Sender, SourcePorts
 from crier.cli.doctor import Check, Report
 from crier.cli.main import verbs
 from crier.cli.simulate import Shift, Simulation
@@ -86,7 +87,7 @@ def test_every_verb_is_documented() -> None:
         Overview, VersionLine, NodeLine, SessionLine, PoolLine, FamilyLine, VipLine, ControllerLine, Move,
         Outage, Problem, Cause, why.Explanation, why.Step, why.NodeRole, Answer, Event, Simulation, Shift,
         drain.Drained, undrain.Undrained, Moved, rebalance.Rebalanced, rebalance.Planned, Stuck, Report,
-        Check, verify.Verification,
+        Check, verify.Verification, Sender, SourcePorts,
     ],
 )  # fmt: skip
 def test_every_json_field_is_documented(record: type) -> None:

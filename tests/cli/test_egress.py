@@ -1,0 +1,170 @@
+"""Tests what the verbs say about pods that send from the address of their Service."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace as change
+
+from crier.cli._output import Output
+from crier.cli.why import Explanation, Step, explain, render, render_all
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
+from tests.cli.builders import change_documents, cluster, examine, pod
+
+VIP = "10.20.30.1"
+ASKS = {"crier.dev/egress": "true"}
+KINDS = (
+    "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
+    "of_a_newer_speaker",
+)  # fmt: skip
+
+
+def sends(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
+    usual = EgressService("default/web", (f"web-{node}",), (), (EgressAddress(VIP, 4096, 7),), problems)
+    return EgressStatus(True, (change(usual, **fields),))
+
+
+def with_egress(
+    report: Callable[[str], EgressStatus] = sends, annotations: dict[str, str] = ASKS
+) -> ClusterState:
+    state = cluster({"web": (VIP,), "other": ("10.20.30.2",)})
+    web = replace(state.services["default/web"], annotations=annotations, selector={"app": "web"})
+    return change_documents(replace(state, services={**state.services, web.key: web}), egress=report)
+
+
+def why(state: ClusterState, name: str = "web") -> Explanation:
+    return explain(state, state.services[f"default/{name}"])
+
+
+def egress_steps(state: ClusterState, name: str = "web") -> list[Step]:
+    return [step for step in why(state, name).steps if step.step == "egress"]
+
+
+def show(explanation: Explanation, how: Any = render) -> str:
+    stream = io.StringIO()
+    out = Output(stream)
+    how(SimpleNamespace(out=out, say=out.say, table=out.table), explanation)
+    return re.sub(r"[ \n]+", " ", stream.getvalue())
+
+
+def find_only_problem(state: ClusterState) -> Step:
+    """Return the problem that all verbs name.  It changes no verdict, and concerns no other Service."""
+    (step,) = [step for step in egress_steps(state) if step.state == "warn"]
+    (check,) = [check for check in examine(state) if check.name == "egress"]
+    (problem,) = overview(state).problems
+    assert (step.text, step.remedy) == (check.text, check.advice) == (str(problem), problem.remedy)
+    assert (check.state, problem.severity, overview(state).healthy) == ("warn", "warning", True)
+    explanation, usual = why(state), why(with_egress())
+    assert explanation.healthy
+    assert (explanation.conclusion, explanation.remedy) == (usual.conclusion, usual.remedy)
+    for how in (render, render_all):
+        assert step.text in show(explanation, how)
+        assert step.remedy in show(explanation, how)
+    assert egress_steps(state, "other") == []
+    return step
+
+
+def test_why_shows_the_pods_and_ports_of_each_node() -> None:
+    alone = (EgressAddress(VIP, 60000, 1, keeps_source_ports=True),)
+    reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
+    state = with_egress(lambda node: reports.get(node, EgressStatus(True)))
+    for how in (render, render_all):
+        text = show(why(state), how)
+        assert f"2 pods on iris1, iris2 send from {VIP} to the outside" in text
+        assert f"iris1 web-iris1, new (waits) {VIP}: 7 of 4096 in use -" in text
+        assert f"iris2 web-iris2 {VIP}: 1 of 60000 in use, pods keep their own" in text
+    assert asdict(why(state))["egress"][0] == {
+        "node": "iris1",
+        "pods": ("web-iris1",),
+        "waiting": ("new",),
+        "addresses": ({"address": VIP, "ports": 4096, "used_ports": 7, "keeps_source_ports": False},),
+        "problems": (),
+    }
+    assert overview(state).problems == ()
+    assert [check.state for check in examine(state) if check.name == "egress"] == ["ok"]
+
+
+def test_without_the_annotation_no_verb_speaks_of_egress() -> None:
+    assert "egress" not in show(why(cluster()), render_all).lower()
+    assert "egress" not in {check.name for check in examine(cluster())}
+
+
+def test_why_names_the_destinations() -> None:
+    (step,) = egress_steps(with_egress(annotations=ASKS | {"crier.dev/egress-to": "198.51.100.0/24"}))
+    assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
+    problem = EgressProblem(kind, ("x",), "it fails, so the pods send from the node's address")
+    state = with_egress(lambda node: sends(node) if node == "iris1" else sends(node, problem))
+    step = find_only_problem(state)
+    assert step.text == f"default/web: on iris2, iris3: {problem.text}"
+    assert step.remedy
+    assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "of_a_newer_speaker"))
+    (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
+    assert works.startswith("3 pods" if kind in ("host_network", "two_services") else "1 pod on iris1 sends")
+
+
+def test_a_wrong_annotation_is_a_finding() -> None:
+    state = with_egress(lambda _: EgressStatus(True), {"crier.dev/egress": "on"})
+    step = find_only_problem(state)
+    assert step.text.endswith("its address: annotation crier.dev/egress: 'on' is no switch")
+    assert step.remedy == 'write "true" or "false": kubectl -n default edit service web'
+
+
+def test_a_missing_component_is_a_finding() -> None:
+    step = find_only_problem(with_egress(lambda _: EgressStatus()))
+    assert step.text.endswith("no speaker runs with --egress")
+    assert step.remedy.startswith("add the component egress")
+
+
+def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
+    state = with_egress(lambda node: EgressStatus() if node == "iris3" else sends(node))
+    assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
+    slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)
+    assert [step.state for step in egress_steps(replace(state, slices=slices))] == ["ok"]
+
+
+def test_nothing_is_claimed_about_a_node_whose_speaker_is_silent() -> None:
+    state = with_egress()
+    silent = Speaker(pod("iris3"), error="no answer")
+    works, unknown = egress_steps(replace(state, speakers=(*state.speakers[:2], silent)))
+    assert works.text.startswith("2 pods on iris1, iris2 send")
+    assert (unknown.state, "pods on iris3" in unknown.text) == ("skipped", True)
+
+
+def test_many_nodes_give_one_finding_and_a_short_table() -> None:
+    state = with_egress()
+    document = state.documents["iris1"]
+    speakers = []
+    for node in (f"node-{number}" for number in range(100, 300)):
+        problems = [EgressProblem("host_network", (), f"pod of {node}")] if node >= "node-250" else []
+        report = sends(node, *problems, pods=tuple(f"{node}-{number}" for number in range(50)))
+        speakers.append(Speaker(pod(node), change(document, node=node, vips=(), egress=report, view="own")))
+    state = replace(state, speakers=(*state.speakers, *speakers))
+    (step,) = [step for step in egress_steps(state) if step.state == "warn"]
+    assert step.text.endswith("of node-250; a similar problem is on node-251, node-252, node-253 and 46 more")
+    explanation = why(state)
+    short = show(explanation)
+    assert "Egress, 10 of 203 nodes" in short
+    assert "node-250-2 and 47 more" in short, "the nodes with a problem come first"
+    assert "node-100-49" in show(explanation, render_all)
+
+
+def test_the_words_of_a_speaker_stay_text() -> None:
+    problem = EgressProblem("pool\x1b[2J", (), "[bold]a\x1b[2J")
+    explanation = why(with_egress(lambda node: sends(node, problem, pods=("[red]b\x1b[H",))))
+    for how in (render, render_all):
+        text = show(explanation, how)
+        assert "\x1b" not in text
+        assert r"[bold]a\x1b[2J" in text
+        assert r"[red]b\x1b[H" in text
