@@ -1,4 +1,4 @@
-"""Warns of Services that ask for egress in vain.  Does no I/O.
+"""Warns of Services that ask for egress and cannot get it.  Does no I/O.
 
 The controller has no other part in egress: the speakers do all of it, and report the problems of their nodes.
 """

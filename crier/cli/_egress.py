@@ -95,7 +95,7 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
 
 
 def make_senders_table(senders: Sequence[Sender], most: int | None = None) -> Table:
-    """`most`: the number of nodes to show; then only some of their pods are named, too."""
+    """Return a row for each node.  With `most`, show only so many nodes, and only some of their pods."""
     shown = senders[:most]
     title = "Egress" if len(shown) == len(senders) else f"Egress, {len(shown)} of {len(senders)} nodes"
     table = Table("NODE", "PODS", "SOURCE PORTS", "PROBLEMS", title=title)

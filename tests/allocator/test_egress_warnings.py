@@ -1,4 +1,4 @@
-"""Tests the controller's warnings for Services that ask for egress in vain."""
+"""Tests the controller's warnings for Services that ask for egress and cannot get it."""
 
 from __future__ import annotations
 
