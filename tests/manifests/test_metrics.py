@@ -14,6 +14,7 @@ from allocator.status.metrics import registry
 from crier.ops.metrics import Registry
 from speaker.controlplane.bgp import metrics
 from speaker.controlplane.connections.report import Report
+from speaker.controlplane.egress.report import list_metrics
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import DataPlaneEvent, Hello
 from speaker.metrics import Metrics
@@ -78,7 +79,7 @@ def speaker(native: bool = True, *, keeping: bool = False) -> Metrics:
         Hello(protocol=1, node="n", generation=0, membership=True, controlplane_starts=1)
     )
     unused: Any = None
-    rules = Report(settings(), dataplane, unused).metrics() if keeping else ()
+    rules = (*Report(settings(), dataplane, unused).metrics(), *list_metrics(unused)) if keeping else ()
     return Metrics("n", dataplane, more=[*metrics.families(list, native=native), *rules])
 
 
@@ -182,6 +183,18 @@ TIMES: dict[str, dict[str, Any]] = {
     "CrierConnectionLimit, searches": {
         "series": {'crier_keep_searches_refused_total{pod="a"}': "0+5x20"},
         "labels": {"pod": "a", "severity": "warning"},
+    },
+    "CrierEgressProblem": {
+        "series": {f'crier_egress_problems{{kind="no_path",pod="{pod}"}}': "1x20" for pod in "ab"},
+        "labels": {"kind": "no_path", "severity": "warning"},
+    },
+    "CrierEgressPortsLow": {
+        "series": {
+            f'crier_egress_{name}{{address="192.0.2.1",pod="{pod}"}}': f"{value}x20"
+            for pod, ports, used in (("a", 1000, 900), ("b", 1000, 700), ("without-pods", 0, 5))
+            for name, value in (("ports", ports), ("ports_used", used))
+        },
+        "labels": {"address": "192.0.2.1", "pod": "a", "severity": "warning"},
     },
     "CrierNoController": {"series": {}, "labels": {"severity": "critical"}},
     "CrierVipAnomaly": {

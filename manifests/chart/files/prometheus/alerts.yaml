@@ -99,6 +99,22 @@ spec:
             severity: warning
           annotations:
             summary: 'The rules of {{ $labels.pod }} have reached a limit, so a move can reset connections'
+        - alert: CrierEgressProblem
+          expr: sum by (kind) (crier_egress_problems) > 0
+          for: 2m
+          labels:
+            severity: warning
+          annotations:
+            summary: 'Pods cannot send from the address of their Service: {{ $labels.kind }}'
+            description: 'crier status names the Service, the nodes and the fix.'
+        - alert: CrierEgressPortsLow
+          # A speaker claims more ports when half of them are in use, unless it has reached its share.
+          expr: crier_egress_ports_used > 0.8 * (crier_egress_ports > 0)
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: 'The node of {{ $labels.pod }} uses more than 80 % of its source ports of {{ $labels.address }}'
         - alert: CrierMembersMissing
           expr: crier_speaker_members_reachable < on () group_left () count(crier_speaker_members_reachable)
           for: 2m
