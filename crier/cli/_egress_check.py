@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from crier.cli._documents import Fields
 from crier.cli._without_effect import Remark, part
-from crier.kube.model.annotations import EGRESS_ANNOTATION
+from crier.kube.model.annotations import ALLOW_SHARED_IP, EGRESS_ANNOTATION
 from crier.kube.model.egress import read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import some
@@ -59,12 +59,15 @@ class Senders:
     def find_mistakes(self, workload: Workload) -> Iterator[Remark]:
         labels = workload.labels.items()
         similar = (each for label in labels for each in self._by_label.get((workload.namespace, *label), ()))
-        names = sorted(each.name for each in similar if each.selector.items() <= labels)
+        selecting = [each for each in similar if each.selector.items() <= labels]
+        names = sorted(each.name for each in selecting)
+        sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}
+        may_share = len(sharing_keys) == 1 and all(sharing_keys)  # as a TCP and a UDP Service do
         if names and workload.host_network_line:
             cause = f"hostNetwork: its pods send from the node's address, not from that of Service {names[0]}"
             fix = f"remove hostNetwork, or {EGRESS_ANNOTATION} of the Service"
             yield Remark(workload.host_network_line, cause, fix)
-        elif len(names) > 1:
+        elif len(names) > 1 and not may_share:
             cause = (
                 f"the Services {some(names)} have {EGRESS_ANNOTATION} and match its pods; "
                 "the pods send only from the address of the oldest"

@@ -17,6 +17,7 @@ from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL, Node
 from crier.kube.model.node_addresses import find_confirmed_addresses
 from crier.kube.model.node_subnets import find_node_subnets
 from crier.kube.model.other_hosts import find_confirmed_hosts, without_own_api_servers
+from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.l2.plan import L2Plan, plan
 from speaker.ipc.availability import Availability
 from speaker.ipc.messages import MemberStatus
@@ -40,6 +41,12 @@ class Election:
     """Errors in pools and advertisements.  The election runs without what is invalid."""
     owners: Mapping[str, str]
     """The node that has each VIP, as most speakers report."""
+    has_egress: bool = False
+    """True if speakers run with `--egress`.  Then they announce some Services without a ready pod."""
+
+    def repeat(self, view: ClusterView) -> Election:
+        """Run the election again for a changed cluster."""
+        return replace(self, view=view, plan=_plan(view, self.options, has_egress=self.has_egress))
 
     def owner(self, decision: ServiceDecision) -> str:
         """Return the node that should answer for a Service, or "" if there is none."""
@@ -89,10 +96,17 @@ def elect(cluster: ClusterState) -> Election:
     )
     flag = cluster.speaker_flag
     options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")
-    planned = plan(view, ANY_NODE, options)
+    has_egress = any(each.egress.enabled for each in cluster.documents.values())
+    planned = _plan(view, options, has_egress=has_egress)
     votes = Counter((vip.address, vip.owner) for each in cluster.documents.values() for vip in each.vips)
     owners = {address: owner for (address, owner), _ in reversed(votes.most_common()) if owner}
-    return Election(view, options, planned, speakers, faults, owners)
+    return Election(view, options, planned, speakers, faults, owners, has_egress)
+
+
+def _plan(view: ClusterView, options: ServiceOptions, *, has_egress: bool) -> L2Plan:
+    unready = UnreadySenders()
+    unready.update(view.services if has_egress else (), view.services, view.slices)
+    return plan(replace(view, slices={**view.slices, **unready.slices}), ANY_NODE, options)
 
 
 def _mark_nodes_without_speaker(cluster: ClusterState, speakers: Availability) -> Mapping[str, Node]:
@@ -119,7 +133,7 @@ def without(election: Election, node: str) -> Election:
     view = replace(election.view, slices=slices)
     reachable = (election.speakers.reachable or frozenset()) - {node}
     speakers = replace(election.speakers, reachable=reachable, away=election.speakers.away - {node})
-    return replace(election, view=view, plan=plan(view, ANY_NODE, election.options), speakers=speakers)
+    return replace(election.repeat(view), speakers=speakers)
 
 
 def drained(election: Election, node: str) -> Election:
@@ -127,7 +141,7 @@ def drained(election: Election, node: str) -> Election:
     before = election.view.nodes[node]
     after = replace(before, drained=frozenset({ALL_ADDRESSES}), labels={**before.labels, EXCLUDE_LABEL: ""})
     view = replace(election.view, nodes={**election.view.nodes, node: after})
-    return replace(election, view=view, plan=plan(view, ANY_NODE, election.options))
+    return election.repeat(view)
 
 
 def read_availability(cluster: ClusterState) -> Availability:

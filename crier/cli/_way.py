@@ -30,7 +30,7 @@ from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
 
-TOLD: Final = frozenset({"services", "answers", DUPLICATES})
+TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES})
 """The checks whose findings the steps have already, in words about this Service alone."""
 MAX_NAMES: Final = 10
 

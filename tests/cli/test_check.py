@@ -137,6 +137,8 @@ def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words:
         peer("peerPort: 0", "v1beta1"),
         sender() + workload("hostNetwork: false") + sender("b", "crier.dev/egress: 'false'"),
         sender() + workload("hostNetwork: true", "app: mail"),
+        "".join(sender(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
+        + workload(),
         sender(meta="namespace: other") + sender() + workload(),
         sender() + workload("hostNetwork: true", "app: [mail]") + ours("Pod", "", "labels: 1", "v1"),
         service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),

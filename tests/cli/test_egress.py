@@ -12,12 +12,14 @@ from typing import Any
 import pytest
 from msgspec.structs import replace as change
 
+from crier.cli._election import elect, without
 from crier.cli._output import Output
 from crier.cli.why import Explanation, Step, explain, render, render_all
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
 from tests.cli.builders import change_documents, cluster, examine, pod
+from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
 ASKS = {"crier.dev/egress": "true"}
@@ -38,6 +40,10 @@ def with_egress(
     state = cluster({"web": (VIP,), "other": ("10.20.30.2",)})
     web = replace(state.services["default/web"], annotations=annotations, selector={"app": "web"})
     return change_documents(replace(state, services={**state.services, web.key: web}), egress=report)
+
+
+def with_pods(state: ClusterState, *pods: Any) -> ClusterState:
+    return replace(state, slices=(slice_of("web", *pods), *state.slices[1:]))
 
 
 def why(state: ClusterState, name: str = "web") -> Explanation:
@@ -76,6 +82,7 @@ def test_why_shows_the_pods_and_ports_of_each_node() -> None:
     alone = (EgressAddress(VIP, 60000, 1, keeps_source_ports=True),)
     reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
     state = with_egress(lambda node: reports.get(node, EgressStatus(True)))
+    state = with_pods(state, *map(endpoint, reports))
     for how in (render, render_all):
         text = show(why(state), how)
         assert f"2 pods on iris1, iris2 send from {VIP} to the outside" in text
@@ -127,6 +134,12 @@ def test_a_missing_component_is_a_finding() -> None:
     assert step.remedy.startswith("add the component egress")
 
 
+def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
+    step = find_only_problem(with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)))
+    assert "the speaker knows none of them; possible causes: it lacks the permission" in step.text
+    assert step.remedy.endswith("logs speaker-iris2")
+
+
 def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
     state = with_egress(lambda node: EgressStatus() if node == "iris3" else sends(node))
     assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
@@ -140,6 +153,23 @@ def test_nothing_is_claimed_about_a_node_whose_speaker_is_silent() -> None:
     works, unknown = egress_steps(replace(state, speakers=(*state.speakers[:2], silent)))
     assert works.text.startswith("2 pods on iris1, iris2 send")
     assert (unknown.state, "pods on iris3" in unknown.text) == ("skipped", True)
+
+
+def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> None:
+    state = with_pods(with_egress(), endpoint("iris1", ready=False))
+    assert [str(each) for each in overview(state).problems] == ["default/web: its pod is not ready"]
+    assert not overview(state).healthy
+    explanation = why(state)
+    assert explanation.conclusion == "It does not work: its pod is not ready"
+    assert [step.step for step in explanation.steps if step.state != "ok"] == ["endpoints"]
+    assert all(node.rank for node in explanation.nodes), "the candidates are those of the speakers"
+
+
+def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> None:
+    state = with_pods(with_egress(), endpoint("iris1"))
+    for report, stays in ((sends, True), (lambda _: EgressStatus(), False)):
+        after = without(elect(change_documents(state, egress=report)), "iris1")
+        assert bool(after.owner(after.plan.decisions["default/web"])) == stays
 
 
 def test_many_nodes_give_one_finding_and_a_short_table() -> None:

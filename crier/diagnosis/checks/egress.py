@@ -1,6 +1,6 @@
 """Checks that pods send from the address of their Service, if it has `crier.dev/egress`.
 
-These faults do not harm the Service's clients.  So the findings are warnings and explain no symptom.  Their
+Faults of egress do not harm the Service's clients.  So they are warnings and explain no symptom.  Their
 only subject is the Service: with a node as their subject, `crier why` would show them for other Services.
 """
 
@@ -8,10 +8,14 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Grade, join
+from crier.diagnosis.obstacles import explain_endpoints
 from crier.diagnosis.survey import Survey, check
+from crier.election.candidates import serving_endpoints
+from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
@@ -44,10 +48,28 @@ def egress(survey: Survey) -> Iterator[Finding]:
         except EgressMistake as mistake:
             remedy = Remedy(mistake.fix, edit_service(key))
             faults.append((key, Finding("warning", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
-    faults += (*_find_speakers_without(survey, asking), *_find_problems(survey))
+    faults += (*_find_speakers_without(survey, asking), *_find_unknown_pods(survey, asking))
+    faults += _find_problems(survey)
     yield from join("Service", faults)
     if asking and survey.documents and not faults:
         yield Finding("ok", f"no speaker reports a problem with the egress of {some(asking)}")
+
+
+@check("endpoints")
+def unready(survey: Survey) -> Iterator[Finding]:
+    """Find Services without a ready pod that speakers announce all the same, for the sake of egress."""
+    cluster = survey.cluster
+    has_slices = "endpointslices" not in {*cluster.gaps, *cluster.unread}
+    if not has_slices or not any(each.egress.enabled for each in survey.documents.values()):
+        return
+    slices, found = group_by_service(cluster.slices), []
+    announced = {key for vip, verdict in survey.verdicts if not verdict.is_obstacle for key in vip.services}
+    for key in sorted(announced):
+        service, own = cluster.services[key], slices.get(key, ())
+        with suppress(EgressMistake):
+            if asks_for_egress(cluster, service) and not any(serving_endpoints(own)):
+                found.append((key, explain_endpoints(service, own, cluster.nodes)))
+    yield from join("Service", found)
 
 
 def asks_for_egress(cluster: ClusterState, service: Service) -> bool:
@@ -79,6 +101,23 @@ def _find_speakers_without(survey: Survey, asking: list[str]) -> Iterator[tuple[
         if nodes := some(sorted(pod_nodes[key] - able - silent)):
             text = f"on {nodes}, {NO_EFFECT}: {NO_COMPONENT} there"
             yield key, Finding("warning", text, Remedy(wait if able else ADD_COMPONENT), grade="seen")
+
+
+def _find_unknown_pods(survey: Survey, asking: list[str]) -> Iterator[tuple[str, Finding]]:
+    """Find nodes with pods of which their speaker says nothing.  Without its role, it cannot read them."""
+    pod_nodes = find_pod_nodes(survey.cluster) if asking else {}
+    known = {
+        node: {each.service for each in document.egress.services}
+        for node, document in survey.documents.items()
+        if document.egress.enabled
+    }
+    causes = "it lacks the permission to list and watch all pods", "it or the pods have just started"
+    for key in asking:
+        nodes = sorted(node for node in pod_nodes[key] & known.keys() if key not in known[node])
+        if nodes and any(survey.cluster.services[key].ingress_ips):
+            text = f"on {some(nodes)}, {NO_EFFECT}: the speaker knows none of them"
+            look = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(nodes[0])))
+            yield key, Finding("warning", text, look, grade="possible", causes=causes)
 
 
 def _find_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
