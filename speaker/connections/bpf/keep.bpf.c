@@ -19,7 +19,7 @@
 
 static __always_inline bool belongs_to_flow(const struct packet *packet)
 {
-    return packet->kind != KIND_OTHER && packet->kind != KIND_PING && packet->kind != KIND_PONG;
+    return packet->kind >= KIND_FIRST && packet->kind <= KIND_ERROR;
 }
 
 /* Gives the packet to this node's network plugin and kernel. */
@@ -113,9 +113,17 @@ static __noinline int handle_packet(struct frame *frame, struct flow *flow, node
     return peer ? send_to_peer(frame, step.node, peer, step.signal) : serve_as_new(frame, sender);
 }
 
-/* Handles the answer to a pod of `node`.  A node that knows no ports may have sent it as a question. */
-static __noinline int handle_answer(struct frame *frame, node_t node, node_t sender)
+#define NO_ANSWER (-2) /* is no verdict of the kernel */
+
+/* Handles a packet if it answers a pod that sends from the VIP.  A node that knows no ports may have sent it as a
+ * question. */
+static __noinline int handle_answer(struct frame *frame, node_t sender)
 {
+    node_t node = find_sending_node(&frame->packet);
+    if (!node || frame->packet.kind == KIND_FIRST || frame->settings->mode == MODE_STANDBY)
+        return NO_ANSWER;
+    if (node != frame->settings->node && may_be_signal(frame->packet.ip.ttl))
+        return NO_ANSWER;
     if (frame->packet.ip.fragment == FIRST_FRAGMENT)
         forget_fragments(frame);
     if (node != frame->settings->node) {
@@ -198,9 +206,10 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
         if (!sender)
             return DROP;
     }
-    node_t node = decides ? find_sending_node(&frame, hints) : 0;
-    if (node && (node == frame.settings->node || !may_be_signal(ttl)))
-        return handle_answer(&frame, node, sender);
+    int verdict = handle_answer(&frame, sender);
+    if (verdict != NO_ANSWER)
+        return verdict;
+    hide_from_verifier(&frame.packet);
     return handle_packet(&frame, flow, sender);
 }
 
@@ -239,7 +248,7 @@ SEC("tc") int crier_egress(struct __sk_buff *skb)
     if (!may_be_from_vip || !belongs_to_flow(packet) || packet->kind == KIND_ERROR || packet->ip.ttl <= SIGNAL_TESTED)
         return GO_ON;
     turn_key(&frame.packet);
-    if (of_source & HINT_SENDS && find_node_of_port(&packet->key))
+    if (of_source & HINT_SENDS && find_sending_node(packet))
         return GO_ON;
     if (!follow_server(&frame) && bpf_map_lookup_elem(&vips, &source) && is_from_this_node(&frame))
         learn_from_server(&frame);

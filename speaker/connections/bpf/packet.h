@@ -265,6 +265,19 @@ static __always_inline enum kind read_udp(struct __sk_buff *skb, struct packet *
     return KIND_DATAGRAM;
 }
 
+/* Does nothing, but the verifier must assume that it changes the whole packet.
+ *
+ * Each way through the headers leaves other constants in `packet`, and the verifier would check the rest of the
+ * program again for each.  It does not look into a function without `static`.  Such a function cannot have `skb` as an
+ * argument, because only a kernel with BTF knows that type.
+ */
+__noinline int hide_from_verifier(struct packet *packet)
+{
+    int is_valid = true;
+    asm volatile("" : "+r"(is_valid) : "r"(packet) : "memory"); /* or the compiler would remove the call */
+    return is_valid;
+}
+
 /* An ICMP error contains the beginning of the packet that has caused it.  That packet went from a VIP to a client. */
 static __always_inline enum kind read_error(struct __sk_buff *skb, struct packet *packet)
 {
@@ -273,6 +286,7 @@ static __always_inline enum kind read_error(struct __sk_buff *skb, struct packet
         struct port_pair pair;
         struct icmp_header ping;
     } start;
+    hide_from_verifier(packet);
     if (!read_ip(skb, packet->ip.transport + sizeof(struct icmp_header), packet->is_ipv6, &quoted))
         return KIND_OTHER;
     if (quoted.fragment == LATER_FRAGMENT || !is_same_address(&quoted.source, &packet->ip.target))
@@ -324,19 +338,6 @@ static __always_inline enum kind read_transport(struct __sk_buff *skb, struct pa
     }
     return packet->ip.protocol == (packet->is_ipv6 ? IPPROTO_ICMPV6 : IPPROTO_ICMP) ? read_icmp(skb, packet)
                                                                                     : KIND_OTHER;
-}
-
-/* Does nothing, but the verifier must assume that it changes the whole packet.
- *
- * Each way through the headers leaves other constants in `packet`, and the verifier would check the rest of the
- * program again for each.  It does not look into a function without `static`.  Such a function cannot have `skb` as an
- * argument, because only a kernel with BTF knows that type.
- */
-__noinline int hide_from_verifier(struct packet *packet)
-{
-    int is_valid = true;
-    asm volatile("" : "+r"(is_valid) : "r"(packet) : "memory"); /* or the compiler would remove the call */
-    return is_valid;
 }
 
 /* Reads a packet as one from a client to a VIP.  Returns false if it has no valid IP header. */

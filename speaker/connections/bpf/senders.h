@@ -6,25 +6,20 @@
 
 #include "peers.h"
 
-/* Returns the node whose pods send from the VIP's port, or 0. */
-__noinline node_t find_node_of_port(const struct flow_key *key)
+/* Returns the node whose pods send from the port that a packet has at its VIP, or 0. */
+__noinline node_t find_sending_node(const struct packet *packet)
 {
-    const struct senders *all = key ? bpf_map_lookup_elem(&senders, &key->vip) : NULL;
+    if (!packet || packet->kind == KIND_OTHER || packet->kind == KIND_PING)
+        return 0;
+    const struct flow_key *key = &packet->key;
+    struct address vip = key->vip; /* Linux 6.1 takes the key of a map only from the stack */
+    const struct senders *all = bpf_map_lookup_elem(&senders, &vip);
     if (!all)
         return 0;
     const struct port *port = find_port(key);
     if (port && port->flags & PORT_OF_SERVICE)
         return 0;
     return all->of_block[bpf_ntohs(key->vip_port) / PORTS_IN_BLOCK];
-}
-
-/* Returns the node whose pod has caused a packet for a VIP, or 0. */
-static __always_inline node_t find_sending_node(const struct frame *frame, __u8 hints)
-{
-    enum kind kind = frame->packet.kind;
-    if (!(hints & HINT_SENDS) || kind == KIND_OTHER || kind == KIND_FIRST || kind == KIND_PING)
-        return 0;
-    return find_node_of_port(&frame->packet.key);
 }
 
 /* Judges a packet that leaves with the address of a pod.  If the pod should send from a VIP, and the packet is for no
