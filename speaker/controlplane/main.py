@@ -315,7 +315,7 @@ class ControlPlane:
                 self._keeper.set_duties(duties)
                 self._keeper.set_plan(self.plan)
                 if self._egress is not None:
-                    self._egress.set_plan(self.plan, self._config.in_use.pools)
+                    self._egress.set_plan(self.plan, self._config.in_use.pools, view.nodes)
             self._send_desired_state()
             self._report_due.set()
 

@@ -1,7 +1,7 @@
 """Says which sets and chains a node's table has.  Does no I/O.
 
-    outgoing ---> ipv4 ---> by the pod: [a Service's destinations] ---> from-ADDRESS    translates
-                       \\--> an unknown source, while a pod is expected: wait-ipv4       drops for a while
+    outgoing ---> ipv4 ---> by the pod: [to-SERVICE] ---> [udp-SERVICE] ---> from-ADDRESS   translates
+                       \\--> an unknown source, while a pod is expected: wait-ipv4    drops for a while
 
 Only the first packet of a flow comes here.  `accept` leaves it to the network plugin, which comes next.
 """
@@ -41,17 +41,17 @@ class SourcePorts(NamedTuple):
     """A flow gets one of these, unless it keeps its own."""
     kept: tuple[range, ...] = ()
     """A flow keeps such a port if it is free."""
-    kept_for_udp: tuple[tuple[range, range], ...] = ()
-    """The same for ports of the Service.  If one is not free, the flow gets a port of the second range."""
 
 
 class Sender(NamedTuple):
-    """What becomes of the flows from one IP address of a pod."""
+    """Says how the flows from one IP address of a pod leave."""
 
     address: Address | None
     """Their new source; None if they must wait for it."""
     service: str = ""
     destinations: tuple[Network, ...] = ()
+    udp_ports: tuple[tuple[range, range], ...] = ()
+    """A flow keeps these ports of its own Service.  If one is not free, it gets one of the second range."""
 
 
 class Surroundings(NamedTuple):
@@ -96,6 +96,9 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
     for version, sender in {(pod.version, sender) for pod, sender in wanted.senders.items()}:
         if sender.destinations:
             chains[_name_chain(version, sender)] = _choose_destinations(version, sender)
+        if sender.address is not None and sender.udp_ports:
+            name = _name_chain(version, sender._replace(destinations=()))
+            chains[name] = _keep_udp_ports(sender.address, sender.udp_ports)
     return Table(sets, chains, PRIORITY)
 
 
@@ -155,7 +158,9 @@ def _name_chain(version: int, sender: Sender) -> str:
     """Return the chain that gets the flows of a pod."""
     family = FAMILIES[version].name
     if sender.destinations:
-        return f"service-{sender.service}-{family}"
+        return f"to-{sender.service}-{family}"
+    if sender.udp_ports:
+        return f"udp-{sender.service}-{family}"
     return f"wait-{family}" if sender.address is None else _name_address(sender.address)
 
 
@@ -177,7 +182,7 @@ def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
 
 @lru_cache
 def _wait(family: Family) -> tuple[bytes, ...]:
-    """A dropped first packet leaves nothing in conntrack, so its repetition is judged again."""
+    """Drop first packets for a while.  They leave nothing in conntrack, so a repetition comes here again."""
     source = nft.is_family(family) + nft.source(family)
     seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
     return (
@@ -189,17 +194,23 @@ def _wait(family: Family) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=1024)
 def _choose_destinations(version: int, sender: Sender) -> tuple[bytes, ...]:
-    go_on = nft.decide(Verdict.GOTO, _name_chain(version, Sender(sender.address)))
+    go_on = nft.decide(Verdict.GOTO, _name_chain(version, sender._replace(destinations=())))
     return tuple(nft.is_to(each) + go_on for each in sender.destinations if each.version == version)
 
 
 @lru_cache(maxsize=512)
+def _keep_udp_ports(address: Address, ports: tuple[tuple[range, range], ...]) -> tuple[bytes, ...]:
+    udp = nft.is_protocol(IPPROTO_UDP)
+    keeping = (udp + nft.is_from_ports(own) + nft.translate(address, possible) for own, possible in ports)
+    return *keeping, nft.decide(Verdict.GOTO, _name_address(address))
+
+
+@lru_cache(maxsize=512)
 def _translate(address: Address, ports: SourcePorts) -> tuple[bytes, ...]:
-    keeping = [(IPPROTO_UDP, *each) for each in ports.kept_for_udp]
-    keeping += [(protocol, each, each) for protocol in _WITH_PORTS for each in ports.kept]
     rules = [
-        nft.is_protocol(protocol) + nft.is_from_ports(own) + nft.translate(address, possible)
-        for protocol, own, possible in keeping
+        nft.is_protocol(protocol) + nft.is_from_ports(each) + nft.translate(address, each)
+        for protocol in _WITH_PORTS
+        for each in ports.kept
     ]
     for protocol in (*_WITH_PORTS, FAMILIES[address.version].icmp):
         rules += (nft.is_protocol(protocol) + each for each in _share_out(address, ports.shared_out))
@@ -207,7 +218,7 @@ def _translate(address: Address, ports: SourcePorts) -> tuple[bytes, ...]:
 
 
 def _share_out(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
-    """A rule has only one range.  So each range gets a part of the flows that fits its size."""
+    """Yield a rule for each range, which gets a part of the flows that fits its size."""
     left = sum(map(len, ranges))
     for each in ranges:
         chance = nft.by_chance(len(each), left) if len(each) < left else b""

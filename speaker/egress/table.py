@@ -147,7 +147,7 @@ class KernelTable:
         yield from self._list_changes(Table(sets, {first: ()}, table.priority), table)
 
     def _list_changes(self, before: Table, after: Table) -> Iterator[bytes]:
-        """A chain must exist before anything names it, and can go only when nothing does."""
+        """Yield the requests.  A chain must exist before anything names it, and can go when nothing does."""
         for name in after.chains:
             if name not in before.chains:
                 yield self._request(_Request.NEW_CHAIN, text(3, name), flags=_CREATE)

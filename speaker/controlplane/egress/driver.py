@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
 from typing import Final
@@ -16,6 +16,7 @@ from crier.kube import resources
 from crier.kube.client import Api
 from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import watch
@@ -74,6 +75,7 @@ class Egress:
         self._sources: Sources | None = None
         """None before the first plan."""
         self._of_sources: tuple[object, ...] = (None, None)
+        self._nodes: Mapping[str, Node] = {}
         self._around = Surroundings()
         self._of_around: tuple[object, ...] = ()
         self._is_written = False
@@ -86,7 +88,8 @@ class Egress:
         """Note a change of the Leases, of the members or of this node's interfaces."""
         self._due.set()
 
-    def set_plan(self, plan: L2Plan, pools: PoolIndex) -> None:
+    def set_plan(self, plan: L2Plan, pools: PoolIndex, nodes: Mapping[str, Node]) -> None:
+        self._nodes = nodes
         if plan.services is not self._of_sources[0] or pools is not self._of_sources[1]:
             self._of_sources = plan.services, pools
             sources = find_sources(plan, pools, self._settings.egress_pool_names)
@@ -126,14 +129,16 @@ class Egress:
 
     def _find_dead(self) -> set[str]:
         """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong."""
-        nodes, working = self._watches.nodes.objects, self._dataplane.availability.working
+        nodes, working = self._nodes, self._dataplane.availability.working
         if not self._dataplane.knows_members:
             return set()
         lost = self._planner.claims.nodes - working
-        return {name for name in lost if name not in nodes or not nodes[name].ready}
+        return {
+            name for name in lost if name not in nodes or not nodes[name].ready or nodes[name].without_speaker
+        }
 
     def _find_surroundings(self) -> Surroundings:
-        nodes, addresses = dict(self._watches.nodes.objects), self._dataplane.addresses
+        nodes, addresses = self._nodes, self._dataplane.addresses
         if (nodes, addresses) != self._of_around and addresses is not None:
             self._of_around = nodes, addresses
             interfaces = (link.name for link in addresses.links)
@@ -195,7 +200,7 @@ class Egress:
         usage = await trio.to_thread.run_sync(flows.count, counted)
 
         def must_end(pod: Address, address: Address) -> bool:
-            return not planner.pods.may_send(pod, address)
+            return not planner.may_keep_flows(pod, address)
 
         # Such a flow would keep its port for up to a day, and use an address that may go to another Service.
         if any(must_end(pod, address) for address, each in usage.items() for pod in each.pods):
@@ -238,7 +243,9 @@ class Egress:
     def _list_facts(self) -> report.Facts:
         planner = self._planner
         used = {address: each.used_ports for address, each in planner.own.items()}
-        return report.Facts(planner.pods, planner.ports, used, self._problems.of_services)
+        return report.Facts(
+            planner.pods, {} if self._kernel_error else planner.ports, used, self._problems.of_services
+        )
 
     def describe(self) -> EgressStatus:
         return report.describe(self._list_facts())

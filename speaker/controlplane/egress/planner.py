@@ -58,8 +58,7 @@ class EgressPlanner:
         self.senders = find_senders(self.pods, self.ports)
 
     def _add_ports(self, address: Address, own: OwnPorts) -> None:
-        of_services, own_udp_ports = self.sources.ports[address], self.sources.own_udp_ports[address]
-        ports = list_source_ports(own.for_new_flows, of_services, own_udp_ports)
+        ports = list_source_ports(own.for_new_flows, self.sources.ports[address])
         if ports.shared_out:
             self.ports[address] = ports
 
@@ -67,6 +66,13 @@ class EgressPlanner:
         return min((each.next_deadline(now) for each in self.own.values()), default=math.inf)
 
     # ----------------------------------------------------------------------------------------------- results
+
+    def may_keep_flows(self, pod: Address, address: Address) -> bool:
+        """Return whether the open flows of a pod may go on with this source."""
+        source = self.pods.by_address.get(pod)
+        if source is not None and address in source.addresses:
+            return True
+        return pod in self.pods.by_address and address in self.sources.with_mistakes
 
     def describe_claims(self) -> str:
         return format_claims({address: each.claim for address, each in self.own.items()})

@@ -40,13 +40,9 @@ class NodePods:
         used = (each.source for each in self.of_services.values() if each.chosen)
         return list(islice(dict.fromkeys(a for source in used for a in source.addresses), MAX_ADDRESSES))
 
-    def may_send(self, pod: Address, address: Address) -> bool:
-        source = self.by_address.get(pod)
-        return source is not None and address in source.addresses
-
 
 def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
-    """A pod of several Services gets the oldest one, so that a new Service changes nothing for it."""
+    """Give a pod of several Services the oldest one, so that a new Service changes nothing for it."""
     by_label: dict[tuple[str, tuple[str, str]], list[int]] = defaultdict(list)
     for age, source in enumerate(sources.services):
         by_label[source.service.namespace, min(source.request.selector.items())].append(age)
@@ -71,11 +67,11 @@ def _add_pod(found: NodePods, pod: LocalPod, selecting: list[Source]) -> None:
         selected = found.of_services.get(key) or found.of_services.setdefault(key, SelectedPods(source))
         if pod.host_network or source.refused_pool:
             selected.refused.append(pod)
-        elif chosen is not None:
-            selected.older_services.add(chosen.service.key)
-        else:
+        elif chosen is None:
             chosen = source
             selected.chosen.append(pod)
+        elif source.addresses != chosen.addresses:
+            selected.older_services.add(chosen.service.key)
     if not pod.host_network:
         found.by_address |= dict.fromkeys(pod.addresses, chosen)
     if chosen is not None and not pod.addresses:

@@ -104,7 +104,7 @@ class OwnPorts:
         self._settle(published.get(self._node), others)
         if not has_pods:
             self._use(0)
-            missing = self._release(0)
+            missing = self._release(self._find_unnamed(others))
         elif others.living:
             missing = self._use_blocks(others, now) | self._release(self._find_unnamed(others))
         else:

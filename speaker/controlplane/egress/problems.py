@@ -48,12 +48,11 @@ def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressPr
     if bypassing := [pod.name for pod in selected.chosen if not state.bypassing.isdisjoint(pod.addresses)]:
         text = f"the network plugin takes the packets of {some(bypassing)} past netfilter. {_AS_BEFORE}"
         yield _problem("bypassed", bypassing, text)
-    if without := [str(each) for each in selected.source.addresses if each not in state.with_ports]:
-        text = (
-            f"the node has no source ports of {some(without)}. New flows wait for {WAIT_TIME} s, "
-            "and then leave as without the annotation"
-        )
-        yield _problem("no_ports", without, text)
+    result = f"New flows wait for {WAIT_TIME} s, and then leave as without the annotation"
+    if not selected.source.addresses:
+        yield _problem("no_ports", (), f"the Service has no address that speakers announce. {result}")
+    elif without := [str(each) for each in selected.source.addresses if each not in state.with_ports]:
+        yield _problem("no_ports", without, f"the node has no source ports of {some(without)}. {result}")
     yield from _find_lost_answers(selected, state)
 
 

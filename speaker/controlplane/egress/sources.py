@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
 from typing import NamedTuple
 
 from crier.election.candidates import L2Objection
@@ -25,15 +25,19 @@ class Source(NamedTuple):
     """Empty while it has none that speakers would announce."""
     refused_pool: str = ""
     """The pool of its addresses, if `--egress-pools` does not name it.  Then `addresses` is empty."""
+    udp_ports: frozenset[int] = frozenset()
+    """Its UDP ports, and those of the Services with the same addresses and the same pods."""
 
 
 class Sources(NamedTuple):
     services: tuple[Source, ...] = ()
-    """The oldest first."""
+    """The oldest first, but those without addresses last."""
     ports: Mapping[Address, frozenset[ServicePort]] = {}
-    """For each of their addresses, the ports of all Services that have it."""
+    """For each address from which pods may have flows, the ports of all Services that have it."""
     own_udp_ports: Mapping[Address, frozenset[int]] = {}
     """The UDP ports among them whose Services ask for egress."""
+    with_mistakes: frozenset[Address] = frozenset()
+    """The addresses of the Services whose annotations are wrong.  A typing error must end no open flow."""
 
     def list_labels(self) -> set[str]:
         return {key for each in self.services for key in each.request.selector}
@@ -41,38 +45,53 @@ class Sources(NamedTuple):
 
 def find_sources(plan: L2Plan, pools: PoolIndex, allowed_pools: AbstractSet[str]) -> Sources:
     """`allowed_pools`: the names in `--egress-pools`; none allows all."""
-    found = sorted(
-        _read_services(plan, pools, allowed_pools), key=lambda each: (each.service.created, each.service.key)
-    )
-    own_udp_ports: dict[Address, frozenset[int]] = {}
-    for source in found:
-        udp = {port.port for port in source.service.ports if port.protocol == "UDP"}
-        for address in source.addresses:
-            own_udp_ports[address] = own_udp_ports.get(address, frozenset()) | udp
-    by_text = {str(address): address for address in own_udp_ports}
-    ports = dict.fromkeys(own_udp_ports, frozenset[ServicePort]())
-    for planned in plan.services.values() if by_text else ():
-        for text in planned.addresses:
-            if text in by_text:
-                ports[by_text[text]] |= frozenset(planned.service.ports)
-    return Sources(tuple(found), ports, own_udp_ports)
-
-
-def _read_services(plan: L2Plan, pools: PoolIndex, allowed_pools: AbstractSet[str]) -> Iterator[Source]:
+    found, with_mistakes = [], set[Address]()
     for planned in plan.services.values():
         if EGRESS_ANNOTATION in planned.service.annotations:
-            with suppress(EgressMistake):  # the controller reports it
+            addresses, refused_pool = _find_addresses(planned, pools, allowed_pools)
+            try:
                 if request := read_egress(planned.service):
-                    yield _make_source(planned, request, pools, allowed_pools)
+                    found.append(Source(planned.service, request, addresses, refused_pool))
+            except EgressMistake:  # the controller reports it
+                with_mistakes.update(addresses)
+    found.sort(key=lambda each: (not each.addresses, each.service.created, each.service.key))
+    services = _add_udp_ports(found)
+    own_udp_ports = dict.fromkeys(with_mistakes, frozenset[int]())
+    for source in services:
+        for address in source.addresses:
+            own_udp_ports[address] = own_udp_ports.get(address, frozenset()) | source.udp_ports
+    return Sources(services, _list_ports(plan, own_udp_ports), own_udp_ports, frozenset(with_mistakes))
 
 
-def _make_source(
-    planned: PlannedService, request: EgressRequest, pools: PoolIndex, allowed_pools: AbstractSet[str]
-) -> Source:
-    # Any other objection means that the addresses may belong to somebody else.
+def _find_addresses(
+    planned: PlannedService, pools: PoolIndex, allowed_pools: AbstractSet[str]
+) -> tuple[tuple[Address, ...], str]:
+    """Return `Source.addresses` and `Source.refused_pool`."""
+    # Any other objection means that the addresses may belong to another host.
     is_ours = planned.objection is None or isinstance(planned.objection, L2Objection)
     addresses = tuple(map(parse_address, planned.addresses)) if is_ours else ()
     for pool in filter(None, map(pools.containing, addresses)):
         if allowed_pools and pool.name not in allowed_pools:
-            return Source(planned.service, request, (), pool.name)
-    return Source(planned.service, request, addresses)
+            return (), pool.name
+    return addresses, ""
+
+
+def _add_udp_ports(sources: Sequence[Source]) -> tuple[Source, ...]:
+    """Users often have one Service for TCP and one for UDP."""
+    groups = [
+        (each.addresses, each.service.namespace, frozenset(each.request.selector.items())) for each in sources
+    ]
+    ports: dict[object, frozenset[int]] = defaultdict(frozenset)
+    for group, source in zip(groups, sources, strict=True):
+        ports[group] |= {each.port for each in source.service.ports if each.protocol == "UDP"}
+    return tuple(each._replace(udp_ports=ports[group]) for group, each in zip(groups, sources, strict=True))
+
+
+def _list_ports(plan: L2Plan, addresses: Collection[Address]) -> dict[Address, frozenset[ServicePort]]:
+    by_text = {str(address): address for address in addresses}
+    ports = dict.fromkeys(addresses, frozenset[ServicePort]())
+    for planned in plan.services.values() if by_text else ():
+        for text in planned.addresses:
+            if text in by_text:
+                ports[by_text[text]] |= frozenset(planned.service.ports)
+    return ports

@@ -46,26 +46,31 @@ def _make_sender(source: Source, version: int, ports: Mapping[Address, SourcePor
     address = next((each for each in source.addresses if each.version == version), None)
     if address is None and source.addresses:  # the Service has only the other family
         return None
-    return Sender(address if address in ports else None, source.service.key, source.request.destinations)
+    if address is None or address not in ports:
+        return Sender(None, source.service.key, source.request.destinations)
+    udp_ports = _list_udp_ports(source.udp_ports, ports[address].kept)
+    return Sender(address, source.service.key, source.request.destinations, udp_ports)
 
 
 @lru_cache(maxsize=512)
-def list_source_ports(
-    blocks: Blocks, of_services: frozenset[ServicePort], own_udp_ports: frozenset[int]
-) -> SourcePorts:
+def _list_udp_ports(ports: frozenset[int], kept: tuple[range, ...]) -> tuple[tuple[range, range], ...]:
+    """Return `Sender.udp_ports`.  The kernel replaces a port only within its range, so that is longer."""
+    following = {each.start: each for each in kept}
+    merged = _merge(range(port, port + 1) for port in sorted(ports)) if kept else ()
+    return tuple(
+        (own, range(own.start, following.get(own.stop, own).stop)) for own in _choose_largest(merged)
+    )
+
+
+@lru_cache(maxsize=512)
+def list_source_ports(blocks: Blocks, of_services: frozenset[ServicePort]) -> SourcePorts:
     """Return the ports in `OwnPorts.for_new_flows` that no Service has."""
     closed = sorted({port.port for port in of_services})
     if blocks != REST:
         return SourcePorts(_choose_largest(_list_ranges(blocks, closed)))
     usable = _choose_largest(_list_ranges(USABLE & ~FOR_NEWCOMERS, closed))
     kept = _choose_largest(_list_ranges(_PRIVILEGED, [0, *closed])) + usable
-    following = {each.start: each for each in kept}
-    # The kernel takes another port only from the same range.  So that goes on to the next Service's port.
-    for_udp = tuple(
-        (own, range(own.start, following.get(own.stop, own).stop))
-        for own in _choose_largest(_merge(range(port, port + 1) for port in sorted(own_udp_ports)))
-    )
-    return SourcePorts(usable, kept, for_udp)
+    return SourcePorts(usable, kept)
 
 
 def _list_ranges(blocks: Blocks, closed: list[int]) -> Iterator[range]:

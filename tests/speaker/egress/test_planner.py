@@ -10,6 +10,7 @@ import pytest
 
 from crier.election.candidates import ServiceOptions
 from crier.kube.model.local_pod import LocalPod
+from speaker.connections.keys import address_key
 from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.connections.shares import Port
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
@@ -19,7 +20,7 @@ from speaker.controlplane.l2.plan import plan
 from speaker.egress.flows import Usage
 from speaker.egress.rules import Surroundings
 from tests.speaker.controlplane import builders
-from tests.speaker.egress.builders import VIP, VIPS, planned, pod, service, sources_of
+from tests.speaker.egress.builders import VIP, VIPS, planned, pod, service, settle, sources_of
 
 POD, OTHER_POD = "10.244.1.2", "10.244.1.3"
 SECOND_NODE = f"{VIP}=1/ff00/0"
@@ -63,6 +64,39 @@ def test_a_pod_of_two_services_keeps_the_older_one():
     planner = planned(sources_of(newer, older), pod("mail", POD))
     assert list_sources(planner) == {POD: VIPS[0]}
     assert list_problems(planner) == [("default/a", "two_services", "default/z")]
+
+
+def test_a_service_without_an_address_says_so_and_does_not_keep_pods_from_another():
+    pending = service("pending", (), created="1")
+    assert list_problems(planned(sources_of(pending), pod("mail", POD))) == [("default/pending", "no_ports")]
+    assert list_sources(planned(sources_of(pending, service(created="2")), pod("mail", POD))) == {
+        POD: VIPS[0]
+    }
+
+
+def test_a_pod_keeps_the_udp_ports_of_all_its_services_and_of_no_other():
+    tcp, udp = service("a-tcp"), service("b-udp", ports=[("UDP", 5060)])
+    other = service("other", ports=[("UDP", 123)], app="time")
+    planner = planned(sources_of(tcp, udp, other), pod("mail", POD))
+    assert [list(own) for own, _ in planner.senders[ip_address(POD)].udp_ports] == [[5060]]
+    assert list_problems(planner) == []
+
+
+def test_a_typing_error_ends_no_open_flow():
+    pods = [pod("mail", POD)]
+    planner = planned(sources_of(service()), *pods)
+    wrong = sources_of(service(to="192.0.2.0/33"))
+    settle(planner, wrong, pods)
+    planner.own[VIP].begin_count()
+    planner.own[VIP].end_count({40000})
+    settle(planner, wrong, pods)
+    assert not planner.needs_table
+    assert planner.may_keep_flows(ip_address(POD), VIP)
+    assert planner.plan_steering(wrong, set()).senders[address_key(VIPS[0])][40000 // 256 * 8 :][
+        :8
+    ] == node_id("a")
+    assert not settle(planner, wrong, []).may_keep_flows(ip_address(POD), VIP)
+    assert not settle(planner, sources_of(service(sends=False)), pods).may_keep_flows(ip_address(POD), VIP)
 
 
 def test_pods_with_the_network_of_the_node_are_refused():
