@@ -125,7 +125,7 @@ def _has_new_filter(flow: Flow, request: Frame, harm: Harm, history: History, he
     return any(health.has_act(node, Kind.PROXY, harm.at - REACTION, harm.at) for node in actors)
 
 
-def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, _: History, health: Health) -> bool:
+def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
     if not flow.is_udp:
         return False
     is_moved = harm.breach is Breach.MOVED
@@ -134,7 +134,10 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, _: History, 
     has_answered = any(frame.sender == server and not frame.to_vip for frame in earlier)
     # A node whose pods or whose answers fail has the flow all the same.
     given = [each for each in earlier if each.receiver == server and (each.is_request or each.ttl == TAKE)]
-    has_tried = any(not health.is_healthy(server, each.at, each.at + PASSING_TIME) for each in given)
+    needed = history.network.nodes if flow.any_pod else (server,)  # it may have chosen the pod of any node
+    has_tried = any(
+        not health.is_healthy(node, each.at, each.at + PASSING_TIME) for each in given for node in needed
+    )
     return server not in flow.find_servers(request.at) and (has_answered or has_tried)
 
 

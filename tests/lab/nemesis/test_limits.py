@@ -51,6 +51,19 @@ def test_former_node(node, found):
     assert story.judge() == [found]
 
 
+@pytest.mark.parametrize(("fails", "found"), [(True, "former-node"), (False, Breach.LOST)])
+def test_a_former_node_may_have_chosen_the_pod_of_a_failed_node(fails, found):
+    story = Story("UDP", any_pod=True)
+    story.exchange(9, A)
+    if fails:
+        story.fail(C, 10, 30)
+    story.send(11, B)
+    story.exchange(12, A)
+    story.exchange(19, A)
+    story.lose(20, B)
+    assert story.judge() == [found]
+
+
 @pytest.mark.parametrize(("failed", "found"), [(C, "repeat"), (None, Breach.LOST)])
 def test_repeat(failed, found):
     story = Story("TCP")
