@@ -208,6 +208,7 @@ class Stream:
 
     def __init__(self, response: urllib3.response.BaseHTTPResponse) -> None:
         self._response = response
+        self._is_aborted = False
 
     def batches(self) -> Iterator[list[bytes]]:
         """Yield the lines that have arrived, until the server ends the watch or sends nothing for too long.
@@ -222,7 +223,7 @@ class Stream:
                 return
             except (urllib3.exceptions.HTTPError, OSError) as problem:
                 raise unavailable(f"watch: {problem}") from problem
-            if not chunk:
+            if not chunk or self._is_aborted:  # after `shutdown`, a TLS socket returns the encrypted bytes
                 return
             newline = chunk.rfind(b"\n")
             if newline < 0:
@@ -241,5 +242,6 @@ class Stream:
 
     def abort(self) -> None:
         """End the watch from another thread. `batches` then returns in the thread that reads."""
+        self._is_aborted = True
         with contextlib.suppress(ValueError, RuntimeError, OSError):  # the stream has just ended by itself
             self._response.shutdown()

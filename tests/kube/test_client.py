@@ -232,6 +232,17 @@ async def test_malformed_responses(answer: bytes) -> None:
         api.close()
 
 
+def test_an_aborted_watch_yields_nothing_that_is_still_on_its_way() -> None:
+    """With TLS, these would be the encrypted bytes."""
+    with fixed_responses(b"HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\nlate\n") as (url, _):
+        api = Api.at(url, timeout=PATIENCE)
+        stream = api.transport.stream("/api/v1/pods", query={}, timeout=PATIENCE)
+        stream.abort()
+        assert list(stream.batches()) == []
+        stream.close()
+        api.close()
+
+
 async def test_redirects_are_not_followed() -> None:
     """Otherwise credentials could reach another server."""
     answer = b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\nContent-Length: 0\r\n\r\n"
