@@ -78,6 +78,8 @@ class _Path:
     silent_since: float | None = None
     frames: int = 0
     """The number of frames that the interface had received when the path fell silent; 0 if it is unknown."""
+    last_frames: int = 0
+    """The same at the last test."""
     listening: frozenset[bytes] = frozenset()
     """All MAC addresses of the node that have answered.  It may have several interfaces on one LAN."""
     confirms: bool = False
@@ -259,19 +261,24 @@ class Paths:
         """
         self._sent = {key: each for key, each in self._sent.items() if now < each[2] + _LATE}
         tests: list[Probe] = []
+        cut_off = self._find_cut_off() if frames else set()
         for (index, node), path in tuple(self._paths.items()):
             if len(tests) >= MAX_TESTS:
                 break
             frame, syn = self._find_due(node, path)
             if now >= frame:
                 if path.silent_since is not None and (received := frames.get(index)):
-                    if received == path.frames:  # this node may be the one that is cut off, or the switch is
-                        path.silent_since = now
-                    path.frames = path.frames or received
+                    _excuse_silence(path, received, now, is_cut_off=index in cut_off)
                 tests += self._test_path(index, node, path, now)
             if now >= syn and path.answers:
                 tests.append(self._test_service(index, self._ports[node], path, now))
         return tests
+
+    def _find_cut_off(self) -> set[int]:
+        """Return the interfaces that have several paths, and all are silent."""
+        known = Counter(index for (index, _), path in self._paths.items() if path.mac)
+        working = {index for (index, _), path in self._paths.items() if path.answers}
+        return {index for index, count in known.items() if count > 1} - working
 
     def _test_path(self, index: int, node: bytes, path: _Path, now: float) -> list[Probe]:
         trial, member = path.frame, self._members.get(node)
@@ -399,6 +406,19 @@ class Paths:
         silent = [node for node in nodes if not paths[node].answers][: MAX_ASKED // 2]
         answering = islice((node for node in nodes if paths[node].answers), MAX_ASKED - len(silent))
         return [*answering, *silent]
+
+
+def _excuse_silence(path: _Path, received: int, now: float, *, is_cut_off: bool) -> None:
+    """Do not count the time in which this node may be the one that is cut off, or the switch is.
+
+    `received`: the number of frames that the interface has received.
+    """
+    assert path.silent_since is not None
+    if received == path.frames:
+        path.silent_since = now
+    elif is_cut_off and received == path.last_frames:  # it has come after the other node's silence
+        path.silent_since = min(now, path.silent_since + RETRY)
+    path.frames, path.last_frames = path.frames or received, received
 
 
 def _runs(member: MemberStatus | None) -> bool:

@@ -11,7 +11,10 @@ from collections.abc import Callable, Iterable
 
 import trio
 
+from crier.ops import logs
 from crier.ops.pacing import Wakeup
+from crier.ops.text import some
+from speaker.connections.node_ids import node_id
 from speaker.connections.program import KeepingProgram
 from speaker.connections.state_file import StateFile
 from speaker.controlplane.connections.contents import Steering, WantedContents, list_hooks
@@ -23,6 +26,8 @@ from speaker.controlplane.l2.plan import L2Plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import LanLink, Members
 from speaker.settings import Settings
+
+log = logs.get(__name__)
 
 
 class MapWriter:
@@ -56,6 +61,7 @@ class MapWriter:
         """None until it is known.  Without it, the program must not replace one that has it."""
         self._duties: Duties | None = None
         self._members: Members | None = None
+        self._reached: set[bytes] = set()
         self.links: tuple[LanLink, ...] = ()
 
     # ------------------------------------------------------------------------------------------------ inputs
@@ -185,3 +191,15 @@ class MapWriter:
         interfaces, paths = state.interfaces.union(hooks), self.paths.list_known()
         if (interfaces, paths) != (state.interfaces, state.paths):
             self._state_file.update(interfaces=interfaces, paths=paths)
+        self._log_changes({each.node for each in paths})
+
+    def _log_changes(self, reached: set[bytes]) -> None:
+        """Say which nodes a search asks from now on.  That explains a reset connection afterwards."""
+        before, self._reached = self._reached, reached
+        if reached != before:
+            names = {node_id(each.name): each.name for each in self._dataplane.member_statuses}
+            found, lost = (
+                some(sorted(names.get(node, node.hex()) for node in nodes))
+                for nodes in (reached - before, before - reached)
+            )
+            log.info("paths_changed", found=found, lost=lost, nodes=len(reached))

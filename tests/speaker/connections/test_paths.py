@@ -143,6 +143,22 @@ def test_a_new_mac_address_replaces_the_old_one():
     assert list(lan.elements()["members"]) == [mac("new")]
 
 
+def test_a_cut_of_this_node_does_not_add_to_the_silence_of_another():
+    lan = Lan()
+    lan.run(1.0)
+    lan.cut("b")
+    lan.gossip(unreachable="b")
+    lan.run(1.0)
+    lan.hears_lan = False
+    lan.cut("c")
+    lan.gossip(unreachable="bc")
+    lan.run(3 * WAIT)
+    assert sorted(lan.order()) == ["b", "c"]
+    lan.hears_lan = True
+    lan.run(WAIT + 1.0)
+    assert lan.order() == []
+
+
 @pytest.mark.parametrize("silent", ["b", "c"])
 def test_a_silent_node_is_asked_last_until_it_is_dead(silent):
     lan = Lan()
