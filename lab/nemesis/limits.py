@@ -79,7 +79,9 @@ def _has_broken_handshake(flow: Flow, _: Frame, harm: Harm, __: History, ___: He
 
 
 def _moves_during_restart(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
-    if harm.breach is not Breach.MOVED:
+    # The flow's new node may choose the pod of the failed one.
+    has_left = _list_handlers(flow, request)[-1] not in flow.find_servers(request.at)
+    if harm.breach is not Breach.MOVED and not (flow.is_udp and flow.any_pod and has_left):
         return False
     return any(
         span.meets(request.at, harm.at)
@@ -130,15 +132,21 @@ def _returns_to_former_node(flow: Flow, request: Frame, harm: Harm, history: His
         return False
     is_moved = harm.breach is Breach.MOVED
     server = flow.list_answers(harm.at)[-1].sender if is_moved else _list_handlers(flow, request)[-1]
-    earlier = [frame for frame in flow.frames if harm.at - STREAM_TIME < frame.at < request.at]
-    has_answered = any(frame.sender == server and not frame.to_vip for frame in earlier)
+    # The client may have missed the first answers after the return.
+    moments = (request.at, *(each.before for each in flow.served if is_moved and each.at == harm.at))
+    return any(_is_former_node(flow, server, at, history, health) for at in moments)
+
+
+def _is_former_node(flow: Flow, node: str, at: float, history: History, health: Health) -> bool:
+    earlier = [frame for frame in flow.frames if at - STREAM_TIME < frame.at < at]
+    has_answered = any(frame.sender == node and not frame.to_vip for frame in earlier)
     # A node whose pods or whose answers fail has the flow all the same.
-    given = [each for each in earlier if each.receiver == server and (each.is_request or each.ttl == TAKE)]
-    needed = history.network.nodes if flow.any_pod else (server,)  # it may have chosen the pod of any node
+    given = [each for each in earlier if each.receiver == node and (each.is_request or each.ttl == TAKE)]
+    needed = history.network.nodes if flow.any_pod else (node,)  # it may have chosen the pod of any node
     has_tried = any(
-        not health.is_healthy(node, each.at, each.at + PASSING_TIME) for each in given for node in needed
+        not health.is_healthy(one, each.at, each.at + PASSING_TIME) for each in given for one in needed
     )
-    return server not in flow.find_servers(request.at) and (has_answered or has_tried)
+    return node not in flow.find_servers(at) and (has_answered or has_tried)
 
 
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
