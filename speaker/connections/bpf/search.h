@@ -239,6 +239,7 @@ static __always_inline struct step follow_lead(struct frame *frame, struct flow 
 
     struct step question = {};
     if (reach == REACH_SILENT) {
+        lead->repeats = 0; /* the silence explains them */
         if (lead->version != find_version(frame))
             question = begin_last_round(frame);
     } else if (count_repeats(frame, lead) >= REPEATS_UNTIL_DOUBT) {

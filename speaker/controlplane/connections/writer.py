@@ -191,7 +191,8 @@ class MapWriter:
         interfaces, paths = state.interfaces.union(hooks), self.paths.list_known()
         if (interfaces, paths) != (state.interfaces, state.paths):
             self._state_file.update(interfaces=interfaces, paths=paths)
-        self._log_changes({each.node for each in paths})
+        if self.knows_members:
+            self._log_changes({each.node for each in paths})
 
     def _log_changes(self, reached: set[bytes]) -> None:
         """Say which nodes a search asks from now on.  That explains a reset connection afterwards."""

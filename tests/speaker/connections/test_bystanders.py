@@ -87,6 +87,18 @@ def test_a_swallowed_segment_that_no_node_has_gets_its_reset_in_the_end(played):
     assert played.send(packet, silent="b").end == "a"
 
 
+def test_repeats_for_a_silent_node_do_not_count_as_swallowed(played):
+    """Node c is cut off, and the owner notices that late.  When c is back, the client waits long."""
+    connection = played.connect(VIPS[0], "c")
+    arrange(played, "cb")
+    assert {connection.send(data=LARGE, silent="bc").end for _ in range(7)} == {"lost"}
+    arrange(played, "cb", silent="bc")
+    assert connection.send(data=LARGE, silent="bc").end == "lost"
+    played["a"].change_flows("connections", lambda flow: flow._replace(since=flow.since - 11))
+    arrange(played, "cb")
+    assert connection.send(data=LARGE).end == "c"
+
+
 @pytest.mark.parametrize("answers", [False, True])
 def test_a_node_that_has_got_only_the_syn_does_not_take_the_connection(played, answers):
     """The client has repeated its SYN, and node c has accepted that one."""
