@@ -1,8 +1,8 @@
 .DEFAULT_GOAL := help
 PY := .venv/bin/python
 # The programs of bench/ that need no arguments.
-BENCH := failover returning_node connection_events connection_cost balance routed_failover api_server_vip \
-	migration controller speaker_cost pod_memory scale detection memberlist_peers bgp frr
+BENCH := failover returning_node connection_events connection_cost balance egress routed_failover \
+	api_server_vip migration controller speaker_cost pod_memory scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
 .PHONY: help setup demo demo-svg test quick test-system test-all test-kernels test-long test-cluster lint bench image release generate hashes clean

@@ -18,6 +18,7 @@ SMALLEST = {
     "connection_events": "--runs 1",
     "controller": "--services 20 --more 5",
     "detection": "--trials 2 --large 10 --large-trials 1 --seconds 5",
+    "egress": "--runs 1 --seconds 1 --services 5 --pods 20 --events 2",
     "failover": "--runs 1 --rows power-off",
     "frr": "--prefixes 100 --runs 1",
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
