@@ -3,6 +3,7 @@
     network.py   draws a network from a seed          events.py    draws the events from the same seed
     stage.py     runs that cluster                    actions.py   causes the events
     clients.py   keeps flows open, opens new ones     tap.py       records their frames at the switch
+    senders.py   lets pods open flows to the client, from the address of their Service
     hunt.py      runs one seed, and returns its history (history.py)
     checker.py   finds the broken promises in a history, with health.py and flows.py
     limits.py    the exceptions that docs/connections.md allows

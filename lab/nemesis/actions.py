@@ -17,7 +17,6 @@ from lab.nemesis.events import RULES, Event, Kind
 from lab.nemesis.history import Act, Restart
 from lab.nemesis.network import SERVICES
 from lab.nemesis.stage import Stage
-from lab.services import NAMESPACE
 
 _POD_PORTS: Final = ", ".join(str(port.target) for service in SERVICES for port in service.ports)
 BREAK_PODS: Final = f"""table inet broken {{ chain pods {{ type filter hook input priority 0
@@ -78,9 +77,7 @@ class Actions:
                 await trio.sleep(event.seconds)
                 await trio.to_thread.run_sync(stage.kubelet.drain, node, False)
             case Kind.MOVE:
-                path = f"/api/v1/namespaces/{NAMESPACE}/services/{event.service}"
-                change = {"metadata": {"annotations": {"crier.dev/node": node}}}
-                await trio.to_thread.run_sync(stage.kubelet.api.merge, path, change)
+                await trio.to_thread.run_sync(stage.kubelet.annotate, event.service, {"crier.dev/node": node})
             case Kind.POWER:
                 stage.power_off(node)
                 await trio.sleep(event.seconds)

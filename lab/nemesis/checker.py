@@ -4,12 +4,14 @@
 2. A flow whose owner and serving node are healthy loses nothing, and keeps its pod.  The owner of a packet
    is the node to which the client or its router has sent it.
 3. At rest, each VIP has one owner that can serve it.
+
+The flows that pods open have the same promises, and the VIP as their source.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final
@@ -17,15 +19,15 @@ from typing import Final
 from lab.nemesis.events import Kind
 from lab.nemesis.flows import PASSING_TIME, TAKE, Flow, gather_flows
 from lab.nemesis.harm import Breach, Harm
-from lab.nemesis.health import Health
+from lab.nemesis.health import RESOLUTION, Health
 from lab.nemesis.history import Ended, Frame, History, Rest
 from lab.nemesis.limits import find_limit
 from lab.nemesis.network import Network
 
-RESOLUTION: Final = 0.2
-"""Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
 LETTING_GO: Final = 3.0
 """Seconds after --connection-wait within which a UDP flow must have left a node that does not answer."""
+LEAVING_TIME: Final = 1.5
+"""Seconds within which a pod's first packet must reach the switch.  Its node may repeat an ARP request."""
 
 
 @dataclass(slots=True)
@@ -72,6 +74,7 @@ class _Checker:
                     for harm in self._judge_loss(flow, request, f"segment {request.number}"):
                         if "S" in request.flags or not self._is_forfeit(flow, request.at):
                             yield harm
+        yield from self._judge_first_packets(flows)
         for rest in history.rests:
             if not is_settled(rest, self._network):
                 owners = ", ".join(rest.owners) or "no node"
@@ -80,6 +83,17 @@ class _Checker:
         for death in history.deaths:
             yield Harm(death.at, Breach.DIED, f"{death.program}:\n{death.last_lines}")
 
+    def _judge_first_packets(self, flows: Mapping[int, Flow]) -> Iterator[Harm]:
+        """Find the flows of pods that have left with another source, or have not left."""
+        sources = {each.port: each.source for each in self._history.strangers}
+        for port, flow in flows.items():
+            at, node, until = flow.opened.at, flow.opened.node, flow.opened.at + LEAVING_TIME
+            is_missing = flow.is_outgoing and until < self._history.end and not flow.list_answers(until)
+            if port in sources:
+                yield Harm(at, Breach.STRANGER, f"from {sources[port]}", flow, frozenset([node]))
+            elif is_missing and self._health.is_healthy(node, at, until):
+                yield Harm(at, Breach.LOST, "the pod's first packet", flow, frozenset([node]))
+
     def _has_late_answer(self, flow: Flow, request: Frame) -> bool:
         """Return True if the switch has seen the answer.  On a busy machine, the client can miss it."""
         answers = flow.list_answers(request.at + PASSING_TIME)
@@ -87,7 +101,7 @@ class _Checker:
 
     def _find_needs(self, flow: Flow, at: float) -> set[str]:
         """Return the nodes that serve a flow.  If no pod has answered yet, it may be on any node."""
-        pod = flow.find_pod(at)
+        pod = flow.opened.node or flow.find_pod(at)
         pods = {pod} if pod else set(self._network.nodes if flow.any_pod else ())
         return flow.find_servers(at) | pods
 
@@ -97,7 +111,7 @@ class _Checker:
         ended = ended._replace(at=min(ended.at, next(resets, ended.at)))
         requests = [each for each in flow.list_requests() if each.at <= ended.at]
         answers = flow.list_answers(ended.at)
-        if not answers:  # it was never open
+        if not answers or (flow.is_outgoing and not flow.served):  # it was never open
             for request in requests[-1:]:
                 yield from self._judge_loss(flow, request, f"the SYN ({ended.reason})")
             return
@@ -140,7 +154,10 @@ class _Checker:
         until = request.at + PASSING_TIME
         servers = self._find_needs(flow, until)
         hops = flow.list_hops(request)
-        if flow.is_udp and flow.any_pod and self._may_have_moved(flow, request):
+        if flow.is_outgoing:
+            if self._health.has_act(flow.opened.node, Kind.POWER, flow.opened.at, until):
+                return  # the pod has lost its socket
+        elif flow.is_udp and flow.any_pod and self._may_have_moved(flow, request):
             servers = set(self._network.nodes)  # another node has chosen another pod
         elif flow.is_udp and not flow.any_pod:
             servers = {node for node in servers if not self._must_have_let_go(node, request.at)}

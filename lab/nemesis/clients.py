@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 from lab.host import netns
 from lab.host.realtime import use_realtime_priority
-from lab.nemesis.history import Ended, Heard, Lost, Opened, Served
+from lab.nemesis.history import Ended, Heard, Lost, Opened, Served, Stranger
 from lab.nemesis.network import SERVICES, TCP_PORT, UDP_PORT
 
 PORTS: Final = range(2000, 61000)
@@ -68,12 +68,16 @@ HABITS: Final = (
 )
 
 
-def note(record: Opened | Served | Lost | Ended | Heard) -> None:
+def note(record: Opened | Stranger | Served | Lost | Ended | Heard) -> None:
     sys.stdout.write(json.dumps([type(record).__name__, *record]) + "\n")
 
 
 def open_socket(address: str, kind: int) -> socket.socket:
     return socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind | socket.SOCK_NONBLOCK)
+
+
+def draw_size(rng: random.Random, mtu: int) -> int:
+    return mtu - HEADERS if rng.random() < LARGE else 32
 
 
 class Loop:
@@ -89,6 +93,8 @@ class Loop:
 
     def run(self) -> None:
         """Run until the standard input ends."""
+        use_realtime_priority()
+        gc.freeze()
         self.selector.register(sys.stdin, selectors.EVENT_READ)
         while True:
             now = time.monotonic()  # first, so that no timer overlooks an answer that has come in time
@@ -96,7 +102,7 @@ class Loop:
                 if key.data is None:
                     return
                 key.data()
-            while self._timers[0][0] <= now:
+            while self._timers and self._timers[0][0] <= now:
                 heapq.heappop(self._timers)[2]()
             time.sleep(TICK)
 
@@ -235,7 +241,7 @@ class Clients:
 
     def _open(self, vip: str, habit: Habit) -> None:
         opened = Opened(time.monotonic(), next(self._ports), habit.protocol, vip)
-        size = self._mtu - HEADERS if self._rng.random() < LARGE else 32
+        size = draw_size(self._rng, self._mtu)
         make = Connection if habit.protocol == "TCP" else Stream
         flow = make(self._loop, opened, habit.interval, self._rng.randint(*habit.requests), size)
         flow.done = partial(self._open, vip, habit)
@@ -259,24 +265,33 @@ class Clients:
         ask()
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m lab.nemesis.clients")
+def make_parser(program: str) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog=f"python -m lab.nemesis.{program}")
     parser.add_argument("--namespace", required=True, help="the network namespace in which it must run")
     parser.add_argument("--seed", type=int, required=True)
     parser.add_argument("--mtu", type=int, required=True)
-    parser.add_argument("--vip", action="append", required=True)
-    parser.add_argument("--node", action="append", required=True, metavar="NAME=ADDRESS")
+    return parser
+
+
+def parse_inside(parser: argparse.ArgumentParser) -> argparse.Namespace:
+    """Read the flags.  Exit unless this process is in the client's network namespace."""
     options = parser.parse_args()
     if not os.path.samefile("/proc/self/ns/net", netns.path(options.namespace)):
         parser.error(f"this process is not in the network namespace {options.namespace}")
-    use_realtime_priority()
+    return options
+
+
+def main() -> None:
+    parser = make_parser("clients")
+    parser.add_argument("--vip", action="append", required=True)
+    parser.add_argument("--node", action="append", required=True, metavar="NAME=ADDRESS")
+    options = parse_inside(parser)
     loop = Loop()
     clients = Clients(loop, random.Random(f"clients {options.seed}"), options.mtu)
     for text in options.node:
         clients.listen_to(*text.split("="))
     for vip in options.vip:
         clients.keep_busy(vip)
-    gc.freeze()
     loop.run()
 
 

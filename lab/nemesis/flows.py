@@ -31,6 +31,11 @@ class Flow:
     def is_udp(self) -> bool:
         return self.opened.protocol == "UDP"
 
+    @property
+    def is_outgoing(self) -> bool:
+        """True if a pod has opened the flow.  Its packets count as answers, the first one, too."""
+        return bool(self.opened.node)
+
     def list_requests(self) -> list[Frame]:
         return [each for each in self.frames if each.is_request]
 
@@ -79,6 +84,8 @@ def gather_flows(history: History) -> dict[int, Flow]:
     for answer in history.served:
         served[answer.port].append(answer)
     return {
-        each.port: Flow(each, each.vip in history.any_pod, frames[each.port], served[each.port])
+        each.port: Flow(
+            each, each.vip in history.any_pod and not each.node, frames[each.port], served[each.port]
+        )
         for each in history.opened
     }

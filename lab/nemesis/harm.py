@@ -13,6 +13,7 @@ class Breach(StrEnum):
     ENDED = "a connection has ended, and no node that it needs was dead or silent for long"
     MOVED = "a UDP flow has changed its pod, and its owner and serving node were healthy"
     LOST = "a packet is lost, and its owner and serving node were healthy"
+    STRANGER = "a pod has sent from another address than that of its Service"
     UNSETTLED = "at rest, a VIP has not one owner that serves it"
     DIED = "a program has ended by itself"
 

@@ -14,6 +14,8 @@ SILENCE: Final = 0.2
 """Seconds without an answer to the heartbeat from which a node counts as silent: it has missed one."""
 RECOVERY: Final = 0.5
 """Seconds for which a node must answer again before it counts as healthy.  The others test it every 0.2 s."""
+RESOLUTION: Final = 0.2
+"""Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
 MEETING: Final = 2.0
 """Seconds in which two speakers find each other and test their paths, also on a busy machine."""
 TAKE_OVER: Final = 15.0

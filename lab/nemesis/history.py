@@ -43,6 +43,16 @@ class Opened(NamedTuple):
     protocol: str
     """`TCP` or `UDP`."""
     vip: str
+    node: str = ""
+    """The node of the pod that has opened the flow.  Empty if the client has opened it."""
+
+
+class Stranger(NamedTuple):
+    """A flow of a pod that has come from another address than the VIP."""
+
+    at: float
+    port: int
+    source: str
 
 
 class Served(NamedTuple):
@@ -122,7 +132,7 @@ class Rest(NamedTuple):
     owners: tuple[str, ...]
     """The nodes that answer for it, or with BGP the router's next hops."""
     serves: bool
-    """True if a new connection and a new UDP flow have got answers."""
+    """True if a new connection and a new UDP flow have got answers, also those of each pod that sends."""
 
 
 class Death(NamedTuple):
@@ -152,6 +162,7 @@ class History:
     starts: list[Start] = field(default_factory=list)
     restarts: list[Restart] = field(default_factory=list)
     opened: list[Opened] = field(default_factory=list)
+    strangers: list[Stranger] = field(default_factory=list)
     served: list[Served] = field(default_factory=list)
     lost: list[Lost] = field(default_factory=list)
     ended: list[Ended] = field(default_factory=list)

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +22,7 @@ from lab.nemesis.actions import Actions
 from lab.nemesis.checker import is_settled
 from lab.nemesis.clients import UDP_PATIENCE
 from lab.nemesis.events import Event
-from lab.nemesis.history import Death, Ended, Heard, History, Load, Lost, Opened, Rest, Served
+from lab.nemesis.history import Death, Ended, Heard, History, Load, Lost, Opened, Rest, Served, Stranger
 from lab.nemesis.network import Network
 from lab.nemesis.stage import PATIENCE, POLL, Speakers, Stage
 from lab.nemesis.tap import Decoder, record_frames
@@ -63,9 +64,11 @@ async def _play(stage: Stage, rounds: Sequence[Sequence[Event]]) -> None:
         lan.switch, Decoder(stage.vips, {host.name: host.mac for host in hosts}), history.frames
     ):
         history.begin = time.monotonic()
-        clients = _start_clients(stage)
-        assert clients.popen.stdin is not None
-        with clients.popen.stdin:
+        programs = [_start_clients(stage), *([_start_senders(stage)] if stage.senders else [])]
+        with ExitStack() as inputs:
+            for program in programs:
+                assert program.popen.stdin is not None
+                inputs.enter_context(program.popen.stdin)
             await trio.sleep(WARM_UP)
             for events in rounds:
                 before = _read_processor_times()
@@ -75,24 +78,37 @@ async def _play(stage: Stage, rounds: Sequence[Sequence[Event]]) -> None:
                 await _rest(stage, REST_PATIENCE)
             await trio.sleep(UDP_PATIENCE)
             history.end = time.monotonic()
-        if await clients.wait(STOP_PATIENCE) != 0:
-            raise LabError(f"the clients have failed:\n{clients.tail()}")
-    _read_records(clients.log, history)
+        for program in programs:
+            if await program.wait(STOP_PATIENCE) != 0:
+                raise LabError(f"the {program.name} have failed:\n{program.tail()}")
+    for program in programs:
+        _read_records(program.log, history)
 
 
 def _start_clients(stage: Stage) -> LabProcess:
+    nodes = (
+        f"--node={name}={each}" for name, host in stage.lan.nodes.items() for each in (host.ipv4, host.ipv6)
+    )
+    return _start_on_client(stage, "clients", *(f"--vip={vip}" for vip in stage.vips), *nodes)
+
+
+def _start_senders(stage: Stage) -> LabProcess:
+    client = stage.lan.client
+    pods = (
+        f"--pod={pod.netns}={pod.node}={vip}={client.ipv6 if ':' in vip else client.ipv4}"
+        for vip, pods in stage.senders.items()
+        for pod in pods
+    )
+    return _start_on_client(stage, "senders", *pods)
+
+
+def _start_on_client(stage: Stage, program: str, *flags: str) -> LabProcess:
     namespace = stage.lan.client.netns
     command = [
-        *(sys.executable, "-m", "lab.nemesis.clients", f"--namespace={namespace}"),
-        *(f"--seed={stage.history.seed}", f"--mtu={stage.network.mtu}"),
-        *(f"--vip={vip}" for vip in stage.vips),
-        *(
-            f"--node={name}={each}"
-            for name, host in stage.lan.nodes.items()
-            for each in (host.ipv4, host.ipv6)
-        ),
+        *(sys.executable, "-m", f"lab.nemesis.{program}", f"--namespace={namespace}"),
+        *(f"--seed={stage.history.seed}", f"--mtu={stage.network.mtu}", *flags),
     ]
-    return stage.processes.start("clients", command, namespace=namespace, stdin=subprocess.PIPE)
+    return stage.processes.start(program, command, namespace=namespace, stdin=subprocess.PIPE)
 
 
 async def _rest(stage: Stage, patience: float) -> None:
@@ -119,6 +135,7 @@ def _read_processor_times() -> tuple[int, int]:
 def _read_records(log: Path, history: History) -> None:
     places: dict[str, tuple[type, list[Any]]] = {
         "Opened": (Opened, history.opened),
+        "Stranger": (Stranger, history.strangers),
         "Served": (Served, history.served),
         "Lost": (Lost, history.lost),
         "Ended": (Ended, history.ended),

@@ -8,7 +8,7 @@ from typing import Final
 from lab.nemesis.events import Kind
 from lab.nemesis.flows import PASSING_TIME, TAKE, TESTED, Flow
 from lab.nemesis.harm import Breach, Harm
-from lab.nemesis.health import Health
+from lab.nemesis.health import RESOLUTION, Health
 from lab.nemesis.history import Frame, History
 
 REACTION: Final = 2.0
@@ -149,6 +149,18 @@ def _is_former_node(flow: Flow, node: str, at: float, history: History, health: 
     return node not in flow.find_servers(at) and (has_answered or has_tried)
 
 
+def _has_lost_path(flow: Flow, request: Frame, harm: Harm, history: History, health: Health) -> bool:
+    ends = {flow.opened.node, request.receiver}
+    if harm.breach is not Breach.LOST or not flow.is_outgoing or len(ends) == 1 or flow.list_hops(request):
+        return False
+    return any(
+        span.begin + history.network.wait - RESOLUTION < span.end < request.at
+        and not health.have_met(ends, span.end, request.at)
+        for node in ends
+        for span in health.list_silences(node, history.begin, request.at)
+    )
+
+
 LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]] = {
     "repeat": _is_repeated,
     "no-spare": _has_no_spare,
@@ -158,14 +170,24 @@ LIMITS: Final[Mapping[str, Callable[[Flow, Frame, Harm, History, Health], bool]]
     "booting": _is_booting,
     "new-filter": _has_new_filter,
     "old-program": _has_old_program,
+    "lost-path": _has_lost_path,
 }
+OF_OUTGOING_FLOWS: Final = ("booting", "new-filter", "lost-path")
+"""The limits that also hold for the flows of pods.  These need no search, and cannot move."""
+
+
+def _has_no_rules_yet(flow: Flow, health: Health) -> bool:
+    node, at = flow.opened.node, flow.opened.at
+    boots = health.list_boots(node)
+    return any(span.begin <= at and not health.have_met([node], span.begin, at) for span in boots)
 
 
 def find_limit(harm: Harm, history: History, health: Health) -> str:
     """Return the name of the limit that allows a harm, or an empty string."""
-    if harm.flow is None or harm.request is None:
+    flow, request = harm.flow, harm.request
+    if flow is None:
         return ""
-    allowing = (
-        name for name, allows in LIMITS.items() if allows(harm.flow, harm.request, harm, history, health)
-    )
-    return next(allowing, "")
+    if request is None:
+        return "booting" if flow.is_outgoing and _has_no_rules_yet(flow, health) else ""
+    names = OF_OUTGOING_FLOWS if flow.is_outgoing else LIMITS
+    return next((name for name in names if LIMITS[name](flow, request, harm, history, health)), "")

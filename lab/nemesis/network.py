@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from lab.services import LabService, ServicePort
@@ -44,10 +44,17 @@ class Network:
     """The speakers' --connection-wait."""
     mixed: bool = False
     """If True, each upgrade changes between the last release and the version under test."""
+    egress: bool = False
+    """If True, pods open flows to the client, too.  That excludes `mixed`: the last release cannot do it."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
         return tuple(f"node-{number}" for number in range(1, self.size + 1))
+
+    @property
+    def senders(self) -> dict[str, tuple[str, ...]]:
+        """For each Service, the nodes whose pod sends from its addresses.  One node keeps source ports."""
+        return {"local": self.nodes, "cluster": self.nodes[:1]} if self.egress else {}
 
     def mtu_of(self, node: str) -> int:
         return SMALLER_MTU[self.mtu] if node == self.small_node else self.mtu
@@ -56,7 +63,7 @@ class Network:
 def draw_network(seed: int) -> Network:
     rng = random.Random(f"network {seed}")
     size, plugin = rng.choice((3, 3, 4, 4, 5, 6, 7)), rng.random() < 0.6
-    return Network(
+    network = Network(
         size=size,
         bgp=rng.random() < 0.3,
         balance=rng.random() < 0.3,
@@ -70,3 +77,4 @@ def draw_network(seed: int) -> Network:
         wait=rng.choice((2, 3, 5)),
         mixed=rng.random() < 0.25,
     )
+    return replace(network, egress=not network.mixed and random.Random(f"egress {seed}").random() < 0.5)

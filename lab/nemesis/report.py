@@ -36,10 +36,12 @@ def count_busy_events(history: History) -> int:
 
 def summarize(history: History, verdict: Verdict) -> str:
     allowed = ", ".join(f"{name} {count}" for name, count in sorted(verdict.allowed.items())) or "none"
+    outgoing = sum(bool(each.node) for each in history.opened)
     return (
         f"{len(history.acts)} events in {history.end - history.begin:.0f} s, "
         f"{count_busy_events(history)} with all cores busy; {len(history.opened)} flows, "
-        f"{len(history.frames)} frames; {len(history.ended)} connections ended, "
+        f"{outgoing} of them from pods, {len(history.frames)} frames; "
+        f"{len(history.ended)} connections ended, "
         f"{len(history.lost)} datagrams lost; limits: {allowed}; violations: {len(verdict.violations)}"
     )
 
@@ -71,8 +73,11 @@ def describe_harm(harm: Harm, history: History) -> Iterator[str]:
     if harm.flow is None:
         return
     opened = harm.flow.opened
+    ends = f"from port {opened.port} to {opened.vip}"
+    if harm.flow.is_outgoing:
+        ends = f"from {opened.vip} on {opened.node} to port {opened.port}"
     yield (
-        f"    {opened.protocol} from port {opened.port} to {opened.vip}, open since "
+        f"    {opened.protocol} {ends}, open since "
         f"{opened.at - history.begin:.3f}, needs {', '.join(sorted(harm.needs))}"
     )
     frames = [frame for frame in harm.flow.frames if frame.at <= harm.at + AFTERMATH]

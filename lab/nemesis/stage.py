@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -21,14 +22,15 @@ from lab.nemesis.clients import PORTS
 from lab.nemesis.history import History, Rest, Start
 from lab.nemesis.network import SERVICES, TCP_PORT, UDP_PORT
 from lab.node.plugin.settings import PluginSettings
+from lab.node.pod_network import Pod
+from lab.outside.calls import Call, ask
+from lab.outside.network import SERVER
+from lab.senders import start_senders
 
 PATIENCE: Final = 120.0
 """Seconds that a speaker may need for its start."""
 POLL: Final = 0.3
 ANSWER_PATIENCE: Final = 1.0
-RATE_LIMIT: Final = """table bridge ceiling { chain forward { type filter hook forward priority -20
-    limit rate over 50000/second burst 20000 packets drop; }; }"""
-"""Keeps frames that circle from taking the whole machine."""
 
 
 class Speakers(NamedTuple):
@@ -54,12 +56,15 @@ class Stage(Cluster):
             balance=network.balance,
             bpffs=network.bpffs,
             wiring=Wiring(network.mtu, odd_mtus, network.floods),
+            egress=network.egress,
         )
         super().__init__(run, settings)
         self.history, self.network, self._speakers = history, network, speakers
         self.old_nodes: set[str] = set()
         """The nodes whose next speaker is that of the last release."""
         self.vips: list[str] = []
+        self.senders: dict[str, list[Pod]] = {}
+        """For each VIP, the pods that send from it."""
 
     def _speaker_command(self, node: str) -> tuple[str, ...]:
         return self._speakers.old if node in self.old_nodes else self._speakers.tested
@@ -79,7 +84,7 @@ class Stage(Cluster):
     async def set_up(self) -> None:
         """Start the cluster, and wait until all speakers keep connections."""
         await self.start(lambda _: None)
-        netns.nft(self.lan.switch, RATE_LIMIT)
+        self.lan.limit_frames()
         client = self.lan.client.netns
         netns.ip(
             client,
@@ -97,6 +102,8 @@ class Stage(Cluster):
         self.history.any_pod = {vip for each in SERVICES if each.any_pod for vip in addresses[each.name]}
         for node in self.network.nodes:
             await self.wait_for_speaker(node)
+        for service, nodes in self.network.senders.items():
+            self.senders |= dict.fromkeys(addresses[service], await start_senders(self, service, nodes))
         for process in self.processes.unexpected_deaths():
             raise LabError(f"{process.name} did not start:\n{process.tail()}")
 
@@ -116,6 +123,7 @@ class Stage(Cluster):
         rests = []
         for vip in self.vips:
             serves = await trio.to_thread.run_sync(netns.inside, self.lan.client.netns, partial(_serves, vip))
+            serves = serves and await trio.to_thread.run_sync(_send_from, vip, self.senders.get(vip, ()))
             rests.append(Rest(time.monotonic(), vip, tuple(owners.get(vip, ())), serves))
         return rests
 
@@ -140,6 +148,14 @@ class Stage(Cluster):
 
 def _keeps(members: list[dict[str, object]], node: str) -> bool:
     return any(member["name"] == node and member["keeps"] for member in members)
+
+
+def _send_from(vip: str, pods: Iterable[Pod]) -> bool:
+    """Return True if the server outside answers new flows of these pods, and sees the VIP."""
+    with ExitStack() as stack:
+        server = SERVER[":" in vip]
+        calls = [stack.enter_context(Call(pod, server, kind)) for pod in pods for kind in ("TCP", "UDP")]
+        return all(answer.address == vip for answer in ask(calls, ANSWER_PATIENCE).values())
 
 
 def _serves(vip: str) -> bool:

@@ -1,6 +1,7 @@
 """Hunts for harm to connections with random networks and faults; lab/nemesis says how.
 
     python -m tests.long.nemesis [--seed N] [--seeds 5] [--events 200] [--speakers COMMIT|DIRECTORY]
+                                 [--egress | --no-egress]
 
 Needs root.  Each seed is one network with `--events` events.  The exit status is 1 if a promise is broken.
 """
@@ -13,6 +14,7 @@ import pickle
 import sys
 import tempfile
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -47,6 +49,10 @@ def find_speakers(tested: str | None, directory: Path) -> Speakers:
 def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool:
     """Return True if all promises hold."""
     network = draw_network(seed)
+    if options.egress:
+        network = replace(network, egress=True, mixed=False)
+    elif options.egress is False or options.speakers:
+        network = replace(network, egress=False)
     print(f"{time.strftime('%T')} seed {seed}: {report.describe_network(network)}", flush=True)
     logs = options.keep / str(seed) if options.keep else None
     history = trio.run(hunt, seed, network, draw_rounds(seed, network, options.events), speakers, logs)
@@ -56,6 +62,7 @@ def run_seed(seed: int, speakers: Speakers, options: argparse.Namespace) -> bool
     if verdict.violations:
         print("\n".join(report.describe_failure(history, verdict)))
         other = f" --speakers {options.speakers}" if options.speakers else ""
+        other += {None: "", True: " --egress", False: " --no-egress"}[options.egress]
         print(f"repeat: python -m tests.long.nemesis --seed {seed} --events {options.events}{other}")
     print(f"{time.strftime('%T')} seed {seed}: {report.summarize(history, verdict)}", flush=True)
     return not verdict.violations
@@ -68,6 +75,11 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1, help="the number of seeds")
     parser.add_argument("--events", type=int, default=200, help="the number of events for each seed")
     parser.add_argument("--speakers", help="run the speakers of this commit or checkout")
+    parser.add_argument(
+        "--egress",
+        action=argparse.BooleanOptionalAction,
+        help="whether pods open flows, too (the seed decides; with --speakers, they do not)",
+    )
     parser.add_argument("--keep", type=Path, help="write each seed's logs and history to this directory")
     options = parser.parse_args()
     if not 0 < options.events <= MAX_EVENTS:

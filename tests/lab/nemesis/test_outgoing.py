@@ -1,0 +1,79 @@
+"""The promises for the flows that pods open."""
+
+from __future__ import annotations
+
+import pytest
+
+from lab.nemesis.events import Kind
+from lab.nemesis.harm import Breach
+from lab.nemesis.history import Ended, Stranger
+from tests.lab.nemesis.story import PORT, A, B, C, Story
+
+
+def open_flow(protocol):
+    story = Story(protocol, opened_by=A)
+    story.answer(1.001, A, "S" * (protocol == "TCP"))
+    story.exchange(9, A, owner=B)
+    return story
+
+
+@pytest.mark.parametrize(("dead", "found"), [(A, []), (B, [Breach.ENDED])])
+def test_only_the_death_of_its_own_node_ends_a_connection(dead, found):
+    story = open_flow("TCP")
+    story.fail(dead, 10, 20, Kind.POWER)
+    story.reset(25, C)
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "at", "found"),
+    [
+        (Kind.CUT, A, 25, []),
+        (Kind.CUT, A, 35, [Breach.LOST]),
+        (Kind.POWER, A, 35, []),
+        (Kind.CUT, C, 25, [Breach.LOST]),
+    ],
+)
+def test_a_udp_flow_stays_with_its_pod_and_needs_no_third_node(kind, node, at, found):
+    story = open_flow("UDP")
+    story.fail(node, 10, 30, kind)
+    story.lose(at, B, (B, C, 10))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(("failed", "found"), [(A, []), (B, [Breach.LOST])])
+def test_the_first_packet_leaves_a_healthy_node(failed, found):
+    story = Story("TCP", opened_by=A)
+    story.fail(failed, 0.5, 25)
+    story.history.ended.append(Ended(22, PORT, "No route to host"))
+    assert story.judge() == found
+
+
+@pytest.mark.parametrize(
+    ("kind", "node", "found"),
+    [(Kind.POWER, A, "booting"), (Kind.POWER, B, Breach.STRANGER), (Kind.UPGRADE, A, Breach.STRANGER)],
+)
+def test_only_a_pod_on_a_node_that_boots_may_have_another_source(kind, node, found):
+    story = Story("UDP", opened_by=A)
+    story.restart(kind, node, 0.5, 4)
+    story.history.strangers.append(Stranger(1.01, PORT, "192.0.2.11"))
+    assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(
+    ("cuts", "at", "found"),
+    [
+        ([(A, 10, 16)], 17, "lost-path"),
+        ([(B, 10, 16)], 17, "lost-path"),
+        ([(A, 10, 13), (B, 13, 16)], 17, Breach.LOST),
+        ([(A, 13, 16)], 17, Breach.LOST),
+        ([(C, 10, 16)], 17, Breach.LOST),
+        ([(A, 10, 16)], 19, Breach.LOST),
+    ],
+)
+def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts, at, found):
+    story = open_flow("UDP")
+    for cut in cuts:
+        story.fail(*cut)
+    story.lose(at, B)
+    assert story.judge() == [found]
