@@ -75,6 +75,7 @@ def test_a_pod_that_connects_before_the_api_has_its_address_waits(lab):
     pods = [lab.pods.schedule(f"early-{node}", node, "mail") for node in NODES]
     for pod in pods:
         lab.wait_for(pod, "waiting")
+        wait_until(lambda pod=pod: lab.has_rules(pod.node))
         lab.pods.plug_in(pod)
     calls = lab.open_calls(pods)
     for call in calls:
