@@ -393,7 +393,7 @@ class Cluster:
             "CRIER_STATE_DIR": str(self.host_files(name).state),
             "CRIER_BPFFS_DIR": str(self.host_files(name).bpffs),
             **({"CRIER_BPF_HOOK": "tc"} if plugin is not None and plugin.hook == "tc" else {}),
-            **({"CRIER_EGRESS": "true"} if self.settings.egress else {}),
+            **(self._prepare_egress() if self.settings.egress else {}),
             **(more or {}),
         }
         if self.settings.failover_time is not None:
@@ -410,6 +410,13 @@ class Cluster:
             namespace=host.netns,
             environment=environment,
         )
+
+    def _prepare_egress(self) -> dict[str, str]:
+        """Return a speaker's variables.  It must not announce on the pods' links, as with the manifests."""
+        excluded = self.run.directory / "excludel2.yaml"
+        if not excluded.exists():
+            excluded.write_text('announcedInterfacesToExclude: ["^veth.*"]\n', encoding="ascii")
+        return {"CRIER_EGRESS": "true", "CRIER_EXCLUDE_L2_FILE": str(excluded)}
 
     def _speaker_command(self, node: str) -> tuple[str, ...]:  # noqa: ARG002  (a subclass mixes versions)
         return self.programs.speaker
