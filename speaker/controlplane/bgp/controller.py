@@ -164,11 +164,11 @@ class BgpController:
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
 
-    def has_peers(self, node: Node | None) -> bool:
-        """Return whether a BGPPeer selects a node."""
-        return (
-            node is not None and self._config.active is not None and bool(self._config.active.peers_of(node))
-        )
+    def has_peers(self, node: Node | None) -> bool | None:
+        """Return whether a BGPPeer selects a node; None while the configuration has not been read."""
+        if self._config.active is None:
+            return None
+        return node is not None and bool(self._config.active.peers_of(node))
 
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
         if not self._serving:

@@ -15,6 +15,8 @@ class Duties(NamedTuple):
     """The names and patterns in the L2Advertisements; None if packets can come on any interface."""
     drained: frozenset[str] = frozenset()
     """The VIPs whose unanswered UDP flows must leave this node, or `ALL_ADDRESSES`."""
+    may_need_more: bool = False
+    """True while it is unknown whether there is a BGP peer."""
 
     def choose_interfaces(self, names: Iterable[str]) -> frozenset[str] | None:
         """Return those of these interfaces on which packets for VIPs can come; None for all."""
@@ -28,11 +30,12 @@ class Duties(NamedTuple):
         return vip in self.drained or ALL_ADDRESSES in self.drained
 
 
-def find_duties(configuration: Configuration, node: Node | None, *, has_routers: bool) -> Duties:
-    """`has_routers`: there is a BGP peer, which may send on any interface."""
+def find_duties(configuration: Configuration, node: Node | None, *, has_routers: bool | None) -> Duties:
+    """`has_routers`: there is a BGP peer, which may send on any interface.  None: that is unknown."""
     ads = [ad for of_pool in configuration.attached.values() for ad in of_pool]
     is_limited = not has_routers and all(ad.interfaces for ad in ads)
     return Duties(
         frozenset(name for ad in ads for name in ad.interfaces) if is_limited else None,
         frozenset() if node is None else node.drained,
+        may_need_more=is_limited and has_routers is None,
     )

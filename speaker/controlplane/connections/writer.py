@@ -79,7 +79,7 @@ class MapWriter:
             self.wake()
 
     def set_duties(self, duties: Duties) -> None:
-        if duties.interfaces == frozenset() and self._duties is not None:
+        if duties.interfaces == frozenset() and self._duties is not None and not self._duties.may_need_more:
             # The last advertisement is gone, but clients still send the packets of open connections.
             duties = duties._replace(interfaces=self._duties.interfaces)
         if duties != self._duties:
@@ -89,15 +89,23 @@ class MapWriter:
             self.path_tests.wake()
 
     def _choose_interfaces(self) -> None:
-        if self._duties is not None:
-            self.paths.use_only(self._duties.choose_interfaces(link.name for link in self.links))
+        if self._duties is None:
+            return
+        chosen = self._duties.choose_interfaces(link.name for link in self.links)
+        if chosen is not None and self._duties.may_need_more:
+            chosen |= self._list_earlier_interfaces()
+        self.paths.use_only(chosen)
+
+    def _list_earlier_interfaces(self) -> set[str]:
+        """Return the interfaces on which the state file has paths."""
+        indexes = {each.link for each in self._state_file.state.paths}
+        return {link.name for link in self.links if link.index in indexes}
 
     def restore_paths(self) -> None:
         """Go on with the last control plane's paths, and with its interfaces until the duties are known."""
         known = self._state_file.state.paths
         if known and self._duties is None:
-            indexes = {each.link for each in known}
-            self.paths.use_only({link.name for link in self.links if link.index in indexes} or None)
+            self.paths.use_only(self._list_earlier_interfaces() or None)
         self.paths.restore(known)
 
     def update_links(self) -> None:
@@ -123,6 +131,8 @@ class MapWriter:
     @property
     def reaches_all(self) -> bool:
         """True if the wanted entries name a path to each other node."""
+        if self._duties is not None and self._duties.may_need_more:
+            return False
         return self._wanted.has_paths and not self.paths.find_unreached()
 
     def has_written(self, program: KeepingProgram, name: str) -> bool:
