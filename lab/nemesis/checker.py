@@ -164,6 +164,8 @@ class _Checker:
         servers |= {hop.receiver for hop in hops if hop.ttl == TAKE}
         if self._network.balance and not servers:  # the first guess is the node of its share
             servers = {hop.receiver for hop in hops[:1]}
+        if self._network.egress and flow.is_udp:  # the only node that sends from a VIP counts as its share
+            servers |= {hop.receiver for hop in hops[:1] if (hop.receiver,) in self._network.senders.values()}
         needs = frozenset({request.receiver, *servers})
         if all(
             self._health.is_healthy(node, request.at, until) and request.size <= self._network.mtu_of(node)

@@ -27,7 +27,7 @@ _ENTRY: Final = re.compile(r"([0-9a-f:.]{1,45})=([0-9]{1,15})/(1?[0-9a-f]{1,64})
 
 
 class Claim(NamedTuple):
-    """The ports of one address that one node has.  Even an empty claim says that it has pods that need ports."""
+    """One node's ports of one address.  Even an empty claim says that it has pods that need ports."""
 
     serial: int = 0
     """Each question raises it above those of all other nodes.  Of two holders, the higher one wins."""
