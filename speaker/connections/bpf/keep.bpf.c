@@ -209,6 +209,8 @@ SEC("tc") int crier_ingress(struct __sk_buff *skb)
     int verdict = handle_answer(&frame, sender);
     if (verdict != NO_ANSWER)
         return verdict;
+    if (decides && !sender)
+        flow = forget_guess(&frame, flow);
     hide_from_verifier(&frame.packet);
     return handle_packet(&frame, flow, sender);
 }

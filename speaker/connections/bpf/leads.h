@@ -18,7 +18,9 @@ struct lead {
     __u32 since;    /* the time at which the client has first sent the segment in `sequence` */
     __u32 sequence; /* of the client's last large segment */
     __u16 version;  /* of the order in which the last round of the search has begun */
-    __u8 is_stale;  /* 1 if this round may have missed a node.  It has the place of a flag that means nothing here */
+    /* 1 if this round may have missed a node, or for UDP if the node has not said yes.  It has the place of a flag
+     * that means nothing here. */
+    __u8 is_stale;
     __u8 repeats;   /* how often the client has sent that segment again */
 };
 _Static_assert(sizeof(struct lead) == sizeof(struct flow), "both are in the same tables");

@@ -102,6 +102,8 @@ static __always_inline void remember_question(struct frame *frame, struct flow *
         lead->version = question->version;
         lead->is_stale = false;
     }
+    if (lead)
+        lead->is_stale |= is_udp(frame);
 }
 
 /* The node that has the flow will say so, and only that changes the lead. */
@@ -251,6 +253,20 @@ static __always_inline struct step follow_lead(struct frame *frame, struct flow 
         return pass_on(frame, lead->node);
     remember_question(frame, flow, &question);
     return question;
+}
+
+/* Returns the flow's entry, unless that is a guess which a search with spares can replace.  The node that was asked
+ * without a spare may have swallowed each datagram since. */
+static __noinline struct flow *forget_guess(struct frame *frame, struct flow *flow)
+{
+    const struct lead *lead = as_lead(flow);
+    if (!lead || !lead->is_stale || !uses_spares(frame))
+        return flow;
+    frame->port = find_port(&frame->packet.key);
+    if (!is_worth_a_search(frame))
+        return flow;
+    forget_flow(&frame->packet.key);
+    return NULL;
 }
 
 /* Returns the first step for a client's packet.  `flow`: the result of `find_flow`. */

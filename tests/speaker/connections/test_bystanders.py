@@ -195,6 +195,19 @@ def test_a_datagram_survives_if_all_other_nodes_lose_it(cluster, holder, vip):
 
 
 @both_versions
+def test_a_flow_leaves_a_node_that_has_swallowed_it_while_there_were_no_spares(cluster, holder, vip):
+    sock = cluster.open_stream(vip)
+    with cluster.silence("b"):
+        cluster["a"].choose(speaker_until=0)
+        sock.send(b"lost")
+        wait_until(lambda: cluster["a"].read("streams"))
+        cluster["a"].choose(speaker_until=1 << 62)
+        sock.send(b"?")
+        assert holder.give_back() == 1
+        assert cluster.receive(1) == "a"
+
+
+@both_versions
 def test_each_datagram_of_a_burst_has_its_own_spare(cluster, holder, vip):
     sock = cluster.open_stream(vip)
     with cluster.silence("b"):
