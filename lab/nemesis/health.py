@@ -16,6 +16,8 @@ RECOVERY: Final = 0.5
 """Seconds for which a node must answer again before it counts as healthy.  The others test it every 0.2 s."""
 RESOLUTION: Final = 0.2
 """Seconds between two tests of a silent node.  A speaker cannot measure a silence more exactly."""
+NEIGHBOR_TIME: Final = 0.5
+"""Seconds more after a loss of carrier.  The kernel has forgotten its neighbors, and asks once a second."""
 MEETING: Final = 2.0
 """Seconds in which two speakers find each other and test their paths, also on a busy machine."""
 TAKE_OVER: Final = 15.0
@@ -57,7 +59,11 @@ class Health:
             gaps[node] += [Span(begin, end) for begin, end in pairs if end - begin > SILENCE]
         nodes = history.network.nodes
         self._silences = {node: _join(gaps[node]) for node in nodes}
-        self._troubles = {node: _join([*gaps[node], *self.list_acts(node, *FAULTS)]) for node in nodes}
+        self._troubles = {node: _join([*gaps[node], *self._list_faults(node)]) for node in nodes}
+
+    def _list_faults(self, node: str) -> list[Span]:
+        unplugged = (Span(begin, end + NEIGHBOR_TIME) for begin, end in self.list_acts(node, Kind.UNPLUG))
+        return [*self.list_acts(node, *FAULTS), *unplugged]
 
     def list_acts(self, node: str, *kinds: Kind) -> list[Span]:
         acts = (act for act in self._history.acts if act.event.node == node and act.event.kind in kinds)
