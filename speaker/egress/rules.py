@@ -93,7 +93,8 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
         chains[f"wait-{family.name}"] = _wait(family)
     for address, ports in wanted.ports.items():
         chains[_name_address(address)] = _translate(address, ports)
-    for version, sender in {(pod.version, sender) for pod, sender in wanted.senders.items()}:
+    of_services = {(pod.version, sender.service): sender for pod, sender in wanted.senders.items()}
+    for (version, _), sender in of_services.items():
         if sender.destinations:
             chains[_name_chain(version, sender)] = _choose_destinations(version, sender)
         if sender.address is not None and sender.udp_ports:
@@ -109,13 +110,15 @@ def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
     family = FAMILIES[version]
     plain = Kind(family.key_type, family.size)
     growing = plain._replace(flags=SetFlag.EXPIRES | SetFlag.ADDED_BY_RULES)
-    pods = {pod: Element(pod.packed, Verdict.ACCEPT) for pod in wanted.pods if pod.version == version}
-    for pod, sender in wanted.senders.items():
-        if pod.version == version:
-            pods[pod] = Element(pod.packed, Verdict.GOTO, _name_chain(version, sender))
+    senders = {pod.packed: sender for pod, sender in wanted.senders.items() if pod.version == version}
+    of_services = {sender.service: sender for sender in senders.values()}
+    chains = {service: _name_chain(version, sender) for service, sender in of_services.items()}
+    others = {pod.packed for pod in wanted.pods if pod.version == version} - senders.keys()
+    pods = [Element(key, Verdict.GOTO, chains[sender.service]) for key, sender in senders.items()]
+    pods += (Element(key, Verdict.ACCEPT) for key in others)
     inside, next_hops = _list_surroundings(wanted.surroundings, version)
     sets = {
-        "pods": Set(plain._replace(flags=SetFlag.VERDICTS), frozenset(pods.values())),
+        "pods": Set(plain._replace(flags=SetFlag.VERDICTS), frozenset(pods)),
         "inside": Set(plain._replace(flags=SetFlag.INTERVALS), inside),
         "nodes": Set(plain, next_hops),
         "seen": Set(growing._replace(seconds=SEEN_TIME), version=wanted.arrivals),

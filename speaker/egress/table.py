@@ -38,6 +38,7 @@ class _Request(IntEnum):
     NEW_CHAIN = 3
     DELETE_CHAIN = 5
     NEW_RULE = 6
+    GET_RULES = 7
     DELETE_RULES = 8
     NEW_SET = 9
     NEW_ELEMENTS = 12
@@ -101,22 +102,13 @@ class KernelTable:
     def write(self, table: Table) -> None:
         """Let the kernel have this table.  Write all of it if another program has changed it."""
         before, self._written = self._written, None
-        if before is not None and self._read_handle() == self._handle:
+        if before is not None and self._read_handle() == self._handle and self._has_rules(before):
             with suppress(OSError):  # another program has changed it
                 self._commit(self._list_changes(before, table))
                 self._written = table
                 return
         self._commit((*self._list_removal(), *self._list_creation(table)))
         self._written, self._handle = table, self._read_handle()
-
-    def forget_contents(self) -> None:
-        """Let the next `write` write all rules and elements again.  Those that rules have added stay."""
-        if (known := self._written) is not None:
-            ours = (
-                name for name, each in known.sets.items() if SetFlag.ADDED_BY_RULES not in each.kind.flags
-            )
-            sets = {name: known.sets[name]._replace(version=object()) for name in ours}
-            self._written = Table({**known.sets, **sets}, dict.fromkeys(known.chains, (b"",)), known.priority)
 
     def refill(self, name: str, elements: Iterable[Element]) -> None:
         """Fill one set again, also in the table of an earlier speaker.  Raises FileNotFoundError."""
@@ -189,6 +181,16 @@ class KernelTable:
                 return dict(netlink.attributes(answer, _HEADER.size)).get(_TABLE_HANDLE, b"")
         return None
 
+    def _has_rules(self, table: Table) -> bool:
+        """Return False after `nft flush table`."""
+        body = _HEADER.pack(_INET, 0) + self._name + text(2, next(iter(table.chains)))
+        return bool(netlink.dump(self._open(), _SUBSYSTEM << 8 | _Request.GET_RULES, body))
+
+    def _open(self) -> socket.socket:
+        if self._socket is None:
+            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
+        return self._socket
+
     def _commit(self, requests: Iterable[bytes]) -> None:
         if batch := b"".join(requests):
             mark = _HEADER.pack(0, _SUBSYSTEM)
@@ -196,13 +198,12 @@ class KernelTable:
 
     def _send(self, requests: bytes) -> list[bytes]:
         """Return the answers.  The kernel handles the requests during the call, and reports only errors."""
-        if self._socket is None:
-            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
+        kernel = self._open()
         try:
-            if len(requests) > self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
-                self._socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(requests))
-            self._socket.send(requests)
-            answers = list(netlink.messages(self._socket.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
+            if len(requests) > kernel.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
+                kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(requests))
+            kernel.send(requests)
+            answers = list(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
         except BlockingIOError:
             return []
         except OSError:

@@ -36,8 +36,8 @@ from speaker.controlplane.egress.translation import find_surroundings
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.egress import flows, rules
-from speaker.egress.rules import Surroundings
-from speaker.egress.table import KernelTable
+from speaker.egress.rules import Surroundings, Translation
+from speaker.egress.table import KernelTable, Table
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 
@@ -46,7 +46,7 @@ log = logs.get(__name__)
 CHECK_INTERVAL: Final = 2.0
 """Seconds between two checks that no other program has deleted the table."""
 RENEW_INTERVAL: Final = 60.0
-"""Seconds between two renewals of the table's lease, and of all its contents."""
+"""Seconds between two renewals of the table's lease."""
 COUNT_INTERVAL: Final = 5.0
 """Shortest time in seconds between two counts of the flows, unless a change needs one."""
 COUNT_SHARE: Final = 0.02
@@ -78,8 +78,10 @@ class Egress:
         self._nodes: Mapping[str, Node] = {}
         self._around = Surroundings()
         self._of_around: tuple[object, ...] = ()
+        self._built: tuple[Translation, Table] | None = None
         self._is_written = False
         """True while the kernel has the planner's newest result."""
+        self._has_claims = False
         self._kernel_error = ""
         self._bypassing: frozenset[Address] = frozenset()
         self._renewed_at = -math.inf
@@ -106,6 +108,7 @@ class Egress:
                 while True:
                     self._plan(lease)
                     await self._write_table()
+                    self._steer()
                     now = trio.current_time()
                     await self._due.wait(min(now + CHECK_INTERVAL, self._planner.next_deadline(now)))
 
@@ -116,16 +119,20 @@ class Egress:
         if sources is None or not records.synced:
             return
         planner.claims.update(records.objects.values())
-        dead = self._find_dead()
+        self._has_claims = True
         has_pods = self._labels.need(sources.list_labels()) and self._pods.synced
         is_ready = has_pods and self._dataplane.addresses is not None
         if is_ready and (self._pods.take_changes() or sources is not planner.sources):
             planner.sources = sources
             planner.set_pods(self._pods.objects.values())
         if planner.knows_pods:
-            planner.update_ports(dead, trio.current_time())
+            planner.update_ports(self._find_dead(), trio.current_time())
             lease.publish(planner.describe_claims())
-        self._keeper.set_steering(planner.plan_steering(sources, dead))
+
+    def _steer(self) -> None:
+        """Update the maps.  A new pod waits for the table, so that comes first."""
+        if self._sources is not None and self._has_claims:
+            self._keeper.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
         """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong."""
@@ -147,23 +154,28 @@ class Egress:
 
     # ---------------------------------------------------------------------------------------------- the table
 
+    def _build_table(self) -> Table:
+        wanted = self._planner.plan_translation(self._find_surroundings())
+        if self._built is None or self._built[0] != wanted:
+            self._built = wanted, rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
+        return self._built[1]
+
+    async def _renew_lease(self) -> None:
+        """Renew it also for the last speaker's table, which must work until the API is back."""
+        if trio.current_time() >= self._renewed_at + RENEW_INTERVAL:
+            self._renewed_at = trio.current_time()
+            with suppress(FileNotFoundError):
+                await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
+
     async def _write_table(self) -> None:
         planner = self._planner
         self._is_written = False
-        is_renewed = trio.current_time() >= self._renewed_at + RENEW_INTERVAL
-        if is_renewed:
-            self._renewed_at = trio.current_time()
-            self._table.forget_contents()
         try:
             if planner.needs_table:
-                wanted = planner.plan_translation(self._find_surroundings())
-                table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
-                await trio.to_thread.run_sync(self._table.write, table)
+                await trio.to_thread.run_sync(self._table.write, self._build_table())
             elif planner.knows_pods:
                 await trio.to_thread.run_sync(self._table.remove)
-            elif is_renewed:
-                with suppress(FileNotFoundError):  # the last speaker's table works until the API is back
-                    await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
+            await self._renew_lease()
         except OSError as problem:
             if str(problem.strerror) != self._kernel_error:
                 log.warning("egress_table_not_written", error=problem)

@@ -31,6 +31,7 @@ class EgressPlanner:
         self.ports: dict[Address, SourcePorts] = {}
         """The addresses for which this node has ports for new flows."""
         self.senders: dict[Address, Sender] = {}
+        self._senders_of: NodePods | None = None
         self._arrivals = 0
 
     def set_pods(self, pods: Iterable[LocalPod]) -> None:
@@ -48,14 +49,15 @@ class EgressPlanner:
         for address in wanted:
             if address not in self.own and len(self.own) < MAX_ADDRESSES:
                 self.own[address] = OwnPorts(self._node, Claim(), self._rng)
-        self.ports = {}
+        before, self.ports = self.ports, {}
         for address, own in tuple(self.own.items()):
             own.update(self.claims.of_address(address), dead, now, has_pods=address in wanted)
             if own.for_new_flows:
                 self._add_ports(address, own)
             elif address not in wanted and not own.claim.held and not own.claim.asked:
                 del self.own[address]
-        self.senders = find_senders(self.pods, self.ports)
+        if self._senders_of is not self.pods or self.ports != before:
+            self._senders_of, self.senders = self.pods, find_senders(self.pods, self.ports)
 
     def _add_ports(self, address: Address, own: OwnPorts) -> None:
         ports = list_source_ports(own.for_new_flows, self.sources.ports[address])

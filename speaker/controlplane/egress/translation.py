@@ -36,10 +36,13 @@ def find_surroundings(
 
 def find_senders(pods: NodePods, ports: Mapping[Address, SourcePorts]) -> dict[Address, Sender]:
     """`ports`: the addresses for which this node has ports."""
-    found = (
-        (pod, _make_sender(source, pod.version, ports)) for pod, source in pods.by_address.items() if source
-    )
-    return {pod: sender for pod, sender in found if sender is not None}
+    of_services = {
+        (key, version): _make_sender(each.source, version, ports)
+        for key, each in pods.of_services.items()
+        for version in (4, 6)
+    }
+    chosen = ((pod, source.service.key) for pod, source in pods.by_address.items() if source)
+    return {pod: sender for pod, key in chosen if (sender := of_services[key, pod.version]) is not None}
 
 
 def _make_sender(source: Source, version: int, ports: Mapping[Address, SourcePorts]) -> Sender | None:

@@ -231,12 +231,11 @@ def test_nft_saves_and_loads_the_table(stage, others):
     assert [stage.send(source)[0] for source in PODS] == list(VIPS)
 
 
-@pytest.mark.parametrize("damage", ["delete table", "flush table", "flush map"])
+@pytest.mark.parametrize("damage", ["delete table", "flush table"])
 def test_the_table_returns_after_another_program_has_damaged_it(stage, damage):
     stage.write()
-    stage.nft(*damage.split(), "inet", "crier-test-egress", *(["pods-ipv4"] if "map" in damage else []))
+    stage.nft(*damage.split(), "inet", "crier-test-egress")
     assert stage.send(PODS[0])[0] == NODES[0]
-    stage.table.forget_contents()
     stage.write()
     assert stage.send(PODS[0])[0] == VIPS[0]
 
