@@ -91,8 +91,14 @@ def confirm(sock: socket.socket, request: bytes) -> None:
     """Send a request with the flag `ACK`, and wait for the answer.  Raises OSError if that is an error."""
     sock.send(request)
     for message in messages(sock.recv(MAX_DATAGRAM)):
-        if message.kind == ERROR and (number := -_ERRNO.unpack_from(message.body)[0]):
-            raise OSError(number, os.strerror(number))
+        if message.kind == ERROR and (error := read_error(message)).errno:
+            raise error
+
+
+def read_error(message: Message) -> OSError:
+    """Return the error in a message of the type `ERROR`.  In an acknowledgement, its number is 0."""
+    number = -_ERRNO.unpack_from(message.body)[0] if len(message.body) >= _ERRNO.size else 0
+    return OSError(number, os.strerror(number))
 
 
 def _read_dump(
@@ -109,8 +115,7 @@ def _read_dump(
             if message.kind == DONE:
                 return found, is_complete
             if message.kind == ERROR:
-                number = -_ERRNO.unpack_from(message.body)[0] if len(message.body) >= _ERRNO.size else 0
-                raise OSError(number, os.strerror(number))
+                raise read_error(message)
             if keep(message):
                 found.append(message)
             if len(found) == most:

@@ -23,7 +23,7 @@ from crier.net import netlink
 ROUTING, SOCK_DIAG = 0, 4
 """Protocols of netlink sockets."""
 _SOL_NETLINK, _STRICT_CHECK = 270, 12
-_BATCH_BEGIN, _BATCH_END, _DELETE_TABLE = 16, 17, NFNL_SUBSYS_NFTABLES << 8 | 2
+_DELETE_TABLE: Final = NFNL_SUBSYS_NFTABLES << 8 | 2
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
 """pyroute2 prepares each class when it is first used, and several threads may use it."""
@@ -102,11 +102,9 @@ def change(request: int, flags: int, body: bytes) -> None:
 
 def delete_table(family: int, name: str) -> None:
     """Delete a table of nftables.  Raises FileNotFoundError if there is none."""
-    mark = encode(nfgen_msg, res_id=NFNL_SUBSYS_NFTABLES)
     table = encode(_Table, [("NFTA_TABLE_NAME", name)], nfgen_family=family)
-    batch = (_BATCH_BEGIN, 0, mark), (_DELETE_TABLE, netlink.ACK, table), (_BATCH_END, 0, mark)
     with _open(netlink.NETFILTER) as kernel:
-        netlink.confirm(kernel, b"".join(netlink.encode(*each) for each in batch))
+        netlink.confirm(kernel, netlink.frame_transaction(netlink.encode(_DELETE_TABLE, netlink.ACK, table)))
 
 
 def _open(protocol: int) -> socket.socket:

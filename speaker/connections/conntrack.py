@@ -6,7 +6,6 @@ of other addresses without decoding them.
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 from collections.abc import Collection, Iterator
@@ -69,8 +68,7 @@ def dump(family: int, selection: bytes = b"") -> Iterator[bytes]:
                 if message.kind == netlink.DONE:
                     return
                 if message.kind == netlink.ERROR:
-                    error = -int.from_bytes(message.body[:4], "little", signed=True)
-                    raise OSError(error, os.strerror(error))
+                    raise netlink.read_error(message)
                 yield message.body
 
 

@@ -6,7 +6,6 @@ reads none.  Call its methods in a thread; they raise OSError.
 
 from __future__ import annotations
 
-import os
 import socket
 import struct
 from collections.abc import Iterable, Iterator, Mapping
@@ -19,7 +18,6 @@ from crier.net import netlink
 from speaker.egress.expressions import Verdict, data, nest, number, text, verdict
 
 _SUBSYSTEM, _INET = 10, 1
-_BATCH_BEGIN, _BATCH_END = 16, 17
 _CREATE, _APPEND = 0x400, 0x800
 _POSTROUTING: Final = 4
 _HEADER: Final = struct.Struct("!BxH")
@@ -193,8 +191,7 @@ class KernelTable:
 
     def _commit(self, requests: Iterable[bytes]) -> None:
         if batch := b"".join(requests):
-            mark = _HEADER.pack(0, _SUBSYSTEM)
-            self._send(netlink.encode(_BATCH_BEGIN, 0, mark) + batch + netlink.encode(_BATCH_END, 0, mark))
+            self._send(netlink.frame_transaction(batch))
 
     def _send(self, requests: bytes) -> list[bytes]:
         """Return the answers.  The kernel handles the requests during the call, and reports only errors."""
@@ -212,8 +209,7 @@ class KernelTable:
         for answer in answers:
             if answer.kind == netlink.ERROR:
                 self.close()  # more errors may wait in the socket
-                error = -int.from_bytes(answer.body[:4], "little", signed=True)
-                raise OSError(error, os.strerror(error))
+                raise netlink.read_error(answer)
         return [answer.body for answer in answers]
 
 
