@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
@@ -10,6 +9,7 @@ from crier.cli._documents import Fields
 from crier.cli._without_effect import Remark, part
 from crier.kube.model.annotations import ALLOW_SHARED_IP, EGRESS_ANNOTATION
 from crier.kube.model.egress import read_egress
+from crier.kube.model.selector_index import SelectorIndex
 from crier.kube.model.service import Service
 from crier.ops.text import some
 
@@ -48,18 +48,15 @@ class Senders:
     """The Services whose pods send from their addresses."""
 
     def __init__(self) -> None:
-        self._by_label: dict[tuple[str, str, str], list[Service]] = defaultdict(list)
-        """Each Service under its namespace, and key and value of one label of its selector."""
+        self._services: SelectorIndex[Service] = SelectorIndex()
 
     def add(self, service: Service) -> None:
         """Keep the Service if it asks for egress.  Raises EgressMistake."""
         if request := read_egress(service):
-            self._by_label[(service.namespace, *min(request.selector.items()))].append(service)
+            self._services.add(service.namespace, request.selector, service)
 
     def find_mistakes(self, workload: Workload) -> Iterator[Remark]:
-        labels = workload.labels.items()
-        similar = (each for label in labels for each in self._by_label.get((workload.namespace, *label), ()))
-        selecting = [each for each in similar if each.selector.items() <= labels]
+        selecting = self._services.find(workload.namespace, workload.labels)
         names = sorted(each.name for each in selecting)
         sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}
         may_share = len(sharing_keys) == 1 and all(sharing_keys)  # as a TCP and a UDP Service do

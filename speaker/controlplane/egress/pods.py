@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from itertools import islice
@@ -10,6 +9,7 @@ from itertools import islice
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import MAX_ADDRESSES
 from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.selector_index import SelectorIndex
 from speaker.controlplane.egress.sources import Source, Sources
 
 
@@ -43,20 +43,14 @@ class NodePods:
 
 def choose_services(sources: Sources, pods: Iterable[LocalPod]) -> NodePods:
     """Give a pod of several Services the oldest one, so that a new Service changes nothing for it."""
-    by_label: dict[tuple[str, tuple[str, str]], list[int]] = defaultdict(list)
-    for age, source in enumerate(sources.services):
-        by_label[source.service.namespace, min(source.request.selector.items())].append(age)
+    index: SelectorIndex[Source] = SelectorIndex()
+    for source in sources.services:
+        index.add(source.service.namespace, source.request.selector, source)
     found = NodePods()
     # The API may still show an earlier pod with the same IP address.
     for pod in sorted(pods, key=lambda each: each.created):
         if not pod.has_ended:
-            ages = sorted(
-                age for label in pod.labels.items() for age in by_label.get((pod.namespace, label), ())
-            )
-            possible = (sources.services[age] for age in ages)
-            _add_pod(
-                found, pod, [each for each in possible if each.request.selector.items() <= pod.labels.items()]
-            )
+            _add_pod(found, pod, index.find(pod.namespace, pod.labels))
     return found
 
 

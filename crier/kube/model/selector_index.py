@@ -1,0 +1,34 @@
+"""Finds the Services that select a pod, without a look at all others."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Generic, NamedTuple, TypeVar
+
+Value = TypeVar("Value")
+
+
+class _Entry(NamedTuple, Generic[Value]):
+    place: int
+    selector: Mapping[str, str]
+    value: Value
+
+
+class SelectorIndex(Generic[Value]):
+    """Keeps each value under its namespace and one label of its selector."""
+
+    def __init__(self) -> None:
+        self._by_label: dict[tuple[str, tuple[str, str]], list[_Entry[Value]]] = defaultdict(list)
+        self._count = 0
+
+    def add(self, namespace: str, selector: Mapping[str, str], value: Value) -> None:
+        """`selector` needs at least one label."""
+        self._by_label[namespace, min(selector.items())].append(_Entry(self._count, selector, value))
+        self._count += 1
+
+    def find(self, namespace: str, labels: Mapping[str, str]) -> list[Value]:
+        """Return the values whose selectors match these labels, in the order in which they were added."""
+        similar = (each for label in labels.items() for each in self._by_label.get((namespace, label), ()))
+        matching = [each for each in similar if each.selector.items() <= labels.items()]
+        return [each.value for each in sorted(matching, key=lambda each: each.place)]
