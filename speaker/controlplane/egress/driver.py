@@ -135,14 +135,8 @@ class Egress:
             self._keeper.set_steering(self._planner.plan_steering(self._sources, self._find_dead()))
 
     def _find_dead(self) -> set[str]:
-        """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong."""
-        nodes, working = self._nodes, self._dataplane.availability.working
-        if not self._dataplane.knows_members:
-            return set()
-        lost = self._planner.claims.nodes - working
-        return {
-            name for name in lost if name not in nodes or not nodes[name].ready or nodes[name].without_speaker
-        }
+        working = self._dataplane.availability.working if self._dataplane.knows_members else None
+        return self._planner.find_dead(self._nodes, working)
 
     def _find_surroundings(self) -> Surroundings:
         nodes, addresses = self._nodes, self._dataplane.addresses
@@ -173,9 +167,10 @@ class Egress:
         try:
             if planner.needs_table:
                 await trio.to_thread.run_sync(self._table.write, self._build_table())
-            elif planner.knows_pods:
+            if planner.needs_table or not planner.knows_pods:
+                await self._renew_lease()
+            else:
                 await trio.to_thread.run_sync(self._table.remove)
-            await self._renew_lease()
         except OSError as problem:
             if str(problem.strerror) != self._kernel_error:
                 log.warning("egress_table_not_written", error=problem)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 
 from crier.kube.model.addresses import Address
 from crier.kube.model.egress_ports import MAX_ADDRESSES, Claim, format_claims
 from crier.kube.model.local_pod import LocalPod
+from crier.kube.model.node import Node
 from speaker.controlplane.connections.contents import Steering
 from speaker.controlplane.egress.claims import PublishedClaims
 from speaker.controlplane.egress.pods import NodePods, choose_services
@@ -42,6 +43,16 @@ class EgressPlanner:
             published = self.claims.of_node(self._node)
             self.own = {address: OwnPorts(self._node, each, self._rng) for address, each in published.items()}
         self.knows_pods = True
+
+    def find_dead(self, nodes: Mapping[str, Node], working: AbstractSet[str] | None) -> set[str]:
+        """Return the nodes that both the API and gossip have lost.  One of the two alone may be wrong.
+
+        `working`: the nodes that gossip knows to work; None while this speaker does not know the members.
+        """
+        lost = () if working is None else self.claims.nodes - working
+        return {
+            name for name in lost if name not in nodes or not nodes[name].ready or nodes[name].without_speaker
+        }
 
     def update_ports(self, dead: AbstractSet[str], now: float) -> None:
         """`dead`: the nodes whose claims are void."""

@@ -208,3 +208,12 @@ def test_all_nodes_may_announce_the_address_until_a_pod_is_ready(policy):
     assert find_candidates(service(), builders.endpoint("b", ready=False)) == {"a", "b"}
     assert find_candidates(service(sends=False), builders.endpoint("b", ready=False)) == set()
     assert find_candidates(service(), builders.endpoint("b")) == ({"b"} if policy == "Local" else {"a", "b"})
+
+
+def test_a_node_loses_its_ports_only_if_both_gossip_and_the_api_have_lost_it():
+    planner = planned(sources_of(service()), b="", c="", d="", e="", f="")
+    nodes = {name: builders.node(name) for name in "abcde"}
+    nodes |= {name: replace(nodes[name], ready=False) for name in "bd"}
+    nodes["e"] = replace(nodes["e"], without_speaker=True)
+    assert planner.find_dead(nodes, working={"a", "b"}) == {"d", "e", "f"}
+    assert planner.find_dead(nodes, working=None) == set()
