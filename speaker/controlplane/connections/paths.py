@@ -137,26 +137,22 @@ class Paths:
         self, members: Iterable[MemberStatus], macs: Mapping[str, tuple[bytes, ...]], now: float
     ) -> None:
         before, old_macs = self._members, self._macs
-        everyone = {node_id(each.name): each for each in members}
-        uses = Counter(mac for each in everyone.values() if _runs(each) for mac in macs.get(each.name, ()))
-        self._shared = {mac for mac, count in uses.items() if count > 1}
-        self._members = {node: each for node, each in everyone.items() if node != self._me}
-        if (own := everyone.get(self._me)) != self._own:  # one of its interfaces may work again
-            self._own = own
-            self._look_again(self._links.keys())
+        self._members = {node_id(each.name): each for each in members}
+        self._shared = _find_shared_macs(self._members.values(), macs)
+        self._set_own(self._members.pop(self._me, None))
         self._macs = {
             node: tuple(mac for mac in macs.get(each.name, ()) if not self._is_shared(mac))
             for node, each in self._members.items()
         }
         for (_, node), path in self._paths.items():
-            old, new = before.get(node), self._members.get(node)
-            if _runs(old) and not _runs(new) and path.answers:
-                path.silent_since, path.frame = now, _Trial()
-            elif _runs(new) and (new != old or self._macs[node] != old_macs.get(node)):
-                path.frame = _Trial()
-            if new is not None and not new.balances:
-                path.serves, path.syn = False, _Trial()
+            has_new_macs = self._macs.get(node) != old_macs.get(node)
+            _follow_member(path, before.get(node), self._members.get(node), now, has_new_macs=has_new_macs)
         self._update_paths()
+
+    def _set_own(self, own: MemberStatus | None) -> None:
+        if own != self._own:  # one of its interfaces may work again
+            self._own = own
+            self._look_again(self._links.keys())
 
     def _look_again(self, links: AbstractSet[int]) -> None:
         """Look for the missing paths of these interfaces now.  The fault may have been this node's own."""
@@ -406,6 +402,23 @@ class Paths:
         silent = [node for node in nodes if not paths[node].answers][: MAX_ASKED // 2]
         answering = islice((node for node in nodes if paths[node].answers), MAX_ASKED - len(silent))
         return [*answering, *silent]
+
+
+def _find_shared_macs(members: Iterable[MemberStatus], macs: Mapping[str, tuple[bytes, ...]]) -> set[bytes]:
+    uses = Counter(mac for each in members if _runs(each) for mac in macs.get(each.name, ()))
+    return {mac for mac, count in uses.items() if count > 1}
+
+
+def _follow_member(
+    path: _Path, old: MemberStatus | None, new: MemberStatus | None, now: float, *, has_new_macs: bool
+) -> None:
+    """Test a path again at once if gossip has news about its node."""
+    if _runs(old) and not _runs(new) and path.answers:
+        path.silent_since, path.frame = now, _Trial()
+    elif _runs(new) and (new != old or has_new_macs):
+        path.frame = _Trial()
+    if new is not None and not new.balances:
+        path.serves, path.syn = False, _Trial()
 
 
 def _excuse_silence(path: _Path, received: int, now: float, *, is_cut_off: bool) -> None:
