@@ -11,10 +11,12 @@ from pathlib import Path
 
 import pytest
 
+from crier.kube.model import egress_ports
 from crier.net.ebpf import libbpf
 from speaker.connections import layout, loader, memory, pins, shares
 from speaker.connections.program import KeepingProgram
-from speaker.controlplane.connections import contents, vips
+from speaker.controlplane.connections import contents, paths, vips
+from speaker.controlplane.egress import steering
 from speaker.ipc.messages import LanLink
 from tests.speaker.connections.bpffs import open_bpffs
 from tests.speaker.connections.programs import NO_BPFFS, SMALL, Loaded
@@ -136,9 +138,17 @@ def test_the_planners_know_the_sizes_of_the_maps():
         "ping_ranges": vips.MAX_PING_RANGES,
         "shares": shares.MAX_BLOCKS,
         "sharing": shares.MAX_SHARING,
+        "listening": paths.MAX_LISTENING,
+        "senders": steering.MAX_ADDRESSES,
+        "untranslated": steering.MAX_PODS,
     }
     with closing(Loaded("a", LINK)) as loaded:
         assert {name: loaded.program.maps[name].max_entries for name in known} == known
+
+
+def test_the_program_has_the_blocks_of_ports_that_the_leases_name():
+    in_leases = egress_ports.PORTS_IN_BLOCK, egress_ports.BLOCK_COUNT
+    assert in_leases == (layout.Bound.PORTS_IN_BLOCK, layout.Bound.PORT_BLOCKS)
 
 
 @pytest.mark.system
