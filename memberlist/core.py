@@ -583,6 +583,8 @@ class Core:
             log.info("udp_blocked", extra={"member": member.name, "address": member.to[0]})
             self.health.adjust(-1)
             return []
+        if probe.started_at < member.excused_until:
+            return []
         self.probes_failed += 1
         self.health.adjust(probe.health_penalty())
         return self._suspect(Suspect(probe.incarnation, member.name, self.config.name), now)

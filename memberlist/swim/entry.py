@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from memberlist.events import Node
+from memberlist.swim.timing import LONG_AGO
 from memberlist.wire.messages import Address, Alive, IndirectPing, Ping, PushNodeState, State
 
 MAPPED: Final = bytes(10) + b"\xff\xff"
@@ -43,6 +44,8 @@ class MemberEntry:
     changed_at: float
     unreachable: bool = False
     """True if the fast failure detector cannot reach the member."""
+    excused_until: float = LONG_AGO
+    """Before this time, unanswered pings alone are no reason to suspect it.  See `detector.RETURN_TIME`."""
     former: tuple[bytes, int] = (b"", 0)
     """The member's previous address and port."""
     conflict: tuple[bytes, int, float] = (b"", 0, 0.0)

@@ -60,6 +60,9 @@ it gets few packets although its network works."""
 VOTE_AFTER_ISOLATION: Final = 6.0
 """Watch intervals after the end of the isolation in which watched members can answer, before this one votes
 against them.  They get at least two pings."""
+RETURN_TIME: Final = 0.002
+"""Seconds for each member of the cluster that one needs when it returns.  All send packets to it then, and
+pings and their answers wait behind those.  Meanwhile, neither side suspects the other for its silence."""
 STREAM_INTERVAL: Final = 1.0
 """Seconds between the checks of a member that answers only over TCP, because its UDP port is blocked."""
 UDP_BLOCKED_AFTER: Final = 3
@@ -176,6 +179,7 @@ class FailureDetector:
         # not move into the future: a dead member would get the length of the pause once more.
         self._received_at = min(self._received_at + seconds, now)
         self._network_worked_at = min(self._network_worked_at + seconds, now)
+        self._ping_lost_at += seconds  # new pings would make the unread answers void
         self._pings.delay(seconds, now)
         for monitored in self._monitored.values():
             monitored.delay(seconds, now)
@@ -200,9 +204,12 @@ class FailureDetector:
         if not self.isolated:
             return []
         self.isolated = False
+        for member in self._table.others():
+            self._excuse(member, now)
         for monitored in self._monitored.values():
             if isinstance(state := monitored.state, Suspected):
-                state.vote_at = min(state.vote_at, now + VOTE_AFTER_ISOLATION * self._interval)
+                vote_at = max(now + VOTE_AFTER_ISOLATION * self._interval, monitored.member.excused_until)
+                state.vote_at = min(state.vote_at, vote_at)
         return self._ping_lost(now)
 
     def _ping_lost(self, now: float) -> list[Effect]:
@@ -220,6 +227,12 @@ class FailureDetector:
         lost = [members[name] for name in sorted(self._lost)]
         return [self._send_ping(self._new_ping(member, Purpose.LOST, now), member) for member in lost]
 
+    def _mark_found(self, name: str, now: float) -> list[Effect]:
+        """Handle the answer of a lost member.  If it is watched, it ends the suspicion, too."""
+        monitored = self._monitored.get(name)
+        effects = self._mark_answered(monitored, now) if monitored is not None and monitored.suspected else []
+        return effects + self._mark_reachable(name, now)
+
     def packet_handled(self, now: float) -> list[Effect]:
         """Decide which members are unreachable now.  Call this after the last message of a packet."""
         effects = self._decide(now) + self._send_pings_early(now) + self._review_timings(now)
@@ -233,7 +246,7 @@ class FailureDetector:
             return None
         self._pings.remove(seq_no)
         if ping.purpose is Purpose.LOST:
-            return self._mark_reachable(ping.member)
+            return self._mark_found(ping.member, now)
         self._network_worked_at = max(self._network_worked_at, ping.sent_at)
         if ping.purpose is Purpose.NETWORK_TEST:
             return []
@@ -331,7 +344,7 @@ class FailureDetector:
         if not was_suspected:
             return []
         self._votes.withdraw(monitored.member.name)
-        return self._mark_reachable(monitored.member.name)
+        return self._mark_reachable(monitored.member.name, now)
 
     def ping_received(self, name: str, now: float) -> None:
         """Skip our next ping to a member that has pinged us, unless it has not answered our last one."""
@@ -361,7 +374,7 @@ class FailureDetector:
         if monitored is not None and monitored.state is not ANSWERING:
             self._pings.forget(Purpose.WATCH, name)
             monitored.mark_alive(now)
-        return self._mark_reachable(name)
+        return self._mark_reachable(name, now)
 
     # ------------------------------------------------------------------------------------------ pings
 
@@ -519,7 +532,7 @@ class FailureDetector:
         self._table.generation += 1
         return Notify(Unreachable(member.node()))
 
-    def _mark_reachable(self, name: str) -> list[Effect]:
+    def _mark_reachable(self, name: str, now: float) -> list[Effect]:
         member = self._table.members.get(name)
         if member is None or not member.unreachable:
             return []
@@ -530,11 +543,15 @@ class FailureDetector:
         self._table.generation += 1
         if member.gone:
             return []
+        self._excuse(member, now)
         reachable = Notify(Reachable(member.node()))
         if self._table.leaving:
             return [reachable]
         # If it stood still, it has missed our newest metadata and does not know that it was unreachable.
         return [SendPacket(member.to, (self._table.me.alive(),)), reachable]
+
+    def _excuse(self, member: MemberEntry, now: float) -> None:
+        member.excused_until = now + RETURN_TIME * len(self._table.members)
 
     def _mark_isolated(self) -> list[Effect]:
         if self.isolated:

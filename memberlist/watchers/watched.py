@@ -203,7 +203,7 @@ class MonitoredMember:
             return  # it has failed or restarted, which is no pause
         if check.evidence.since is not None:
             self.host_pauses.add(now - check.evidence.since, now, self.timing.longest_pause)
-        else:
+        elif check.since >= self.member.excused_until:
             self.pauses.add(now - check.since, now, self.timing.longest_pause)
 
     # -------------------------------------------------------------------------------------------- times
@@ -291,7 +291,7 @@ class MonitoredMember:
         if check.evidence.since is not None:
             suspect_at = check.evidence.since + self.failure_timeout(now, with_host=True)
             return max(suspect_at - now, self._check_with_evidence.indirect_wait)
-        suspect_at = check.since + self.failure_timeout(now, with_host=False)
+        suspect_at = max(check.since + self.failure_timeout(now, with_host=False), self.member.excused_until)
         return max(suspect_at - now, self.timing.silent_process.indirect_wait * self._stretch)
 
     def failure_timeout(self, now: float, *, with_host: bool) -> float:
