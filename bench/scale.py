@@ -20,8 +20,6 @@ from bench.large.figure import Figure
 
 MOST_GROWTH: Final = 15.0
 """Limit for the packets of an event, compared with a cluster of a tenth of the size."""
-CUT: Final = "cut off: packets"
-"""They may grow twice as much: one of 1,000 nodes is so busy at its return that it is suspected again."""
 SMALLEST_COMPARED: Final = 100
 
 
@@ -32,8 +30,7 @@ def simulate(nodes: int, vips: int) -> list[Figure]:
         small = {each.name: each.value for each in simulation.measure(nodes // 10, vips // 10)}
         for each in [each for each in figures if each.name.endswith("packets")]:
             name = f"{each.name}, compared with {nodes // 10} nodes"
-            limit = MOST_GROWTH * (2 if each.name == CUT else 1)
-            figures.append(Figure(name, each.value / small[each.name], "x", limit))
+            figures.append(Figure(name, each.value / small[each.name], "x", MOST_GROWTH))
     return figures
 
 

@@ -5,6 +5,9 @@ It does no I/O: it receives the desired state, the members, frames and the time,
 
 A change can affect 10,000 VIPs.  Each call decides about at most `SLICE` of them.  The caller calls `tick`
 for the remaining VIPs until `busy` is False, and can do other work between the calls.
+
+A message or a frame decides only about the VIPs that it names.  Hundreds of them are read in a row, and the
+answers to the watchers' pings wait meanwhile.
 """
 
 from __future__ import annotations
@@ -164,8 +167,11 @@ class Ownership:
                 changed.append(address)
             elif speaker is not None:
                 effects += self._reply_to_old(vip, record, speaker, now)
-        self._decide_later(changed, Decide("there is a new record"))
-        return effects + self._work(now)
+        if changed:
+            self._decide_later(changed, Decide("there is a new record"))
+        for address in changed[:SLICE]:
+            self._catch_up(address, now, effects)
+        return effects
 
     def _learn_spare(self, address: str, record: Record, sender: str | None, now: float) -> list[Effect]:
         """Keep the record of a VIP that is not in the desired state."""
@@ -195,7 +201,16 @@ class Ownership:
         if record.speaker in (sender, self.me) and self._election.has_returned(sender, now, interfaces):
             self._context.announce_later(vip, now)
         # The sender may still answer, because it has missed the newer record.
-        return [TellRecord(vip.address, sender)] if record < (vip.record or NOBODY) else []
+        is_outdated = record < (vip.record or NOBODY)
+        return [TellRecord(vip.address, sender)] if is_outdated and self._corrects(vip, record) else []
+
+    def _corrects(self, vip: VipState, old: Record) -> bool:
+        """Return whether this speaker replies to an old record.  In a large cluster, only a few do.
+
+        A speaker that returns sends its records to all.  A reply of each one would flood it.
+        """
+        is_named = self.me in (old.speaker, self.record(vip.address).speaker)
+        return is_named or not self.peers.connectivity.is_large or self._election.is_witness(vip.entry)
 
     def node_addresses(self, addresses: Mapping[str, str], now: float) -> list[Effect]:
         """Apply the addresses that this node has itself.  `addresses`: the interface of each address.

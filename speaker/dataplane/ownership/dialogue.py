@@ -64,7 +64,10 @@ class Dialogue:
         match event:
             case UserMessage(payload):
                 message = messages.decode(payload)
-                return self.catch_up(now) + self._receive(message, now, unix_time)
+                # After a cut, all members return and send a message.  In a large cluster, a new view for each
+                # would take seconds.  So there, the message counts as if it had come before gossip's news.
+                effects = [] if self._peers.view.connectivity.is_large else self.catch_up(now)
+                return effects + self._receive(message, now, unix_time)
             case Silent(node):
                 effects = self.catch_up(now)
                 if self._query_silent(node.name, now):
@@ -94,7 +97,7 @@ class Dialogue:
         match message:
             case messages.Records(sender, groups):
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
-                effects = self._learn_away(message, now)
+                effects = self._learn_away(message, now) if message.away else []
                 return effects + self._learn(ungroup(groups, unix_time), sender or None, now)
             case messages.Question(number, sender, addresses, takes_over):
                 vips = self._to_texts(addresses)

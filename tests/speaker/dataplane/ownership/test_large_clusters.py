@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import sys
 from dataclasses import replace
 from functools import cache
@@ -10,10 +11,12 @@ import pytest
 
 from bench.large.simulation import LargeCluster
 from crier.election.owner import find_owner
-from memberlist import Node, State
+from memberlist import Node, Reachable, State, UserMessage
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
+from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.dialogue import Dialogue
 from speaker.dataplane.ownership.election import WITNESSES
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata as member_metadata
@@ -231,3 +234,39 @@ def test_the_owners_of_a_large_cluster_do_not_flood_a_speaker_that_starts(size, 
     owner = member("a", "a", "b", others=others)
     sees(owner, others, 1.0, away={"b": {"eth0"}} if was_away else {})
     assert (told(sees(owner, {"b", *others}, 2.0)) == ["b"]) is tells
+
+
+def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
+    names, announcer = [f"n{number}" for number in range(100)], Ownership("a", membership=True)
+    vips = tuple(Vip(f"10.0.0.{each}", (), (*names, "a")) for each in range(200))
+    apply(announcer, DesiredState(1, vips), 0.0)
+    while announcer.busy:
+        announcer.tick(0.0)
+    announcer.update_members(PeerView({"a", "n0"}), 1.0)
+    before = announcer.decided
+    for _ in range(2):
+        announcer.learn([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
+    assert (announcer.decided - before, announcer.vip("10.0.0.199").owner) == (1, "n0")
+    assert announcer.busy
+
+
+@pytest.mark.parametrize(("size", "waits"), [(5, False), (100, True)])
+def test_in_a_large_cluster_a_message_makes_no_new_view(size, waits):
+    members, peers = know(*(f"n{number}" for number in range(size)))
+    dialogue = Dialogue(Ownership("a", membership=True), peers, random.Random(1))
+    dialogue.handle(Reachable(members["n0"]), 1.0, 1.0)
+    dialogue.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
+    assert peers.is_outdated is waits
+
+
+@pytest.mark.parametrize("size", [20, 100])
+def test_only_a_few_speakers_of_a_large_cluster_correct_an_old_record(size):
+    names = [f"n{number}" for number in range(size)]
+    former, owner = names[-2:]
+
+    def corrects(name):
+        announcer = member(name, *names, others=names, tiers=(size,))
+        announcer.learn([(VIP, Record(5, owner, owner))], 1.0)
+        return "x" in told(announcer.learn([(VIP, Record(4, former, former))], 2.0, "x"))
+
+    assert list(filter(corrects, names)) == (names if size == 20 else [*names[:WITNESSES], former, owner])
