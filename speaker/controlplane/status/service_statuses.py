@@ -193,10 +193,13 @@ class CreateBackoff:
         self._created[service] = (now, FIRST_CREATE_PAUSE if is_first else min(pause * 2, self._max_pause))
 
     def forget_all_except(self, announced: Iterable[str], now: float) -> None:
-        """Remove the Services that are no longer announced and whose pause is over."""
+        """Remove the Services that are no longer announced, because no fight goes on for them.
+
+        The first pause still counts, for a VIP that comes and goes all the time.
+        """
         kept = set(announced)
         self._created = {
             service: (at, pause)
             for service, (at, pause) in self._created.items()
-            if service in kept or now - at <= BACKOFF_RESET_AFTER
+            if service in kept or now < at + FIRST_CREATE_PAUSE
         }

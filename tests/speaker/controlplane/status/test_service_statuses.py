@@ -173,10 +173,18 @@ def test_two_nodes_that_delete_each_others_objects_slow_down() -> None:
     assert pauses.ready_at(WEB) == later + FIRST_CREATE_PAUSE
 
 
+def test_a_vip_that_returns_often_gets_its_object_as_soon_as_the_first_time() -> None:
+    pauses = CreateBackoff(L2_STATUS.max_create_pause)
+    for now in range(0, 100, 10):
+        pauses.record_created(WEB, now)
+        assert pauses.ready_at(WEB) == now + FIRST_CREATE_PAUSE
+        pauses.forget_all_except([], now + 5)
+
+
 def test_the_backoff_forgets_services_that_are_no_longer_announced() -> None:
     pauses = CreateBackoff(1.0)
     pauses.record_created(WEB, 0.0)
-    pauses.forget_all_except([], 1.0)
+    pauses.forget_all_except([], FIRST_CREATE_PAUSE / 2)
     assert pauses.ready_at(WEB) == FIRST_CREATE_PAUSE
     pauses.forget_all_except([WEB], BACKOFF_RESET_AFTER + 1)
     assert pauses.ready_at(WEB) == FIRST_CREATE_PAUSE
