@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Final
 
 from lab.nemesis.history import Frame, History, Opened, Served
@@ -40,9 +41,13 @@ class Flow:
         return [each for each in self.frames if each.is_request]
 
     def list_hops(self, request: Frame) -> list[Frame]:
-        """Return the frames in which nodes have passed a request on at once."""
+        """Return the frames in which nodes have passed a request on at once, and not only its repetition."""
         soon = (each for each in self.frames if request.at <= each.at <= request.at + PASSING_TIME)
-        return [each for each in soon if each.is_hop and each.number == request.number]
+        same = [each for each in soon if each.number == request.number]
+        before_hops = takewhile(lambda each: not each.is_hop, same)
+        if any(each.is_request and each.at > request.at + PROBE_TIME for each in before_hops):
+            return []
+        return [each for each in same if each.is_hop]
 
     def list_answers(self, until: float) -> list[Frame]:
         return [

@@ -77,3 +77,12 @@ def test_the_owner_drops_answers_only_until_it_has_found_a_lost_node_again(cuts,
         story.fail(*cut)
     story.lose(at, B)
     assert story.judge() == [found]
+
+
+@pytest.mark.parametrize(("first_hops", "found"), [((), "lost-path"), ([(B, A, 9)], Breach.LOST)])
+def test_a_segment_does_not_count_as_passed_on_because_its_repetition_was(first_hops, found):
+    story = open_flow("TCP")
+    story.fail(A, 10, 16)
+    story.send(17, B, *first_hops, flags="S")
+    story.send(17.03, B, (B, A, 9), flags="S")
+    assert story.judge() == [found]
