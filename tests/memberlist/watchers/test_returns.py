@@ -6,9 +6,8 @@ from memberlist import Suspected, Unreachable
 from memberlist.watchers import detector as detector_module
 from memberlist.watchers.detector import LOST_PING_INTERVAL
 from memberlist.wire.messages import Ack, Ping, Suspect
-from tests.memberlist.one_core import SENDER, only, run
+from tests.memberlist.one_core import SENDER, make, meet, only, run
 from tests.memberlist.simulated_cluster import cluster, seeds, seen
-from tests.memberlist.watchers.test_failure_detector import make
 
 SIZE = 8
 
@@ -73,9 +72,9 @@ def test_a_probe_that_was_lost_in_the_cut_accuses_no_member(seed):
 
 def isolate(others):
     """Return a member whose isolation has just ended, the time, and its pings to the lost members."""
-    core, detector = make(others)
-    run(core, 0.021, 2.0)
-    assert detector.isolated
+    core = make(watch=True, probe_interval=0, push_pull_interval=0)
+    run(meet(core, *(f"n{number}" for number in range(others))), 0.0, 2.0)
+    assert core.detector.isolated
     return core, 2.0, [ping for _, ping in only(Ping, core.handle_packet([Ack(0)], SENDER, 2.0))]
 
 
