@@ -31,7 +31,9 @@ EGRESS_ANNOTATION: Final = "crier.dev/egress"
 """With "true", the Service's pods send from its addresses; see `egress.py`."""
 EGRESS_TO_ANNOTATION: Final = "crier.dev/egress-to"
 """Limits that to some destinations."""
-OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION)
+EGRESS_EXCEPT_ANNOTATION: Final = "crier.dev/egress-except"
+"""Names destinations for which the pods keep their normal source."""
+OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION)
 
 FORMER_ADDRESSES: Final = "crier.dev/former-addresses"
 """The controller writes the addresses that a Service has lost into this annotation."""
