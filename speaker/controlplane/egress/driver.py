@@ -27,17 +27,16 @@ from speaker.connections.installation import Installation
 from speaker.connections.keys import address_text
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.connections.keeper import LEASE_MARGIN, Keeper
-from speaker.controlplane.egress import report
+from speaker.controlplane.egress import flows, report, rules
 from speaker.controlplane.egress.lease import ClaimsWriter
 from speaker.controlplane.egress.planner import EgressPlanner
 from speaker.controlplane.egress.problems import LastingProblems, NodeState, find_bypassing
+from speaker.controlplane.egress.rules import Surroundings, Translation
 from speaker.controlplane.egress.sources import Sources, find_sources
+from speaker.controlplane.egress.table import KernelTable, Table
 from speaker.controlplane.egress.translation import find_surroundings
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
-from speaker.egress import flows, rules
-from speaker.egress.rules import Surroundings, Translation
-from speaker.egress.table import KernelTable, Table
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.settings import Settings
 

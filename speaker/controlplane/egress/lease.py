@@ -61,7 +61,7 @@ class ClaimsWriter(Writer):
 
 def _clean_up(installation: Installation, claims: str) -> None:
     from crier.kube.model.egress_ports import parse_claims
-    from speaker.egress import flows
+    from speaker.controlplane.egress import flows
 
     leftovers.remove_egress_table(installation)
     try:

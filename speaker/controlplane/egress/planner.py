@@ -15,10 +15,10 @@ from speaker.controlplane.connections.contents import Steering
 from speaker.controlplane.egress.claims import PublishedClaims
 from speaker.controlplane.egress.pods import NodePods, choose_services
 from speaker.controlplane.egress.ports import OwnPorts
+from speaker.controlplane.egress.rules import Sender, SourcePorts, Surroundings, Translation
 from speaker.controlplane.egress.sources import Sources
 from speaker.controlplane.egress.steering import plan_steering
 from speaker.controlplane.egress.translation import find_senders, list_source_ports
-from speaker.egress.rules import Sender, SourcePorts, Surroundings, Translation
 
 
 class EgressPlanner:

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address
 from crier.ops.text import some
+from speaker.controlplane.egress.flows import Usage
 from speaker.controlplane.egress.pods import NodePods, SelectedPods
-from speaker.egress.flows import Usage
-from speaker.egress.rules import WAIT_TIME, Sender, Surroundings
+from speaker.controlplane.egress.rules import WAIT_TIME, Sender, Surroundings
 
 PATIENCE: Final = 10.0
 """Seconds for which a problem of the network must last.  Each start of a speaker causes a short one."""

@@ -10,7 +10,7 @@ from crier.inspect.speaker_documents import EgressAddress, EgressProblem, Egress
 from crier.kube.model.addresses import Address
 from crier.ops.metrics import Family, Reported, reading
 from speaker.controlplane.egress.pods import NodePods, SelectedPods
-from speaker.egress.rules import SourcePorts
+from speaker.controlplane.egress.rules import SourcePorts
 
 
 class Facts(NamedTuple):

@@ -14,8 +14,8 @@ from crier.kube.model.node import Node
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.egress.pods import NodePods
 from speaker.controlplane.egress.ports import FOR_NEWCOMERS, USABLE, between
+from speaker.controlplane.egress.rules import Sender, SourcePorts, Surroundings
 from speaker.controlplane.egress.sources import Source
-from speaker.egress.rules import Sender, SourcePorts, Surroundings
 
 MAX_RANGES: Final = 16
 """Limit for each kind of port ranges of one address, because each range needs its own rules."""

@@ -1,1 +1,1 @@
-"""Tests speaker/egress/ and speaker/controlplane/egress/."""
+"""Tests speaker/controlplane/egress/."""

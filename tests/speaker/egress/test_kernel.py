@@ -12,10 +12,10 @@ import pytest
 
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
+from speaker.controlplane.egress import flows, rules
 from speaker.controlplane.egress.planner import EgressPlanner
+from speaker.controlplane.egress.table import KernelTable
 from speaker.controlplane.egress.translation import find_surroundings
-from speaker.egress import flows, rules
-from speaker.egress.table import KernelTable
 from tests.speaker.egress.builders import VIP, VIPS, pod, service, settle, sources_of
 from tests.waiting import PATIENCE
 

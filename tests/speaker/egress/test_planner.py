@@ -15,10 +15,10 @@ from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.connections.shares import Port
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.egress import report
+from speaker.controlplane.egress.flows import Usage
 from speaker.controlplane.egress.problems import PATIENCE, LastingProblems, NodeState, find_bypassing
+from speaker.controlplane.egress.rules import Surroundings
 from speaker.controlplane.l2.plan import plan
-from speaker.egress.flows import Usage
-from speaker.egress.rules import Surroundings
 from tests.speaker.controlplane import builders
 from tests.speaker.egress.builders import VIP, VIPS, planned, pod, service, settle, sources_of
 

@@ -15,9 +15,9 @@ from socket import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
-from speaker.egress import expressions as nft
-from speaker.egress.expressions import FAMILIES, Family, Meta, Verdict
-from speaker.egress.table import Element, Kind, Set, SetFlag, Table
+from speaker.controlplane.egress import expressions as nft
+from speaker.controlplane.egress.expressions import FAMILIES, Family, Meta, Verdict
+from speaker.controlplane.egress.table import Element, Kind, Set, SetFlag, Table
 
 PRIORITY: Final = 90
 """Network plugins masquerade at 100."""

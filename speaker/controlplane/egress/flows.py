@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from crier.kube.model.addresses import Address
 from crier.net import netlink
 from speaker.connections.conntrack import dump, read_attributes
-from speaker.egress.expressions import FAMILIES, nest, number
+from speaker.controlplane.egress.expressions import FAMILIES, nest, number
 
 _DELETE: Final = 1 << 8 | 2
 """linux/netfilter/nfnetlink_conntrack.h has this number and the next ones."""

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.net import netlink
-from speaker.egress.expressions import Verdict, data, nest, number, text, verdict
+from speaker.controlplane.egress.expressions import Verdict, data, nest, number, text, verdict
 
 _SUBSYSTEM, _INET = 10, 1
 _CREATE, _APPEND = 0x400, 0x800
