@@ -1,4 +1,4 @@
-"""Reads what a Service asks for with the annotations `crier.dev/egress` and `crier.dev/egress-to`."""
+"""Reads what a Service asks for with the annotations `crier.dev/egress`, `egress-to` and `egress-except`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,13 @@ from ipaddress import ip_network
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Network
-from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, MAX_TEXT, OF_EGRESS
+from crier.kube.model.annotations import (
+    EGRESS_ANNOTATION,
+    EGRESS_EXCEPT_ANNOTATION,
+    EGRESS_TO_ANNOTATION,
+    MAX_TEXT,
+    OF_EGRESS,
+)
 from crier.kube.model.service import Service
 
 MAX_SELECTOR: Final = 16
@@ -37,22 +43,25 @@ class EgressRequest(NamedTuple):
     selector: Mapping[str, str]
     destinations: tuple[Network, ...] = ()
     """Only connections to these networks have the address.  Empty: all that leave the cluster."""
+    exceptions: tuple[Network, ...] = ()
+    """Connections to these networks keep their normal source, even if `destinations` has them."""
 
 
 def read_egress(service: Service) -> EgressRequest | None:
     """Return None if the Service does not ask for egress.  Raises EgressMistake; then it gets none."""
     value = service.annotations.get(EGRESS_ANNOTATION)
-    destinations = service.annotations.get(EGRESS_TO_ANNOTATION)
     if value is None:
-        if destinations is None:
-            return None
-        raise EgressMistake(
-            EGRESS_TO_ANNOTATION, "it has no effect alone", f'add {EGRESS_ANNOTATION}: "true"'
-        )
+        for name in (EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION):
+            if name in service.annotations:
+                raise EgressMistake(name, "it has no effect alone", f'add {EGRESS_ANNOTATION}: "true"')
+        return None
     if not _read_switch(value):
         return None
     _check_spec(service)
-    return EgressRequest(service.selector, () if destinations is None else _read_networks(destinations))
+    destinations = _read_networks(service, EGRESS_TO_ANNOTATION)
+    if not destinations and EGRESS_TO_ANNOTATION in service.annotations:
+        raise EgressMistake(EGRESS_TO_ANNOTATION, "it names no network", "add one, or remove the annotation")
+    return EgressRequest(service.selector, destinations, _read_networks(service, EGRESS_EXCEPT_ANNOTATION))
 
 
 def _read_switch(value: str) -> bool:
@@ -74,17 +83,16 @@ def _check_spec(service: Service) -> None:
         raise EgressMistake("spec.selector", reason, "remove some")
 
 
-def _read_networks(text: str) -> tuple[Network, ...]:
+def _read_networks(service: Service, annotation: str) -> tuple[Network, ...]:
+    text = service.annotations.get(annotation, "")
     if len(text) > MAX_TEXT or _SHORTENED.search(text):
         reason = f"it has more than {MAX_TEXT} characters"
-        raise EgressMistake(EGRESS_TO_ANNOTATION, reason, "name fewer, larger networks")
+        raise EgressMistake(annotation, reason, "name fewer, larger networks")
     networks: list[Network] = []
     for word in filter(None, _SEPARATORS.split(text)):
         try:
             networks.append(ip_network(word.replace("%", " "), strict=False))  # a zone is a mistake, too
         except ValueError:
             fix = "write a list such as 192.0.2.0/24, 2001:db8::1"
-            raise EgressMistake(EGRESS_TO_ANNOTATION, f"{word[:64]!r} is no network", fix) from None
-    if not networks:
-        raise EgressMistake(EGRESS_TO_ANNOTATION, "it names no network", "add one, or remove the annotation")
+            raise EgressMistake(annotation, f"{word[:64]!r} is no network", fix) from None
     return tuple(dict.fromkeys(networks))

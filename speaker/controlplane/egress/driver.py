@@ -203,15 +203,7 @@ class Egress:
         for each in counted.values():
             each.begin_count()
         untranslated = self._take_untranslated()
-        usage = await trio.to_thread.run_sync(flows.count, counted)
-
-        def must_end(pod: Address, address: Address) -> bool:
-            return not planner.may_keep_flows(pod, address)
-
-        # Such a flow would keep its port for up to a day, and use an address that may go to another Service.
-        if any(must_end(pod, address) for address, each in usage.items() for pod in each.pods):
-            await trio.to_thread.run_sync(flows.end, counted, must_end)
-            usage = await trio.to_thread.run_sync(flows.count, counted)
+        usage = await trio.to_thread.run_sync(flows.scan, counted, planner.may_keep_flows)
         for address, each in counted.items():
             each.end_count(usage[address].ports)
         self._bypassing = find_bypassing(self._bypassing, untranslated, planner.senders, self._around, usage)

@@ -65,7 +65,7 @@ def _clean_up(installation: Installation, claims: str) -> None:
 
     leftovers.remove_egress_table(installation)
     try:
-        flows.end(parse_claims(claims), lambda _pod, _address: True)
+        flows.delete_all(parse_claims(claims))
     except OSError as problem:
         log.warning("egress_flows_not_ended", error=problem)
     log.info("egress_removed")

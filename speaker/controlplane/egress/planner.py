@@ -81,7 +81,10 @@ class EgressPlanner:
     # ----------------------------------------------------------------------------------------------- results
 
     def may_keep_flows(self, pod: Address, address: Address) -> bool:
-        """Return whether the open flows of a pod may go on with this source."""
+        """Return whether the open flows of a pod may go on with this source.
+
+        Any other would keep its port for up to a day, and use an address that may go to another Service.
+        """
         source = self.pods.by_address.get(pod)
         if source is not None and address in source.addresses:
             return True

@@ -8,6 +8,7 @@ Only the first packet of a flow comes here.  `accept` leaves it to the network p
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from ipaddress import collapse_addresses
@@ -52,6 +53,12 @@ class Sender(NamedTuple):
     destinations: tuple[Network, ...] = ()
     udp_ports: tuple[tuple[range, range], ...] = ()
     """A flow keeps these ports of its own Service.  If one is not free, it gets one of the second range."""
+    exceptions: tuple[Network, ...] = ()
+
+    def selects(self, destination: Address) -> bool:
+        """Return whether the Service's annotations ask for SNAT to a destination."""
+        is_named = not self.destinations or any(destination in each for each in self.destinations)
+        return is_named and not any(destination in each for each in self.exceptions)
 
 
 class Surroundings(NamedTuple):
@@ -63,6 +70,13 @@ class Surroundings(NamedTuple):
     """The addresses of nodes, and the ranges of pods."""
     next_hops: frozenset[Address] = frozenset()
     """A route by way of one of these leads to the pods of another node."""
+    subnets: tuple[tuple[Network, str], ...] = ()
+    """The directly connected subnets, each with its interface."""
+
+    def is_outside(self, destination: Address) -> bool:
+        """Return False for a node or a pod range.  The route to any other may still lead to a node."""
+        bounds = _list_bounds(self.inside, destination.version)
+        return destination not in self.next_hops and bisect(bounds, int(destination)) % 2 == 0
 
 
 class Translation(NamedTuple):
@@ -95,10 +109,10 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
         chains[_name_address(address)] = _translate(address, ports)
     of_services = {(pod.version, sender.service): sender for pod, sender in wanted.senders.items()}
     for (version, _), sender in of_services.items():
-        if sender.destinations:
+        if sender.destinations or sender.exceptions:
             chains[_name_chain(version, sender)] = _choose_destinations(version, sender)
         if sender.address is not None and sender.udp_ports:
-            name = _name_chain(version, sender._replace(destinations=()))
+            name = _name_snat_chain(version, sender)
             chains[name] = _keep_udp_ports(sender.address, sender.udp_ports)
     return Table(sets, chains, PRIORITY)
 
@@ -128,16 +142,23 @@ def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
 
 
 @lru_cache(maxsize=2)
+def _list_bounds(networks: frozenset[Network], version: int) -> list[int]:
+    """Return the first address of each interval and the one after its last, in ascending order."""
+    bounds: set[int] = set()
+    for network in collapse_addresses(each for each in networks if each.version == version):  # type: ignore[type-var]
+        # Networks that touch make one interval.
+        bounds ^= {int(network.network_address), int(network.broadcast_address) + 1}
+    return sorted(bounds)
+
+
+@lru_cache(maxsize=2)
 def _list_surroundings(around: Surroundings, version: int) -> tuple[frozenset[Element], frozenset[Element]]:
     size = FAMILIES[version].size
-    networks = collapse_addresses(each for each in around.inside if each.version == version)  # type: ignore[type-var]
-    firsts, ends = set(), set()
-    for network in networks:
-        firsts.add(int(network.network_address))
-        ends.add(int(network.broadcast_address) + 1)
-    # Networks that touch make one interval.  One that includes the last address has no end.
-    inside = {Element(each.to_bytes(size)) for each in firsts - ends}
-    inside |= {Element(each.to_bytes(size), ends_interval=True) for each in ends - firsts - {256**size}}
+    inside = (
+        Element(bound.to_bytes(size), ends_interval=bool(index % 2))
+        for index, bound in enumerate(_list_bounds(around.inside, version))
+        if bound < 256**size  # an interval that includes the last address has no end
+    )
     next_hops = (Element(each.packed) for each in around.next_hops if each.version == version)
     return frozenset(inside), frozenset(next_hops)
 
@@ -159,9 +180,14 @@ def _name_address(address: Address) -> str:
 
 def _name_chain(version: int, sender: Sender) -> str:
     """Return the chain that gets the flows of a pod."""
+    if sender.destinations or sender.exceptions:
+        return f"to-{sender.service}-{FAMILIES[version].name}"
+    return _name_snat_chain(version, sender)
+
+
+def _name_snat_chain(version: int, sender: Sender) -> str:
+    """Return the chain that gets a pod's flows to the selected destinations."""
     family = FAMILIES[version].name
-    if sender.destinations:
-        return f"to-{sender.service}-{family}"
     if sender.udp_ports:
         return f"udp-{sender.service}-{family}"
     return f"wait-{family}" if sender.address is None else _name_address(sender.address)
@@ -197,8 +223,10 @@ def _wait(family: Family) -> tuple[bytes, ...]:
 
 @lru_cache(maxsize=1024)
 def _choose_destinations(version: int, sender: Sender) -> tuple[bytes, ...]:
-    go_on = nft.decide(Verdict.GOTO, _name_chain(version, sender._replace(destinations=())))
-    return tuple(nft.is_to(each) + go_on for each in sender.destinations if each.version == version)
+    go_on = nft.decide(Verdict.GOTO, _name_snat_chain(version, sender))
+    excepted = (nft.is_to(each) + _ACCEPT for each in sender.exceptions if each.version == version)
+    named = (nft.is_to(each) + go_on for each in sender.destinations if each.version == version)
+    return (*excepted, *named) if sender.destinations else (*excepted, go_on)
 
 
 @lru_cache(maxsize=512)

@@ -27,6 +27,8 @@ class Source(NamedTuple):
     """The pool of its addresses, if `--egress-pools` does not name it.  Then `addresses` is empty."""
     udp_ports: frozenset[int] = frozenset()
     """Its UDP ports, and those of the Services with the same addresses and the same pods."""
+    in_layer2: bool = True
+    """False if no L2Advertisement selects it."""
 
 
 class Sources(NamedTuple):
@@ -51,7 +53,10 @@ def find_sources(plan: L2Plan, pools: PoolIndex, allowed_pools: AbstractSet[str]
             addresses, refused_pool = _find_addresses(planned, pools, allowed_pools)
             try:
                 if request := read_egress(planned.service):
-                    found.append(Source(planned.service, request, addresses, refused_pool))
+                    in_layer2 = planned.objection is not L2Objection.NO_ADVERTISEMENT
+                    found.append(
+                        Source(planned.service, request, addresses, refused_pool, in_layer2=in_layer2)
+                    )
             except EgressMistake:  # the controller reports it
                 with_mistakes.update(addresses)
     found.sort(key=lambda each: (not each.addresses, each.service.created, each.service.key))

@@ -50,9 +50,13 @@ def _make_sender(source: Source, version: int, ports: Mapping[Address, SourcePor
     if address is None and source.addresses:  # the Service has only the other family
         return None
     if address is None or address not in ports:
-        return Sender(None, source.service.key, source.request.destinations)
+        return Sender(
+            None, source.service.key, source.request.destinations, exceptions=source.request.exceptions
+        )
     udp_ports = _list_udp_ports(source.udp_ports, ports[address].kept)
-    return Sender(address, source.service.key, source.request.destinations, udp_ports)
+    return Sender(
+        address, source.service.key, source.request.destinations, udp_ports, source.request.exceptions
+    )
 
 
 @lru_cache(maxsize=512)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from ipaddress import ip_address
 
 from crier.election.candidates import ServiceOptions
-from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION
+from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_EXCEPT_ANNOTATION, EGRESS_TO_ANNOTATION
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.service import ServicePort
@@ -21,9 +21,18 @@ VIP = ip_address(VIPS[0])
 
 
 def service(
-    name="mail", addresses=VIPS, *, ports=(("TCP", 25),), to=None, app="mail", created="", sends=True
+    name="mail",
+    addresses=VIPS,
+    *,
+    ports=(("TCP", 25),),
+    to=None,
+    but=None,
+    app="mail",
+    created="",
+    sends=True,
 ):
     annotations = {EGRESS_ANNOTATION: "true"} if sends else {}
+    annotations |= {} if but is None else {EGRESS_EXCEPT_ANNOTATION: but}
     return replace(
         builders.service(name, *addresses),
         annotations=annotations | ({} if to is None else {EGRESS_TO_ANNOTATION: to}),

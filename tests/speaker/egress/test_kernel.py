@@ -77,7 +77,7 @@ class Stage:
         self.planner = EgressPlanner("a", random.Random(1))
         self.table = stack.enter_context(closing(KernelTable("crier-test-egress")))
         stack.callback(self.inside, self.table.remove)
-        stack.callback(self.inside, lambda: flows.end([*map(ip_address, VIPS)], lambda *_: True))
+        stack.callback(self.inside, lambda: flows.delete_all([*map(ip_address, VIPS)]))
         self.listener = self.open(self.server, "::")
         self.port = self.listener.getsockname()[1]
 
@@ -155,7 +155,7 @@ def test_connections_and_pings_get_ports_of_the_node(stage, version):
     ping.sendto(bytes([(8, 128)[version]]) + bytes(7), (server, 0))
     assert ping.recv(99)
 
-    usage = stage.inside(lambda: flows.count([vip]))[vip]
+    usage = stage.inside(lambda: flows.scan([vip]))[vip]
     ranges = stage.planner.ports[vip].shared_out
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
@@ -181,6 +181,15 @@ def test_destinations_limit_it(stage, version):
     stage.write(services=[service(to="192.0.2.0/24, 2001:db8::/32")])
     assert stage.send(PODS[version])[0] == NODES[version]
     stage.write(services=[service(to=f"192.0.2.0/24 10.20.30.0/25 {SERVERS[1]}")])
+    assert stage.send(PODS[version])[0] == VIPS[version]
+
+
+@both_versions
+@pytest.mark.parametrize("to", [None, "10.0.0.0/8, fc00::/7"])
+def test_an_excepted_network_sees_the_normal_source(stage, version, to):
+    stage.write(services=[service(to=to, but=", ".join(SERVERS))])
+    assert stage.send(PODS[version])[0] == NODES[version]
+    stage.write(services=[service(to=to, but="10.50.0.0/24")])
     assert stage.send(PODS[version])[0] == VIPS[version]
 
 
@@ -251,7 +260,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(stage):
     stage.inside(stage.table.remove)
     assert "crier" not in stage.nft("list", "ruleset")
     assert list_sources() == [VIPS[0]] * 2
-    stage.inside(lambda: flows.end([VIP], lambda source, _: str(source) == PODS[0]))
+    stage.inside(lambda: flows.scan([VIP], lambda source, _: str(source) != PODS[0]))
     assert list_sources() == [NODES[0], VIPS[0]]
 
 
