@@ -35,7 +35,7 @@ from crier.kube.events import Recorder, Reference
 from crier.kube.model.advertisement import L2AdvertisementObject, read_l2_advertisements
 from crier.kube.model.announcement import WHY
 from crier.kube.model.bgppeer import BgpPeerObject
-from crier.kube.model.cluster_networks import find_cluster_networks
+from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.errors import find_object
 from crier.kube.model.last_valid import LastValid
 from crier.kube.model.namespace import Namespace
@@ -83,6 +83,7 @@ class Controller:
 
     def __init__(self, api: Api, recorder: Recorder, *, namespace: str, options: ServiceOptions) -> None:
         self.allocator = Allocator(lb_class=options.lb_class, namespace=namespace)
+        self.allocator.trials.expects_probe = self._expects_probe
         self._labels = SelectedLabels()
         self.services = self._labels.mirror(Service.decode_for_controller, keep_changes=True)
         self.namespaces = self._labels.mirror(Namespace.decode_selected)
@@ -234,13 +235,13 @@ class Controller:
             changed |= services.keys() | self.allocator.table.assignments.keys()
         if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
             self._read_nodes(now)
-        has_other_ways = self._read_advertisements() | self._read_peers()
+        self._read_advertisements()
+        has_first_peer = self._read_peers()
         self._placement.observe(seen, services, now)
         trials = self.allocator.trials
-        trials.expects_probes = bool(self.l2_advertisements.objects) or not self._had_peers
         changed.update(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
         plan = self.allocator.reconcile(services, changed, busy, now=now)
-        trials.set_ends(trials.services if has_other_ways else changed | moved, self._find_trial_time, now)
+        self._review_trials(changed.union(moved, trials.services if has_first_peer else ()), now)
         for event in (*plan.events, *self._egress.review(services, received, now)):
             self._report(event)
         placed = (self._placement.place(write, services[write.service]) for write in plan.writes)
@@ -263,10 +264,10 @@ class Controller:
         own = self._node_addresses.update(nodes.values(), records, now)
         self.allocator.set_node_addresses({**hosts, **own})
         subnets = chain.from_iterable(find_node_subnets(nodes, records).values())
-        self.allocator.set_cluster_networks(find_cluster_networks(nodes.values(), subnets))
         taken = find_taken((record.taken for record in records), now)
         self._taken_until = min((each.until for each in taken.values()), default=inf)
-        self.allocator.set_taken(taken)
+        subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
+        self.allocator.set_suspects(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, records)
         if self.node_records.synced:
             self._egress.set_speakers(states, records, now)
@@ -276,15 +277,23 @@ class Controller:
         before, self._had_peers = self._had_peers, bool(self.peers.objects)
         return self._had_peers and not before
 
+    def _expects_probe(self, service: Service, pool: str) -> bool:
+        """Return False if only BGP announces the Service.  Without BGP, an L2Advertisement may still come."""
+        return not self._had_peers or self._placement.is_advertised(service, pool)
+
+    def _review_trials(self, keys: set[str], now: float) -> None:
+        trials = self.allocator.trials
+        trials.set_ends(keys, self._find_trial_time, now)
+        for key in filter(self._placement.is_announced, keys):
+            if assignment := self.allocator.table.get(key):
+                trials.note_announced(key, assignment.addresses)
+
     def _find_trial_time(self, key: str) -> float:
         """Return the seconds for which the addresses of a Service may still count as untried."""
         if self._placement.is_announced(key):
             return ANNOUNCED_TIME
-        service, assignment = self.services.objects.get(key), self.allocator.table.get(key)
-        if service is None or assignment is None or self._had_peers:
-            return UNSEEN_TIME
-        # A Service may wait long for its first pod, and no speaker sends a probe before.
-        return inf if self._placement.is_advertised(service, assignment.pool) else UNSEEN_TIME
+        # A Service may wait long for its first pod or its L2Advertisement, and no speaker probes before.
+        return UNSEEN_TIME if self._had_peers else inf
 
     def _send(self, writes: Iterable[StatusWrite], received: Mapping[str, float], now: float) -> None:
         """Put writes into the queue, except those that another client undoes again and again.
@@ -327,18 +336,17 @@ class Controller:
             self.allocator.reject(sorted(set(map(find_object, self.problems))))
         return True
 
-    def _read_advertisements(self) -> bool:
-        """Use the newest L2Advertisements and pools, as far as they are valid.  Return True if new."""
+    def _read_advertisements(self) -> None:
+        """Use the newest L2Advertisements and pools, as far as they are valid."""
         objects = sorted(self.l2_advertisements.objects.values(), key=lambda found: found.name)
         pools = self.allocator.table.pools
         seen = (pools, *objects)
         selected = (key for each in objects for key in label_keys(each.spec.service_selectors))
         if seen == self._advertisements_seen or not self._labels.need(selected):
-            return False
+            return
         self._advertisements_seen = seen
         advertisements, _ = self._valid_advertisements.read(objects)  # the ConfigurationState has the errors
         self._placement.configure(pools.pools.values(), advertisements)
-        return True
 
     def _read_namespaces(self) -> bool:
         """Return True if a namespace or its labels changed."""

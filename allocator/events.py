@@ -48,14 +48,24 @@ def additional_failed(service: str, reason: str) -> ServiceEvent:
     return ServiceEvent(service, "Normal", "AdditionalAssignFailed", message)
 
 
-def taken_replaced(service: str, address: Address, mac: str, addresses: Sequence[Address]) -> ServiceEvent:
-    message = f'the host with the MAC address {mac} has "{address}", so the Service gets {quoted(addresses)}'
+def taken_replaced(service: str, address: Address, host: str, addresses: Sequence[Address]) -> ServiceEvent:
+    message = f'{host} has "{address}", so the Service gets {quoted(addresses)}'
     return ServiceEvent(service, "Normal", "AddressTaken", message)
 
 
-def taken_kept(service: str, address: Address, mac: str, why: str) -> ServiceEvent:
-    message = f'the host with the MAC address {mac} has "{address}", but the Service gets it: {why}'
+def taken_kept(service: str, address: Address, host: str, why: str) -> ServiceEvent:
+    message = f'{host} has "{address}", but the Service gets it: {why}'
     return ServiceEvent(service, "Warning", "TakenAddressAssigned", message)
+
+
+def suspect_replaced(service: str, address: Address, what: str, addresses: Sequence[Address]) -> ServiceEvent:
+    message = f'"{address}" is {what}, so the Service gets {quoted(addresses)}'
+    return ServiceEvent(service, "Normal", "SuspectAddressReplaced", message)
+
+
+def suspect_kept(service: str, address: Address, what: str, why: str) -> ServiceEvent:
+    message = f'"{address}" is {what}, but the Service gets it: {why}'
+    return ServiceEvent(service, "Warning", "SuspectAddressAssigned", message)
 
 
 def cleared(service: str, reason: str) -> ServiceEvent:

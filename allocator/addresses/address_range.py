@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address, IPv6Address
 
+from allocator.addresses.avoided import Reason, Risk
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.pool import Pool
 
@@ -18,43 +19,37 @@ class AddressRange:
     `_frontier` on.
     """
 
-    def __init__(self, version: int, start: int, end: int, *, skip_buggy: bool = False) -> None:
+    def __init__(
+        self, version: int, start: int, end: int, *, skip_buggy: bool = False, risk: Risk = Risk.NONE
+    ) -> None:
         self.version = version
         self.start = start
         self.end = end
         self.skip_buggy = skip_buggy
         """True if addresses that end in .0 or .255 are not used."""
+        self.risk = risk
+        """The risk that all addresses of the range have."""
+        self.avoided: dict[int, Reason] = {}
+        """The addresses with a higher risk.  They do not count as free."""
         self.in_use = 0
         """Number of addresses that Services hold."""
         self._frontier = start
         self._heap: list[int] = []
         self._on_heap: set[int] = set()
         self._taken: set[int] = set()
-        self._skipped: list[Network] = []
-        """The networks whose addresses are never free, sorted."""
-
-    def skip(self, networks: Iterable[Network]) -> None:
-        """Leave out the addresses of these networks.  Call this before the first search."""
-        own = (network for network in networks if network.version == self.version)
-        self._skipped = sorted(own, key=lambda network: int(network.network_address))
-
-    def _pass_skipped(self, number: int) -> int:
-        """Return the lowest number from this one on that is in no skipped network."""
-        for network in self._skipped:
-            if int(network.network_address) > number:
-                break
-            number = max(number, int(network.broadcast_address) + 1)
-        return number
 
     def address(self, number: int) -> Address:
         return IPv4Address(number) if self.version == 4 else IPv6Address(number)
+
+    def _is_buggy(self, number: int) -> bool:
+        return self.skip_buggy and number & 0xFF in (0x00, 0xFF)
 
     def take(self, number: int) -> None:
         self._taken.add(number)
 
     def free(self, number: int) -> None:
         self._taken.discard(number)
-        if number < self._frontier and number not in self._on_heap and self._pass_skipped(number) == number:
+        if number < self._frontier and number not in self._on_heap and not self._is_buggy(number):
             self._on_heap.add(number)
             heapq.heappush(self._heap, number)
 
@@ -64,23 +59,44 @@ class AddressRange:
             if self._heap[0] not in self._taken:
                 return self._heap[0]
             self._on_heap.remove(heapq.heappop(self._heap))
-        while (frontier := self._pass_skipped(self._frontier)) <= self.end:
-            self._frontier = frontier
-            buggy = self.skip_buggy and self._frontier & 0xFF in (0x00, 0xFF)
-            if self._frontier not in self._taken and not buggy:
+        while self._frontier <= self.end:
+            if self._frontier not in self._taken and not self._is_buggy(self._frontier):
                 return self._frontier
             self._frontier += 1
         return None
 
 
-def make_ranges(pool: Pool) -> list[AddressRange]:
-    """Return the pool's address ranges in the order of its spec.  Adjacent networks become one range."""
+def make_ranges(pool: Pool, pod_ranges: Iterable[Network] = ()) -> list[AddressRange]:
+    """Return the pool's address ranges in the order of its spec.
+
+    Adjacent networks become one range, but each range lies wholly inside or outside the pod ranges.
+    """
     ranges: list[AddressRange] = []
+    ordered = sorted(pod_ranges, key=lambda network: int(network.network_address))
     for network in pool.networks:
-        first, last = int(network.network_address), int(network.broadcast_address)
-        if ranges and (ranges[-1].version, ranges[-1].end + 1) == (network.version, first):
-            ranges[-1].end = last
-        else:
-            skip_buggy = pool.avoid_buggy_ips and network.version == 4
-            ranges.append(AddressRange(network.version, first, last, skip_buggy=skip_buggy))
+        skip_buggy = pool.avoid_buggy_ips and network.version == 4
+        for first, last, risk in _split(network, filter(network.overlaps, ordered)):
+            previous = ranges[-1] if ranges else None
+            if previous and (previous.version, previous.end + 1, previous.risk) == (
+                network.version,
+                first,
+                risk,
+            ):
+                previous.end = last
+            else:
+                ranges.append(AddressRange(network.version, first, last, skip_buggy=skip_buggy, risk=risk))
     return ranges
+
+
+def _split(network: Network, pod_ranges: Iterable[Network]) -> Iterator[tuple[int, int, Risk]]:
+    """Yield the first and last address of each part of a network.  `pod_ranges` overlap it and are sorted."""
+    position, end = int(network.network_address), int(network.broadcast_address)
+    for pods in pod_ranges:
+        first, last = max(position, int(pods.network_address)), min(end, int(pods.broadcast_address))
+        if position < first:
+            yield position, first - 1, Risk.NONE
+        if first <= last:
+            yield first, last, Risk.POD_RANGE
+            position = last + 1
+    if position <= end:
+        yield position, end, Risk.NONE

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from typing import Final
 
+from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.request import MAX_SHOWN, AddressRequest
 from allocator.addresses.table import AllocationTable, Assignment
 from allocator.events import NO_POOL
@@ -113,35 +114,50 @@ def choose(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
         return former
     if request.addresses:
         return _choose_named(request, table)
-    choice = _choose_unnamed(request, table)
-    if isinstance(choice, Refusal) and table.taken:  # forged answers must not use up a pool
-        return _choose_unnamed(replace(request, accepts_taken=True), table)
-    return choice
+    return _choose_unnamed(request, table)
 
 
 def _choose_unnamed(request: AddressRequest, table: AllocationTable) -> Choice | Refusal:
-    return _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
+    """Choose the addresses with the lowest risk, even if they are in a later pool."""
+    choice = _choose_from_named_pool(request, table) if request.pool else _choose_any(request, table)
+    if isinstance(choice, Refusal):
+        return choice
+    risk = max(table.avoided.find(address).risk for address in choice.addresses)
+    if Risk.NONE < risk < request.refused_risk:
+        safer = _choose_unnamed(replace(request, refused_risk=risk), table)
+        if isinstance(safer, Choice) and len(safer.addresses) >= len(choice.addresses):
+            return safer
+    return choice
 
 
 def choose_instead(
-    held: Assignment, taken: Collection[Address], request: AddressRequest, table: AllocationTable
+    held: Assignment, unusable: Collection[Address], request: AddressRequest, table: AllocationTable
 ) -> Choice | None:
-    """Return the Service's addresses with free ones in place of the taken ones; None if there are none.
+    """Return the Service's addresses with others in place of the unusable ones; None if there are none.
 
     A Service that loses all its addresses may get another pool.
     """
-    if all(address in taken for address in held.addresses):
+    request = replace(request, refused_risk=UNUSABLE)
+    if all(address in unusable for address in held.addresses):
         choice = _choose_unnamed(request, table)
         return choice if isinstance(choice, Choice) else None
     addresses: list[Address] = []
     for address in held.addresses:
-        if address not in taken:
+        if address not in unusable:
             addresses.append(address)
-        elif free := table.lowest(held.pool, address.version, request.service, request.ports, request.key):
+        elif free := choose_in_pool(held.pool, address.version, request, table):
             addresses.append(free)
         else:
             return None
     return Choice(held.pool, tuple(addresses))
+
+
+def choose_in_pool(
+    pool: str, version: int, request: AddressRequest, table: AllocationTable
+) -> Address | None:
+    return table.lowest(
+        pool, version, request.service, request.ports, request.key, below=request.refused_risk
+    )
 
 
 def choose_former(request: AddressRequest, table: AllocationTable) -> Choice | None:
@@ -245,11 +261,14 @@ def _choose_from_named_pool(request: AddressRequest, table: AllocationTable) -> 
 
 def _find_sole_obstacle(pool: Pool, request: AddressRequest, table: AllocationTable) -> str:
     """Return why a pool has no free address although no Service has it, such as a node's address."""
-    if skipped := table.explain_skipped(pool):
-        return f"no free address, and {skipped}"
-    if len(pool.networks) != 1 or pool.networks[0].num_addresses != 1:
-        return ""
-    return table.find_obstacle(pool.networks[0].network_address, request.service)
+    is_one_address = len(pool.networks) == 1 and pool.networks[0].num_addresses == 1
+    if is_one_address and (
+        obstacle := table.find_obstacle(pool.networks[0].network_address, request.service)
+    ):
+        return obstacle
+    if _has_versions(pool, request.family) and (skipped := table.explain_skipped(pool)):
+        return f"{_none_available(pool, request.family)}, and {skipped}"
+    return ""
 
 
 def _advise_on_full_pool(request: AddressRequest) -> str:
@@ -324,14 +343,7 @@ def _choose_from(
 ) -> Choice | None:
     addresses: list[Address] = []
     for version in versions_of(family):
-        address = table.lowest(
-            pool.name,
-            version,
-            request.service,
-            request.ports,
-            request.key,
-            may_be_taken=request.accepts_taken,
-        )
+        address = choose_in_pool(pool.name, version, request, table)
         if address is None:
             return None
         addresses.append(address)

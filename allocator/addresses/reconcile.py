@@ -21,6 +21,7 @@ from math import inf
 from typing import Final, TypeAlias
 
 from allocator import events
+from allocator.addresses.avoided import UNUSABLE, Risk
 from allocator.addresses.choose import (
     Choice,
     Refusal,
@@ -29,6 +30,7 @@ from allocator.addresses.choose import (
     check_held,
     choose,
     choose_former,
+    choose_in_pool,
     choose_instead,
     exhausted,
     versions_of,
@@ -37,7 +39,7 @@ from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import FormerAddresses, is_assignable
 from allocator.addresses.request import AddressRequest, read_request
 from allocator.addresses.table import AllocationTable, Assignment, Reservation
-from allocator.addresses.trials import MAX_MOVES, Trials
+from allocator.addresses.trials import Trials
 from allocator.events import ReportedEvents, ServiceEvent
 from crier.kube.model.addresses import Address, Family, Network, family_of_all, valid_addresses
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
@@ -167,8 +169,8 @@ class Allocator:
         self._external = ExternalAddresses()
         self.reported = ReportedEvents()
         self.trials = Trials()
-        self._on_taken: set[str] = set()
-        """The Services whose addresses have turned out to be taken since the last reconciliation."""
+        self._suspected: set[str] = set()
+        """The Services whose addresses may have turned out to be unusable since the last reconciliation."""
         self._faulty_pools: tuple[str, ...] = ()
         """Names of the pools with errors.  Their last valid version is in use, or only what is valid."""
         self._held_since: dict[str, tuple[tuple[Address, ...], int]] = {}
@@ -217,15 +219,16 @@ class Allocator:
         """Replace the addresses of nodes and other hosts.  No Service gets such an address from now on."""
         self._capacity_changed |= self.table.set_node_addresses(node_addresses)
 
-    def set_cluster_networks(self, networks: Mapping[Network, str]) -> None:
-        """Replace the networks of which a Service gets an address only if it asks for it."""
-        self._capacity_changed |= self.table.set_cluster_networks(networks)
-
-    def set_taken(self, taken: Mapping[Address, Taken]) -> None:
-        """Replace the addresses at which a probe has found another host."""
-        for address in taken.keys() - self.table.taken.keys():
-            self._on_taken.update(self.table.holders(address))
-        self._capacity_changed |= self.table.set_taken(taken)
+    def set_suspects(
+        self,
+        pod_ranges: Mapping[Network, str],
+        subnet_addresses: Mapping[Address, str],
+        taken: Mapping[Address, Taken],
+    ) -> None:
+        """Replace the suspect addresses that nodes and speakers report; see `Risk`."""
+        self.table.set_pod_ranges(pod_ranges)
+        for address in self.table.set_subnet_addresses(subnet_addresses) | self.table.set_taken(taken):
+            self._suspected.update(self.table.holders(address))
 
     def restore(self, reservations: Iterable[Reservation], now: float) -> None:
         """Use the reservations of a previous controller.  Call this before the first `reconcile`."""
@@ -262,16 +265,15 @@ class Allocator:
         """
         self._former.now = now
         for key in changed:
-            cluster_ips = tuple(valid_addresses(services[key].cluster_ips)) if key in services else ()
-            self._capacity_changed |= self.table.set_cluster_ips(key, cluster_ips)
+            self._note_spec_addresses(key, services.get(key))
         if not self.configured:
             waiting = self._explain_missing_pools(services, changed) if self._faulty_pools else ()
             return AllocationPlan(events=tuple(waiting))
         due, freed = self._former.end_timers()
         self._capacity_changed |= freed
         cases: dict[str, _Case] = {}
-        self._assess_all(services, {*changed, *due, *self._on_taken} - {*busy}, cases)
-        self._on_taken.clear()
+        self._assess_all(services, {*changed, *due, *self._suspected} - {*busy}, cases)
+        self._suspected.clear()
         self._serve_all(cases)
         while self._capacity_changed:
             self._capacity_changed = False
@@ -284,6 +286,11 @@ class Allocator:
             self._serve_all(cases)
         self._restoring = False
         return self._plan(cases)
+
+    def _note_spec_addresses(self, key: str, service: Service | None) -> None:
+        cluster_ips = valid_addresses(service.cluster_ips if service else ())
+        external_ips = valid_addresses(service.external_ips if service else ())
+        self._capacity_changed |= self.table.set_spec_addresses(key, cluster_ips, external_ips)
 
     def _explain_missing_pools(
         self, services: Mapping[str, Service], keys: Collection[str]
@@ -332,7 +339,7 @@ class Allocator:
             self._record_change(case.before, self.table.get(key))
             self._review_trial(case)
         for case in present:  # now all Services have their addresses again, so none of these counts as free
-            self._leave_taken(case)
+            self._leave_unusable(case)
 
     def _review_trial(self, case: _Case) -> None:
         """End the trial of the addresses that the Service has lost, or asks for by name."""
@@ -342,25 +349,24 @@ class Allocator:
         is_chosen = request is not None and not request.addresses and not request.invalid
         self.trials.keep_only(case.service.key, assignment.addresses if assignment and is_chosen else ())
 
-    def _leave_taken(self, case: _Case) -> None:
-        """Replace the Service's untried addresses that another host has."""
-        key, request = case.service.key, case.resolved
+    def _leave_unusable(self, case: _Case) -> None:
+        """Replace the Service's untried addresses that have turned out to be unusable."""
+        key, request, avoided = case.service.key, case.resolved, self.table.avoided
         untried, held = self.trials.addresses(key), self.table.get(key)
-        taken = {address: self.table.taken[address].mac for address in untried if address in self.table.taken}
-        if not taken or held is None or request is None:
+        unusable = [each for each in untried if UNUSABLE <= avoided.find(each).risk < Risk.CERTAIN]
+        if not unusable or held is None or request is None:
             return
-        may_move = self.trials.may_move(key)
-        choice = choose_instead(held, taken, request, self.table) if may_move else None
+        why_stay = self.trials.explain_staying(key, map(avoided.find_mirroring_node, unusable))
+        choice = None if why_stay else choose_instead(held, unusable, request, self.table)
         if choice is None or self.table.is_leaving(choice.addresses, key):
-            why = _NONE_FREE if may_move else f"hosts have answered for {MAX_MOVES} other addresses, too"
-            case.events += [events.taken_kept(key, *found, why) for found in taken.items()]
-            self.trials.keep_only(key, set(untried) - taken.keys())
+            case.events += [avoided.report_kept(key, each, why_stay or _NONE_FREE) for each in unusable]
+            self.trials.keep_only(key, set(untried).difference(unusable))
             return
         self._record_change(held, self._assign(request, choice.pool, choice.addresses))
         self._update_leaving(case)
         tried = set(held.addresses) - set(untried)
         self.trials.begin(key, (each for each in choice.addresses if each not in tried), is_move=True)
-        case.events += [events.taken_replaced(key, *found, choice.addresses) for found in taken.items()]
+        case.events += [avoided.report_replaced(key, each, choice.addresses) for each in unusable]
         case.events_after_write = [events.assigned(key, choice.addresses)]
 
     def _read(self, service: Service) -> AddressRequest | str:
@@ -408,7 +414,7 @@ class Allocator:
         self.reported.replace(key, ())
         self._held_since.pop(key, None)
         self._external.forget(key)
-        self.trials.keep_only(key, ())
+        self.trials.forget(key, may_return=self.table.reservation(key) is not None)
         self._capacity_changed |= self._former.forget(key)
 
     def _assess(self, case: _Case) -> _Decision:
@@ -533,25 +539,26 @@ class Allocator:
         if isinstance(choice, Choice):
             case.deferred = self.table.is_leaving(choice.addresses, request.service)
             if not case.deferred:
-                self._begin_trial(case, request, choice.addresses)
+                self._begin_trial(case, request, choice)
                 self._record_change(None, self._assign(request, choice.pool, choice.addresses))
                 case.events_after_write.append(events.assigned(request.service, choice.addresses))
                 leaving -= set(choice.addresses)
         self.table.set_leaving(request.service, leaving)
 
-    def _begin_trial(self, case: _Case, request: AddressRequest, addresses: Iterable[Address]) -> None:
-        """Begin the trial of new addresses, except those that the Service asks for, or has had before."""
+    def _begin_trial(self, case: _Case, request: AddressRequest, choice: Choice) -> None:
+        """Begin the trial of new addresses, except those that the Service asks for, or has used before."""
         if request.addresses:
             return
-        key, reservation = request.service, self.table.reservation(request.service)
-        had = (*case.recorded, *(reservation.addresses if reservation else ()))
+        key, avoided = request.service, self.table.avoided
+        used = set(case.recorded).difference(case.service.untried_addresses).union(self.trials.announced(key))
         untried = list(self.trials.addresses(key))
-        for address in addresses:
-            if taken := self.table.taken.get(address):
-                case.events_after_write.append(events.taken_kept(key, address, taken.mac, _NONE_FREE))
-            elif address not in had:
+        for address in choice.addresses:
+            risk, is_new = avoided.find(address).risk, address not in used
+            if risk >= UNUSABLE or (risk > Risk.NONE and is_new and not self.table.holders(address)):
+                case.events_after_write.append(avoided.report_kept(key, address, _NONE_FREE))
+            if risk < UNUSABLE and is_new:
                 untried.append(address)
-        self.trials.begin(key, untried if self.trials.expects_probes else ())
+        self.trials.begin(key, untried if self.trials.expects_probe(case.service, choice.pool) else ())
 
     def _top_up(self, case: _Case, request: AddressRequest) -> None:
         """Add an address of the missing family, from the pool of the address that the Service has."""
@@ -560,14 +567,14 @@ class Allocator:
             return
         missing = Family.IPV6 if assignment.addresses[0].version == 4 else Family.IPV4
         (version,) = versions_of(missing)
-        address = self.table.lowest(assignment.pool, version, request.service, request.ports, request.key)
+        address = choose_in_pool(assignment.pool, version, request, self.table)
         if address is None:
             case.refusal = exhausted(self.table.pools.pools[assignment.pool], missing)
             return
         case.refusal = None
         case.deferred = self.table.is_leaving((address,), request.service)
         if not case.deferred:
-            self._begin_trial(case, request, (address,))
+            self._begin_trial(case, request, Choice(assignment.pool, (address,)))
             more = self._assign(request, assignment.pool, (*assignment.addresses, address))
             self._record_change(assignment, more)
             case.events_after_write.append(events.assigned_additional(request.service, address))

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from allocator.addresses.avoided import Risk
 from allocator.addresses.table import NO_KEY, SharingKey
 from crier.kube.model import annotations as names
 from crier.kube.model.addresses import Address, Family, family_of_all, parse_address, quoted, valid_addresses
@@ -57,8 +58,8 @@ class AddressRequest:
     key: SharingKey = NO_KEY
     warnings: tuple[str, ...] = ()
     """Explains annotations that are probably mistakes."""
-    accepts_taken: bool = False
-    """True if the Service gets an address at which a probe has found another host, rather than none."""
+    refused_risk: Risk = Risk.CERTAIN
+    """The Service gets no address with this risk or a higher one, unless it names it."""
 
     def accepts(self, family: Family) -> bool:
         """Return whether the Service may have addresses of this family."""

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import bisect
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from allocator.addresses.address_range import AddressRange, make_ranges
+from allocator.addresses.avoided import AvoidedAddresses, Risk
 from crier.kube.model.addresses import Address, Network, family_of_all, quoted
 from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.other_hosts import AddressUser, OtherHost
@@ -46,6 +47,8 @@ MAX_NAMED: Final = 10
 """Largest number of Services that one text names.  Thousands can share an address."""
 MAX_PORT_SETS: Final = 64
 """Largest number of search limits that are kept for one sharing key, in `_Shareable.conflict_below`."""
+FAMILIAR_RISK: Final = Risk.EXTERNAL_IP
+"""The highest risk that does not count against an address that the Service has had, or can share."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,14 +116,8 @@ class AllocationTable:
         self._reserved: dict[Address, dict[str, Reservation]] = {}
         """For each address, its reservations by Service.  If several Services shared the address, each can
         have one."""
-        self._node_addresses: Mapping[Address, AddressUser] = {}
-        self._taken: Mapping[Address, Taken] = {}
-        self._cluster_networks: Mapping[Network, str] = {}
-        self._skipped: dict[Network, str] = {}
-        """Those of `_cluster_networks` that overlap a pool."""
-        self._cluster_ips: dict[Address, str] = {}
-        """The Service of each cluster IP."""
-        self._cluster_ips_of: dict[str, tuple[Address, ...]] = {}
+        self.avoided = AvoidedAddresses()
+        self._pod_ranges: Mapping[Network, str] = {}
         self._leaving: dict[Address, set[str]] = {}
         """Addresses that are still in the status of Services that have lost them, with these Services."""
         self._lost: dict[str, frozenset[Address]] = {}
@@ -185,14 +182,14 @@ class AllocationTable:
         return text
 
     def belongs_to_node(self, address: Address) -> bool:
-        return isinstance(self._node_addresses.get(address), NodeAddress)
+        return isinstance(self.avoided.hosts.get(address), NodeAddress)
 
     def find_obstacle(self, address: Address, service: str, tcp_ports: Iterable[int] = ()) -> str:
         """Return why a Service that does not have the address yet cannot get it, or "" if it can.
 
         `tcp_ports`: those of a Service that asks for this address by name.
         """
-        match self._node_addresses.get(address):
+        match self.avoided.hosts.get(address):
             case NodeAddress(is_former=True) as node:
                 return f'"{address}" was an address of {node} a few minutes ago, and may return there'
             case OtherHost() as host if host.is_behind(tcp_ports) or (
@@ -211,16 +208,14 @@ class AllocationTable:
     @property
     def taken(self) -> Mapping[Address, Taken]:
         """The addresses at which a probe has found another host."""
-        return self._taken
-
-    def _is_of_cluster(self, address: Address) -> bool:
-        return address in self._cluster_ips or any(address in network for network in self._skipped)
+        return self.avoided.taken
 
     def explain_skipped(self, pool: Pool) -> str:
-        """Return an example of the pool's addresses that the cluster uses otherwise; "" if there is none."""
-        for network, what in self._skipped.items():
-            if any(network.overlaps(own) for own in pool.networks):
-                return f"{network.network_address if network.num_addresses == 1 else network} is {what}"
+        """Return an example of the pool's addresses that no Service has or gets; "" if there is none."""
+        for address_range in self._ranges.get(pool.name, ()):
+            for number, reason in address_range.avoided.items():
+                if reason.risk is Risk.CERTAIN and address_range.address(number) not in self._holders:
+                    return f'"{address_range.address(number)}" is {reason.what}'
         return ""
 
     def lowest(
@@ -231,39 +226,41 @@ class AllocationTable:
         ports: frozenset[ServicePort],
         key: SharingKey,
         *,
-        may_be_taken: bool = False,
+        below: Risk = Risk.CERTAIN,
     ) -> Address | None:
-        """Choose an address of the pool for the Service; None if there is none.
+        """Choose an address of the pool whose risk is below this one; None if there is none.
 
         The first choice is the address that the Service had before.  The second choice is the lowest address
-        that is free or can be shared, in the order of the pool's networks.  The last choice is an address
-        that is reserved for another Service, but not exclusively, or that is still in another one's status.
-        With `may_be_taken`, a taken address comes after these.  An address of the cluster's networks is
-        never chosen.
+        that is free or can be shared, in the order of the pool's networks.  Then comes an address that is
+        reserved for another Service, but not exclusively, or that is still in another one's status.  Suspect
+        addresses are last, in the order of their risks.
         """
+        ranges = [each for each in self._ranges.get(pool, ()) if each.version == version]
+
+        def find_available(addresses: Iterable[Address], risk: Risk) -> Address | None:
+            for address in addresses:
+                if (
+                    address.version == version
+                    and self._is_available(address, pool, service, ports, key)
+                    and self.avoided.find(address).risk <= risk
+                ):
+                    return address
+            return None
+
         reservation = self._reservations.get(service)
-        for address in reservation.addresses if reservation else ():
-            is_free = address.version == version and address not in self._taken
-            if is_free and self._is_available(address, pool, service, ports, key):
-                return address
-        for address_range in self._ranges.get(pool, ()):
-            if address_range.version != version:
-                continue
-            free = address_range.lowest_free()
-            best = address_range.end + 1 if free is None else free
-            if key.sharing:
-                best = self._lowest_shareable(address_range, best, service, ports, key)
-            if best <= address_range.end:
-                return address_range.address(best)
-        # The pool is full, except for addresses that other Services have lost.
-        lost = [address for address in (*self._reserved, *self._leaving) if address not in self._taken]
-        oldest_taken = sorted(self._taken, key=lambda each: self._taken[each].at) if may_be_taken else ()
-        available = (
-            address
-            for address in (*lost, *oldest_taken)
-            if address.version == version and self._is_available(address, pool, service, ports, key)
-        )
-        return next(available, None)
+        if reservation and (former := find_available(reservation.addresses, FAMILIAR_RISK)):
+            return former
+        for risk in sorted({each.risk for each in ranges if each.risk < below}):
+            for address_range in ranges:
+                free = address_range.lowest_free() if address_range.risk is risk else None
+                best = address_range.end + 1 if free is None else free
+                if key.sharing:
+                    best = self._lowest_shareable(address_range, best, service, ports, key)
+                if best <= address_range.end:
+                    return address_range.address(best)
+            if lost := find_available(itertools.chain(self._reserved, self._leaving), risk):
+                return lost
+        return find_available(_list_suspects(ranges, below), below)
 
     def _is_available(
         self, address: Address, pool: str, service: str, ports: frozenset[ServicePort], key: SharingKey
@@ -271,7 +268,7 @@ class AllocationTable:
         owner = self._index.locate(address)
         if owner is None or owner.name != pool or self.find_obstacle(address, service):
             return False
-        return not self._is_of_cluster(address) and not self.find_conflict(address, service, ports, key)
+        return not self.find_conflict(address, service, ports, key)
 
     def _lowest_shareable(
         self,
@@ -294,7 +291,7 @@ class AllocationTable:
                 break
             address = address_range.address(number)
             if self._ports[address].keys().isdisjoint(ports):
-                is_avoided = address in self._taken or self._is_of_cluster(address)
+                is_avoided = self.avoided.find(address).risk > FAMILIAR_RISK
                 if not is_avoided and not self.find_obstacle(address, service):
                     return number
                 only_conflicts = False
@@ -346,14 +343,12 @@ class AllocationTable:
         self._index = PoolIndex(pools)
         assignments = self._assignments
         self._assignments, self._holders, self._ports, self._shareable = {}, {}, {}, {}
-        self._ranges = {name: make_ranges(pool) for name, pool in self._index.pools.items()}
+        pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
+        self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._index.pools.items()}
         self._ordered_ranges = {4: [], 6: []}
         for address_range in sorted(itertools.chain(*self._ranges.values()), key=lambda item: item.start):
             self._ordered_ranges[address_range.version].append(address_range)
-        self._skipped = self._find_skipped()
-        for address_range in itertools.chain(*self._ranges.values()):
-            address_range.skip(self._skipped)
-        for address in itertools.chain(*self._unfree):
+        for address in itertools.chain(self._reserved, self._leaving, self.avoided):
             self._update_range(address)
         removed: list[Assignment] = []
         for assignment in assignments.values():
@@ -399,46 +394,37 @@ class AllocationTable:
 
         Returns whether an address has left its node.  It may be free now, or reserved for another reason.
         """
-        before, self._node_addresses = self._node_addresses, node_addresses
-        for address in before.keys() ^ node_addresses.keys():
-            self._update_range(address)
+        before, self.avoided.hosts = self.avoided.hosts, node_addresses
+        self._follow(before, node_addresses)
         return not before.items() <= node_addresses.items()
 
-    def set_taken(self, taken: Mapping[Address, Taken]) -> bool:
-        """Replace the taken addresses.  Return whether one is no longer taken."""
-        before, self._taken = self._taken, taken
-        for address in before.keys() ^ taken.keys():
+    def set_taken(self, taken: Mapping[Address, Taken]) -> set[Address]:
+        """Replace the taken addresses.  Return those that have changed."""
+        before, self.avoided.taken = self.avoided.taken, taken
+        return self._follow(before, taken)
+
+    def set_subnet_addresses(self, addresses: Mapping[Address, str]) -> set[Address]:
+        """Replace the result of `find_subnet_addresses`.  Return the addresses that have changed."""
+        before, self.avoided.subnet_addresses = self.avoided.subnet_addresses, addresses
+        return self._follow(before, addresses)
+
+    def set_pod_ranges(self, pod_ranges: Mapping[Network, str]) -> None:
+        """Replace the result of `find_pod_ranges`."""
+        before, self._pod_ranges = self._pod_ranges, pod_ranges
+        if before != pod_ranges and self._find_overlapping_pod_ranges() != self.avoided.pod_ranges:
+            self.configure(tuple(self._index.pools.values()))
+
+    def _find_overlapping_pod_ranges(self) -> dict[Network, str]:
+        return {each: node for each, node in self._pod_ranges.items() if self._index.overlaps(each)}
+
+    def set_spec_addresses(
+        self, service: str, cluster_ips: Iterable[Address], external_ips: Iterable[Address]
+    ) -> bool:
+        """Replace the addresses in a Service's spec.  Return whether one in a pool may have become free."""
+        changed = self.avoided.cluster_ips.put(service, cluster_ips)
+        for address in changed | self.avoided.external_ips.put(service, external_ips):
             self._update_range(address)
-        return not before.keys() <= taken.keys()
-
-    def set_cluster_networks(self, networks: Mapping[Network, str]) -> bool:
-        """Replace the result of `find_cluster_networks`.  Return whether that matters for a pool."""
-        if networks == self._cluster_networks:
-            return False
-        self._cluster_networks = networks
-        if self._find_skipped() == self._skipped:
-            return False
-        self.configure(tuple(self._index.pools.values()))
-        return True
-
-    def _find_skipped(self) -> dict[Network, str]:
-        own = [network for pool in self._index.pools.values() for network in pool.networks]
-        return {each: what for each, what in self._cluster_networks.items() if any(map(each.overlaps, own))}
-
-    def set_cluster_ips(self, service: str, addresses: tuple[Address, ...]) -> bool:
-        """Replace the cluster IPs of a Service.  Return whether an address of a pool is no longer one."""
-        before = self._cluster_ips_of.pop(service, ())
-        if addresses:
-            self._cluster_ips_of[service] = addresses
-        if before == addresses:
-            return False
-        for address in before:
-            if self._cluster_ips.get(address) == service:  # a new Service may have it already
-                del self._cluster_ips[address]
-        self._cluster_ips.update(dict.fromkeys(addresses, service))
-        for address in (*before, *addresses):
-            self._update_range(address)
-        return any(map(self._index.containing, before))
+        return any(map(self._index.containing, changed))
 
     def is_leaving(self, addresses: Iterable[Address], service: str) -> bool:
         """Return whether one of the addresses is still in the status of another Service that has lost it."""
@@ -466,10 +452,12 @@ class AllocationTable:
 
     # ---------------------------------------------------------------------- indexes
 
-    @property
-    def _unfree(self) -> tuple[Mapping[Address, object], ...]:
-        """The addresses that are not free even if no Service has them."""
-        return self._reserved, self._leaving, self._node_addresses, self._taken, self._cluster_ips
+    def _follow(self, before: Mapping[Address, object], after: Mapping[Address, object]) -> set[Address]:
+        """Update the ranges after a change of `avoided`.  Return the addresses that differ."""
+        changed = {address for address, _ in before.items() ^ after.items()}
+        for address in changed:
+            self._update_range(address)
+        return changed
 
     def _scoped(self, address: Address, service: str, key: SharingKey) -> SharingKey:
         """Return the sharing key for this address.
@@ -519,11 +507,28 @@ class AllocationTable:
         index = bisect.bisect_right(ranges, number, key=lambda item: item.start) - 1
         if index < 0 or number > ranges[index].end:
             return
-        ranges[index].in_use += used
-        if address in self._holders or any(address in each for each in self._unfree):
-            ranges[index].take(number)
+        address_range, reason = ranges[index], self.avoided.find(address)
+        address_range.in_use += used
+        is_avoided = reason.risk > address_range.risk
+        if is_avoided:
+            address_range.avoided[number] = reason
         else:
-            ranges[index].free(number)
+            address_range.avoided.pop(number, None)
+        if is_avoided or address in self._holders or address in self._reserved or address in self._leaving:
+            address_range.take(number)
+        else:
+            address_range.free(number)
+
+
+def _list_suspects(ranges: Iterable[AddressRange], below: Risk) -> Iterator[Address]:
+    """Return the avoided addresses of ranges of one family whose risk is below this one, the best first."""
+    suspects = sorted(
+        (reason.risk, reason.since, number, address_range)
+        for address_range in ranges
+        for number, reason in address_range.avoided.items()
+        if reason.risk < below
+    )
+    return (address_range.address(number) for *_, number, address_range in suspects)
 
 
 def _some(services: Iterable[str]) -> str:

@@ -6,8 +6,11 @@ that clients use.  The Service's annotation `UNTRIED_ANNOTATION` tells the speak
 A trial ends
 
 - soon after a node has announced the Service,
-- after `UNSEEN_TIME` if the address may work without such a node, for example by BGP,
+- after `UNSEEN_TIME` if the cluster has a BGPPeer, because BGP announces without a probe,
 - after `MAX_MOVES` moves, or if no other address is free.  Then `--conflict-policy` decides.
+
+The end of a trial costs a write.  So a Service that only BGP can announce has none, and that of a Service
+which nothing announces stays open.
 """
 
 from __future__ import annotations
@@ -43,8 +46,9 @@ class Trials:
     """Call `set_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`."""
 
     def __init__(self) -> None:
-        self.expects_probes = True
-        """False in a cluster that uses only BGP.  There, a trial would only cost a write."""
+        self.expects_probe: Callable[[Service, str], bool] = lambda _service, _pool: True
+        """Says whether a speaker may probe the address that a Service gets from a pool."""
+        self._announced: dict[str, tuple[Address, ...]] = {}
         self._trials: dict[str, _Trial] = {}
         self._timers: list[tuple[float, str]] = []
         """Heap of the times at which trials end."""
@@ -64,8 +68,27 @@ class Trials:
         trial = self._trials.get(service)
         return trial.addresses if trial is not None else ()
 
-    def may_move(self, service: str) -> bool:
-        return self._trials[service].moves < MAX_MOVES
+    def announced(self, service: str) -> tuple[Address, ...]:
+        """Return the last addresses that a node has announced for a Service of this name."""
+        return self._announced.get(service, ())
+
+    def note_announced(self, service: str, addresses: tuple[Address, ...]) -> None:
+        if service not in self._trials:  # else the announcement may be that of its previous addresses
+            self._announced[service] = addresses
+
+    def forget(self, service: str, *, may_return: bool) -> None:
+        """End the trial of a deleted Service.  `may_return`: its addresses are still reserved."""
+        self._trials.pop(service, None)
+        if not may_return:
+            self._announced.pop(service, None)
+
+    def explain_staying(self, service: str, mirroring_nodes: Iterable[str]) -> str:
+        """Return why yet another address would not help the Service, or "" if it may."""
+        if node := max(mirroring_nodes):
+            return f"{node} replies for other addresses, too; in kube-proxy's IPVS mode, set strictARP"
+        if self._trials[service].moves >= MAX_MOVES:
+            return f"hosts have answered for {MAX_MOVES} other addresses, too"
+        return ""
 
     def begin(self, service: str, addresses: Iterable[Address], *, is_move: bool = False) -> None:
         """Replace the untried addresses of a Service.  Without addresses, end its trial."""

@@ -297,8 +297,11 @@ class ClientWay:
         if answer.problem:
             return step("lan", "skipped", f"{address}: {answer.problem}")
         if nodes and others:
-            cause = other_host(others[0], address, self._cluster.routers, self._cluster.namespace)
-            text = f"{some(nodes)} and {cause.about}, which is no node, both answer {HERE}"
+            cluster = self._cluster
+            cause = other_host(
+                others[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
+            )
+            text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {HERE}"
             return replace(cause, check="lan", about=address, text=text)
         if len(nodes) == 1:
             return step("lan", "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {HERE}")

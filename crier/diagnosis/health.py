@@ -88,6 +88,7 @@ class Observations:
     """The node that has the address itself."""
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""
+    nodes_without_speaker: Mapping[str, str] = field(default_factory=dict)
     announced_by: Sequence[str] = ()
     """Nodes that have sent a route to the address to a BGP peer."""
     unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
@@ -262,20 +263,30 @@ def _find_conflict(seen: Observations) -> Verdict | None:
         return _wrong("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES))
     for node, report in seen.reports.items():
         if report.claimed_by:
-            cause = other_host(report.claimed_by, seen.address, seen.routers, seen.namespace)
+            cause = other_host(
+                report.claimed_by, seen.address, seen.routers, seen.nodes_without_speaker, seen.namespace
+            )
             return _wrong("conflict", cause, f"{cause.about} uses it, too, as {node} reports")
     return None
 
 
-def other_host(mac: str, address: str, routers: Mapping[str, str], namespace: str) -> Finding:
-    """Return the finding for a host that is no node, but answers for a VIP."""
+def other_host(
+    mac: str, address: str, routers: Mapping[str, str], nodes: Mapping[str, str], namespace: str
+) -> Finding:
+    """Return the finding for a host without a speaker that answers for a VIP.  The mappings are by MAC."""
     about, text = f"host {mac}", "it uses addresses of Services"
     remedy = Remedy(
         "find it in the MAC table of the switch and change its address, or remove the address from the pool; "
         "if it is a router, turn off proxy ARP; if it is another load balancer or cluster, give it other "
         "addresses"
     )
-    if address in routers.values():
+    if node := nodes.get(mac):
+        about, text = f"node {node} ({mac})", "it has no speaker, but answers for addresses of Services"
+        remedy = Remedy(
+            "if kube-proxy runs in IPVS mode, set ipvs.strictARP: true in its ConfigMap and restart it; "
+            f"otherwise remove the address from the pool, or from the interface of {node} that has it"
+        )
+    elif address in routers.values():
         about, text = f"router {address} ({mac})", "a Service has the address of this gateway"
         remedy = Remedy("remove it from the pool", edit("ipaddresspools", namespace))
     elif router := routers.get(mac):
@@ -363,7 +374,7 @@ def _explain_faults(seen: Observations, owner: str, expected: set[str], confirmi
 def _explain_second_answer(seen: Observations, owner: str, host: str) -> Finding:
     """`host`: the name of a node, or the MAC address of another host."""
     if ":" in host:
-        return other_host(host, seen.address, seen.routers, seen.namespace)
+        return other_host(host, seen.address, seen.routers, seen.nodes_without_speaker, seen.namespace)
     look = Remedy(
         f"see whether an interface has it; on {host}", shell("ip", "address", "show", "to", seen.address)
     )

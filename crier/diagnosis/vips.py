@@ -133,7 +133,7 @@ class _Observer:
             for node, document in cluster.documents.items()
             if any(fault.reason == "cut_off" for fault in document.cannot_serve)
         }
-        self._routers = cluster.routers
+        self._routers, self._nodes_without_speaker = cluster.routers, cluster.nodes_without_speaker
         self._planned = planned_peers(cluster.bgp_statuses)
         self._receivers = RouteReceivers(cluster.speakers)
         self._connections = {each.node: each.why.connections for each in cluster.speakers if each.why}
@@ -161,6 +161,7 @@ class _Observer:
             responding=self._kube_proxies.keys(),
             holder=self._holders.get(address) if address else None,
             routers=self._routers,
+            nodes_without_speaker=self._nodes_without_speaker,
             announced_by=tuple(sorted(peers.keys() - unreceived.keys())),
             unreceived=unreceived,
             obstacle=self._find_obstacle(services, pool),

@@ -142,6 +142,11 @@ class ClusterState:
         return {each.mac for host in self.hosts.values() for each in host.interfaces if each.mac}
 
     @property
+    def nodes_without_speaker(self) -> dict[str, str]:
+        """The nodes without a speaker that have used a VIP, by MAC address."""
+        return {mac: node for lease in self.leases for mac, node in lease.node_macs.items()}
+
+    @property
     def routers(self) -> dict[str, str]:
         """The addresses of the nodes' routers, by MAC address."""
         return {route.gateway_mac: route.gateway for host in self.hosts.values() for route in host.routes}

@@ -470,13 +470,8 @@ class ControlPlane:
     def _on_event(self, event: DataPlaneEvent) -> None:
         log.debug("dataplane_event", what=event.what, subject=event.subject, why=event.why, at=event.at)
         self.metrics.count(event)
-        services = self.watches.services.objects
-        if event.what == "conflict" and self._conflicts.is_lasting(event.subject, trio.current_time()):
-            for key, announced in sorted(self._announced.services.items()):
-                if event.subject in announced.addresses and key in services:
-                    self._record(events.conflict(services[key], event.subject, event.why))
-        if event.what == "taken":
-            self._node_record.add_taken(event.subject, event.mac)
+        if event.what in ("conflict", "taken"):
+            self._on_other_host(event)
         if event.what == "stands_in":
             for vip in self.plan.find_vips(event.subject):
                 for service in self._find_services(vip):
@@ -488,6 +483,19 @@ class ControlPlane:
                         self._record(
                             events.vip_checked(service, event.what, event.subject, self._node, event.why)
                         )
+
+    def _on_other_host(self, event: DataPlaneEvent) -> None:
+        self._node_record.identify(event.mac)
+        if event.what == "taken":
+            self._node_record.add_taken(event.subject, event.mac)
+        elif self._conflicts.is_lasting(event.subject, trio.current_time()):
+            services, node = (
+                self.watches.services.objects,
+                self._node_record.node_macs.nodes.get(event.mac, ""),
+            )
+            for key, announced in sorted(self._announced.services.items()):
+                if event.subject in announced.addresses and key in services:
+                    self._record(events.conflict(services[key], event.subject, event.why, node))
 
     async def _update_announced(self) -> None:
         """Update the Services that this node announces, and report them, after each change.  Never

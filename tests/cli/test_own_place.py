@@ -59,7 +59,7 @@ def test_the_node_that_answers_is_named() -> None:
 def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> None:
     found = why(BESIDE, 3, NODE_MAC, STRANGER)
     assert (found.healthy, found.grade) == (False, "seen")
-    assert f"iris1 and host {STRANGER}, which is no node, both answer" in found.conclusion
+    assert f"iris1 and host {STRANGER}, which has no speaker, both answer" in found.conclusion
     found = why(BESIDE, 3, STRANGER)
     assert (found.healthy, found.grade) == (True, "possible"), "an access point may answer for the node"
     assert f"{STRANGER} answers this machine, and is no node" in found.conclusion

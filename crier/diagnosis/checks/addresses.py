@@ -87,10 +87,11 @@ def _other_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     if not survey.hosts:
         return
     nodes, routers = survey.cluster.macs, survey.cluster.routers  # without gossip, speakers know no names
+    without_speaker = survey.cluster.nodes_without_speaker
     for vip, verdict in survey.verdicts:
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:
-                host = other_host(mac, vip.address, routers, survey.namespace)
+                host = other_host(mac, vip.address, routers, without_speaker, survey.namespace)
                 if verdict.cause is None or verdict.cause.about != host.about:
                     yield vip.address, replace(host, text=str(host))
 

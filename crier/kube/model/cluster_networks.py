@@ -1,45 +1,59 @@
-"""Finds the addresses that the cluster's own networks use.  The controller never chooses one of them."""
+"""Finds the addresses that the cluster's own networks use.  They are the last choice of a pool."""
 
 from __future__ import annotations
 
+import bisect
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from crier.kube.model.addresses import Network, valid_addresses
+from crier.kube.model.addresses import Address, Network, valid_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_subnets import NodeSubnet
 
 _USUAL_IPV6_PREFIX: Final = 64
-_POINT_TO_POINT_PREFIX: Final = 127
-"""From this length on, an IPv6 subnet has no address for its routers (RFC 6164)."""
+_POINT_TO_POINT_SIZE: Final = 2
+"""In a subnet of up to this many addresses, hosts can use all (RFC 3021, RFC 6164)."""
 
 
 def find_pod_ranges(nodes: Iterable[Node]) -> dict[Network, str]:
-    """Return the ranges from which pods get their addresses, each with the name of its node."""
+    """Return the ranges from which pods may get their addresses, each with the name of its node.
+
+    A range that contains the address of a node is that node's LAN.  The network plugin evidently ignores it,
+    as Calico's own IPAM does.
+    """
     ranges: dict[Network, str] = {}
+    of_nodes: list[tuple[int, int]] = []
     for node in nodes:
+        of_nodes += ((each.version, int(each)) for each in valid_addresses(node.internal_ips))
         for text in node.pod_ranges:
             with suppress(ValueError):
                 ranges[ip_network(text, strict=False)] = node.name
-    return ranges
+    of_nodes.sort()
+
+    def has_node(network: Network) -> bool:
+        first, last = (network.version, int(network[0])), (network.version, int(network[-1]))
+        return bisect.bisect_left(of_nodes, first) < bisect.bisect_right(of_nodes, last)
+
+    return {network: name for network, name in ranges.items() if not has_node(network)}
 
 
-def find_cluster_networks(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) -> dict[Network, str]:
-    """Return the pod ranges and the first address of each IPv6 subnet of the nodes, each with a description.
+def find_subnet_addresses(nodes: Iterable[Node], subnets: Iterable[NodeSubnet]) -> dict[Address, str]:
+    """Return the addresses of the nodes' subnets that no single host can have, each with a description.
 
-    All routers of a subnet answer for its first address (RFC 4291 section 2.6.1).  Speakers publish a subnet
-    only after it is in a pool, so the /64 around each address of a node counts, too.
+    In IPv6, all routers of a subnet answer for its first address (RFC 4291 section 2.6.1).  Speakers publish
+    a subnet only after it is in a pool, so the /64 around each address of a node counts, too.
     """
-    nodes = tuple(nodes)
-    lans: set[Network] = {subnet.network for subnet in subnets if subnet.network.version == 6}
+    lans = {subnet.network for subnet in subnets}
     for address in valid_addresses(text for node in nodes for text in node.internal_ips if ":" in text):
         if address.version == 6 and not any(address in lan for lan in lans):
             lans.add(ip_network((address, _USUAL_IPV6_PREFIX), strict=False))
-    found = {
-        ip_network(lan.network_address): f"the address of all routers of {lan}"
-        for lan in sorted(lans, key=str)
-        if lan.prefixlen < _POINT_TO_POINT_PREFIX
-    }
-    return found | {each: f"the pod range of node {name}" for each, name in find_pod_ranges(nodes).items()}
+    found: dict[Address, str] = {}
+    for lan in sorted((each for each in lans if each.num_addresses > _POINT_TO_POINT_SIZE), key=str):
+        if lan.version == 6:
+            found[lan.network_address] = f"the Subnet-Router anycast address of {lan}"
+        else:
+            found[lan.network_address] = f"the network address of {lan}"
+            found[lan.broadcast_address] = f"the broadcast address of {lan}"
+    return found

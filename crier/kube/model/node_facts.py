@@ -22,7 +22,15 @@ from crier.kube.model.states import (
     PublishedFacts,
     read_facts,
 )
-from crier.kube.model.taken_addresses import TAKEN_ANNOTATION, Taken, format_taken, parse_taken
+from crier.kube.model.taken_addresses import (
+    NODE_MACS_ANNOTATION,
+    TAKEN_ANNOTATION,
+    Taken,
+    format_node_macs,
+    format_taken,
+    parse_node_macs,
+    parse_taken,
+)
 from crier.kube.model.timestamps import format_time, parse_time
 from crier.kube.model.wire import Namespaced
 
@@ -56,6 +64,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """Value of `OTHER_HOSTS_ANNOTATION`."""
     taken: Mapping[Address, Taken] = field(default_factory=dict, hash=False)
     """The addresses at which this speaker's probes have found another host."""
+    node_macs: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """The nodes without a speaker that have used a VIP, by MAC address."""
     egress_ports: str | None = None
     """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
     from_annotations: bool = False
@@ -66,6 +76,7 @@ class NodeFacts(PublishedFacts, Namespaced):
         """Decode the JSON of a Lease.  Raises DecodeError if it is invalid."""
         meta = read_lease(data)
         annotations = meta.annotations or {}
+        node_macs = parse_node_macs(annotations.get(NODE_MACS_ANNOTATION, ""))
         return cls(
             namespace=meta.namespace or "",
             name=meta.name,
@@ -74,7 +85,8 @@ class NodeFacts(PublishedFacts, Namespaced):
             former=_parse_former(annotations.get(FORMER_ADDRESSES_ANNOTATION, "")),
             confirmed=_parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
             other_hosts=annotations.get(OTHER_HOSTS_ANNOTATION, ""),
-            taken=parse_taken(annotations.get(TAKEN_ANNOTATION, "")),
+            taken=parse_taken(annotations.get(TAKEN_ANNOTATION, ""), node_macs),
+            node_macs=node_macs,
             egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),
         )
 
@@ -102,13 +114,14 @@ def record_document(
     other_hosts: str = "",
     *,
     taken: Mapping[Address, Taken] | None = None,
+    node_macs: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
     """Return the Lease with the facts about a node, for server-side apply.
 
     Args:
         uid: see `lease_document`.
         facts: the values of the annotations that `configuration_state.make_annotations` returns.
-        former, confirmed, other_hosts, taken: see `NodeFacts`.
+        former, confirmed, other_hosts, taken, node_macs: see `NodeFacts`.
     """
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {
@@ -116,6 +129,7 @@ def record_document(
         CONFIRMED_ANNOTATION: ",".join(sorted(map(str, confirmed))[:MAX_ADDRESSES]),
         OTHER_HOSTS_ANNOTATION: other_hosts,
         TAKEN_ANNOTATION: format_taken(taken or {}),
+        NODE_MACS_ANNOTATION: format_node_macs(node_macs or {}),
     }
     # All annotations, because an apply removes none that another client has added.
     annotations = {name: value or "" for name, value in facts.items()}

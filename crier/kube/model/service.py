@@ -224,12 +224,13 @@ class Service(Namespaced):
         meta, spec, status = _decode(data)
         found = _make_small(meta, spec, status)
         annotations = notes.pick_with_mistakes(meta.annotations)
+        external_ips = (spec.external_ips or ())[:_MAX_EXTERNAL_IPS]
         if not found.is_load_balancer:
-            return replace(found, annotations=annotations or NO_LABELS)
+            return replace(found, external_ips=external_ips, annotations=annotations or NO_LABELS)
         return replace(
             found,
             load_balancer_ip=notes.shorten(spec.load_balancer_ip or ""),
-            external_ips=(spec.external_ips or ())[:_MAX_EXTERNAL_IPS],
+            external_ips=external_ips,
             selector=_limit_selector(spec.selector or NO_LABELS),
             # Only Services that share an address may not have the same ports.
             ports=_share_ports(spec)[: MAX_SHARED_PORTS + 1]

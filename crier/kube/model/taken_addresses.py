@@ -2,6 +2,8 @@
 
 The format of the annotation is `192.0.2.60=02:00:00:00:00:3c@2025-01-01T12:00:00Z`, with commas between the
 entries.  Any host can forge the answer to a probe.  So a taken address is only the last choice of its pool.
+
+A second annotation names the hosts that are nodes without a speaker: `02:00:00:00:00:14=gpu-1`.
 """
 
 from __future__ import annotations
@@ -20,6 +22,9 @@ TAKEN_TIME: Final = 3600.0
 """Seconds for which an address counts as taken."""
 MAX_TAKEN: Final = 100
 """Limit for the entries of one annotation.  The newest ones stay."""
+NODE_MACS_ANNOTATION: Final = "crier.dev/node-macs"
+MAX_NODE_MACS: Final = 32
+_NODE_NAME: Final = re.compile(r"[a-z0-9][a-z0-9.-]{0,252}")
 _MAC: Final = re.compile(r"[0-9a-f]{2}(:[0-9a-f]{2}){5}")
 
 
@@ -30,6 +35,13 @@ class Taken:
     mac: str
     at: float
     """Unix time of the answer."""
+    node: str = ""
+    """The node that has this MAC address, or ""."""
+
+    @property
+    def host(self) -> str:
+        """Names the host in a message."""
+        return f"node {self.node} ({self.mac})" if self.node else f"the host with the MAC address {self.mac}"
 
     @property
     def until(self) -> float:
@@ -58,7 +70,7 @@ def format_taken(taken: Mapping[Address, Taken]) -> str:
     return ",".join(f"{address}={each.mac}@{format_time(each.at)}" for address, each in entries)
 
 
-def parse_taken(text: str) -> dict[Address, Taken]:
+def parse_taken(text: str, node_macs: Mapping[str, str] | None = None) -> dict[Address, Taken]:
     """Return the entries of an annotation, except the invalid ones."""
     taken: dict[Address, Taken] = {}
     for entry in text.split(",", MAX_TAKEN)[:MAX_TAKEN]:
@@ -66,5 +78,15 @@ def parse_taken(text: str) -> dict[Address, Taken]:
         mac, _, at = answer.partition("@")
         if _MAC.fullmatch(mac):
             with suppress(ValueError):
-                taken[parse_address(address)] = Taken(mac, parse_time(at))
+                taken[parse_address(address)] = Taken(mac, parse_time(at), (node_macs or {}).get(mac, ""))
     return taken
+
+
+def format_node_macs(nodes: Mapping[str, str]) -> str:
+    return ",".join(f"{mac}={node}" for mac, node in sorted(nodes.items()))
+
+
+def parse_node_macs(text: str) -> dict[str, str]:
+    """Return the node of each MAC address in an annotation.  Ignore invalid entries."""
+    entries = (entry.partition("=") for entry in text.split(",", MAX_NODE_MACS)[:MAX_NODE_MACS])
+    return {mac: node for mac, _, node in entries if _MAC.fullmatch(mac) and _NODE_NAME.fullmatch(node)}

@@ -29,6 +29,7 @@ from crier.ops import logs
 from crier.ops.clock import unix_time
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.node_facts.collect import FactCollector
+from speaker.controlplane.node_facts.node_macs import NodeMacs
 from speaker.controlplane.status.writers import WATCH_TIMEOUT, Writer
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import VipStatus
@@ -129,6 +130,12 @@ class NodeRecordWriter(Writer):
         self._controller_read_at = -math.inf
         self._new_taken: dict[Address, Taken] = {}
         """The results of probes that the record in the API does not have yet."""
+        self.node_macs = NodeMacs()
+
+    def identify(self, mac: str) -> None:
+        """Publish the name of a host that uses a VIP, if it is a node."""
+        if self.node_macs.note(mac, trio.current_time()):
+            self.wake()
 
     def add_taken(self, address: str, mac: str) -> None:
         """Publish that the host with this MAC address has answered the probe for an untried address."""
@@ -156,6 +163,7 @@ class NodeRecordWriter(Writer):
         before = self.needs_annotations
         try:
             await self._read_controller()
+            await self._identify_hosts()
             return await self._write()
         except Forbidden:
             self._refused = True
@@ -163,6 +171,12 @@ class NodeRecordWriter(Writer):
         finally:
             if self.needs_annotations != before:
                 self._on_change()
+
+    async def _identify_hosts(self) -> None:
+        if self.node_macs.is_due and (own := self._dataplane.addresses) is not None:
+            known = {self._node, *(each.name for each in self._dataplane.member_statuses if each.reachable)}
+            others = [node for name, node in self._nodes.objects.items() if name not in known]
+            await self.node_macs.identify(others, [link.name for link in own.links])
 
     async def _read_controller(self) -> None:
         """Find out whether the leading controller reads the records."""
@@ -187,12 +201,18 @@ class NodeRecordWriter(Writer):
         confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
         confirmed |= find_confirmed_gateways(self._node, records.values(), self._dataplane.vip_statuses)
         other_hosts = self._facts.describe_other_hosts()
-        taken = self._collect_taken(existing, now)
+        taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
         wanted = (dict(facts), former, confirmed, other_hosts)
         found = existing and (existing.facts, existing.former, existing.confirmed, existing.other_hosts)
-        if found != wanted or (existing and existing.taken != taken) or self._refused:
+        if (
+            found != wanted
+            or (existing and (existing.taken, existing.node_macs) != (taken, macs))
+            or self._refused
+        ):
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
-            lease = record_document(self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken)
+            lease = record_document(
+                self._node, node.uid, facts, former, confirmed, other_hosts, taken=taken, node_macs=macs
+            )
             await self._api.apply(
                 resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
             )

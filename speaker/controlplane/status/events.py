@@ -126,9 +126,10 @@ def stands_in(service: Service, address: str, node: str, why: str) -> Event:
     return Event(_about(service), "Normal", "speakerAway", message)
 
 
-def conflict(service: Service, address: str, why: str) -> Event:
-    """Return the event for a VIP that another host also uses."""
-    message = f'LB IP "{address}" is also in use by another host: {why or "it was announced"}'
+def conflict(service: Service, address: str, why: str, node: str = "") -> Event:
+    """Return the event for a VIP that another host also uses.  `node`: its name, if it is a node."""
+    user = f'node "{node}"' if node else "another host"
+    message = f'LB IP "{address}" is also in use by {user}: {why or "it was announced"}'
     return Event(_about(service), "Warning", "addressConflict", message)
 
 

@@ -11,10 +11,11 @@ import trio
 from allocator.addresses.trials import ANNOUNCED_TIME, MAX_MOVES, UNSEEN_TIME
 from crier.kube import resources
 from crier.kube.model.annotations import UNTRIED_ANNOTATION
-from crier.kube.model.cluster_networks import find_cluster_networks
+from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import record_document
 from crier.kube.model.node_subnets import NodeSubnet
+from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
 from crier.kube.model.taken_addresses import TAKEN_TIME, Taken, format_taken, parse_taken
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
@@ -37,14 +38,21 @@ async def add_lan(cluster: Cluster, *addresses: str) -> None:
     await cluster.add_pool("lan", *addresses)
 
 
-async def report(cluster: Cluster, *addresses: str, age: float = 0.0) -> None:
+async def report(cluster: Cluster, *addresses: str, age: float = 0.0, node: str = "") -> None:
     """Do what a speaker does if the printer answers its probes."""
     taken = {ip_address(address): Taken(PRINTER, unix_time() - age) for address in addresses}
-    body = record_document("a", "uid", {}, {}, (), taken=taken)
+    body = record_document("a", "uid", {}, {}, (), taken=taken, node_macs={PRINTER: node})
     await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
     await until(
         lambda: all(each.allocator.table.taken.keys() == taken.keys() for each in cluster.controllers)
     )
+
+
+async def announce(cluster: Cluster, name: str) -> None:
+    labels = {"metallb.io/service-name": name, "metallb.io/service-namespace": "default"}
+    await make(cluster, resources.SERVICE_L2_STATUSES, f"l2-{name}", metadata={"labels": labels})
+    await trio.sleep(ANNOUNCED_TIME)
+    await until(lambda: not untried(cluster, name))
 
 
 def untried(cluster: Cluster, name: str) -> str:
@@ -100,25 +108,17 @@ async def test_services_that_share_a_taken_address_share_the_next_one() -> None:
         await until(lambda: cluster.ips("web") == cluster.ips("dns") == [SECOND])
 
 
-@pytest.mark.parametrize("how", ["announced", "routed", "unadvertised", "requested", "requested later"])
+@pytest.mark.parametrize("how", ["announced", "routed", "requested", "requested later"])
 @on_virtual_clock
 async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: str) -> None:
     async with open_cluster() as cluster, open_controller(cluster):
-        await (
-            cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
-            if how == "unadvertised"
-            else add_lan(cluster, "192.0.2.1-192.0.2.9")
-        )
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
         await cluster.serve("web", load_balancer_ip=FIRST if how == "requested" else "")
         if how == "announced":
-            labels = {"metallb.io/service-name": "web", "metallb.io/service-namespace": "default"}
-            await make(cluster, resources.SERVICE_L2_STATUSES, "l2-web", metadata={"labels": labels})
-            await trio.sleep(ANNOUNCED_TIME)
+            await announce(cluster, "web")
         elif how == "routed":
             spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
             await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
-            await trio.sleep(UNSEEN_TIME)
-        elif how == "unadvertised":
             await trio.sleep(UNSEEN_TIME)
         elif how == "requested later":
             await cluster.patch_service("web", {"spec": {"loadBalancerIP": FIRST}})
@@ -131,8 +131,9 @@ async def test_no_answer_moves_an_address_that_has_worked_or_is_requested(how: s
 
 
 @on_virtual_clock
-async def test_a_cluster_with_only_bgp_has_no_trials() -> None:
+async def test_a_service_that_only_bgp_announces_has_no_trial() -> None:
     async with open_cluster() as cluster:
+        await make(cluster, resources.L2_ADVERTISEMENTS, "lan", spec={"ipAddressPools": ["lan"]})
         spec = {"myASN": 64500, "peerASN": 64501, "peerAddress": "198.51.100.1"}
         await make(cluster, resources.BGP_PEERS, "tor", spec=spec)
         async with open_controller(cluster):
@@ -177,20 +178,108 @@ async def test_a_host_that_answers_every_probe_does_not_keep_a_service_moving() 
 
 
 @on_virtual_clock
-async def test_no_service_gets_an_address_of_a_pod_range_unless_it_asks_for_it() -> None:
+async def test_a_pod_range_is_the_last_choice() -> None:
     async with open_cluster() as cluster:
         await make(cluster, resources.NODES, "a", spec={"podCIDRs": ["10.244.0.0/24", "fd00:244::/64"]})
         async with open_controller(cluster):
             await cluster.add_pool("pods", "10.244.0.10-10.244.1.0", "fd00:244::/63")
             await cluster.serve("web", **DUAL)
             assert cluster.ips("web") == ["10.244.1.0", "fd00:244:0:1::"]
-            await cluster.serve("named", load_balancer_ip="10.244.0.10")
-            await cluster.api.delete(resources.SERVICES, "named", namespace="default")
-            await cluster.add_service("late")
-            await until(lambda: cluster.events_with("AllocationFailed"))
-            assert "10.244.0.0/24 is the pod range of node a" in cluster.events_with("AllocationFailed")[0][1]
-            await cluster.api.delete(resources.NODES, "a")
-            await until(lambda: cluster.ips("late"))
+            await cluster.add_pool("spare", f"{FIRST}/32")
+            await cluster.rest()
+            await cluster.serve("next")
+            await cluster.serve("late")
+            assert (cluster.ips("next"), cluster.ips("late")) == ([FIRST], ["10.244.0.10"])
+            ((_, message, _),) = await until(lambda: cluster.events_with("SuspectAddressAssigned"))
+            assert '"10.244.0.10" is in the pod range 10.244.0.0/24 of node a' in message
+            await report(cluster, "10.244.0.10")
+            await until(lambda: cluster.ips("late") == ["10.244.0.11"])
+
+
+def test_a_pod_range_that_contains_a_node_is_a_lan() -> None:
+    nodes = [
+        Node(name=f"n{n}", internal_ips=(f"192.168.1.1{n}",), pod_ranges=(f"192.168.{n}.0/24",))
+        for n in range(3)
+    ]
+    assert list(find_pod_ranges(nodes).values()) == ["n0", "n2"]
+
+
+@on_virtual_clock
+async def test_the_external_ips_of_other_services_are_the_last_choice() -> None:
+    async with open_cluster() as cluster:
+        await cluster.add_service("old", type="ClusterIP", externalIPs=[FIRST])
+        async with open_controller(cluster):
+            await add_lan(cluster, f"{FIRST}-{SECOND}")
+            await cluster.serve("web")
+            await cluster.serve("late")
+            assert (cluster.ips("web"), cluster.ips("late")) == ([SECOND], [FIRST])
+
+
+@on_virtual_clock
+async def test_a_tenant_cannot_move_or_split_an_address_with_external_ips() -> None:
+    shared = {"metallb.io/allow-shared-ip": "x"}
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await cluster.serve("web", annotations=shared)
+        await cluster.add_service("other", type="ClusterIP", externalIPs=[FIRST])
+        await cluster.patch_service("web", {"spec": {"sessionAffinity": "ClientIP"}})
+        await cluster.serve("dns", annotations=shared, ports=[{"port": 53}])
+        await cluster.rest()
+        assert cluster.ips("web") == cluster.ips("dns") == [FIRST]
+
+
+@on_virtual_clock
+async def test_a_service_leaves_a_broadcast_address_when_a_speaker_reports_the_subnet() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await make(cluster, resources.NODES, "a")
+        await add_lan(cluster, "192.0.2.63/32", "192.0.2.62/32")
+        await cluster.serve("web")
+        body = record_document("a", "uid", {NODE_SUBNETS_ANNOTATION: "192.0.2.0/26=eth0"}, {}, ())
+        await cluster.api.apply(resources.LEASES, body, namespace=SYSTEM, field_manager="test")
+        await until(lambda: cluster.ips("web") == ["192.0.2.62"])
+        await cluster.serve("late")
+        assert cluster.ips("late") == ["192.0.2.63"]
+
+
+@pytest.mark.parametrize(("was_announced", "address"), [(False, SECOND), (True, FIRST)])
+@on_virtual_clock
+async def test_a_recreated_service_insists_only_on_an_announced_address(was_announced, address) -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await cluster.serve("web")
+        if was_announced:
+            await announce(cluster, "web")
+            await cluster.api.delete(resources.SERVICE_L2_STATUSES, "l2-web", namespace=SYSTEM)
+        await cluster.api.delete(resources.SERVICES, "web", namespace="default")
+        await cluster.rest()
+        await cluster.serve("web")
+        assert cluster.ips("web") == [FIRST]
+        await report(cluster, FIRST)
+        await cluster.rest()
+        assert cluster.ips("web") == [address]
+
+
+@on_virtual_clock
+async def test_an_address_that_nothing_announces_costs_one_write_and_stays_untried() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await cluster.add_pool("lan", "192.0.2.1-192.0.2.9")
+        await cluster.serve("web")
+        await trio.sleep(10 * UNSEEN_TIME)
+        assert (cluster.controllers[0].writes, untried(cluster, "web")) == (1, FIRST)
+
+
+@on_virtual_clock
+async def test_a_node_that_replies_for_every_address_does_not_use_up_the_pool() -> None:
+    async with open_cluster() as cluster, open_controller(cluster):
+        await add_lan(cluster, "192.0.2.1-192.0.2.9")
+        await cluster.serve("web")
+        await report(cluster, FIRST, node="gpu-1")  # it may be the address of a second interface
+        await until(lambda: cluster.ips("web") == [SECOND])
+        await report(cluster, FIRST, SECOND, node="gpu-1")
+        ((_, message, _),) = await until(lambda: cluster.events_with("TakenAddressAssigned"))
+        assert message.startswith("node gpu-1")
+        assert "strictARP" in message
+        assert cluster.ips("web") == [SECOND]
 
 
 @on_virtual_clock
@@ -207,11 +296,11 @@ async def test_no_service_gets_a_cluster_ip() -> None:
             await until(lambda: cluster.ips("late") == ["10.96.7.7"])
 
 
-def test_the_first_address_of_an_ipv6_subnet_belongs_to_its_routers() -> None:
+def test_the_addresses_of_a_subnet_that_no_host_can_have() -> None:
     node = Node(name="a", internal_ips=("192.0.2.7", "2001:db8:1::7", "2001:db8:2::107"))
-    subnets = ("192.0.2.0/24", "2001:db8:2::100/120", "2001:db8:3::/127")
-    found = find_cluster_networks([node], (NodeSubnet(ip_network(each), "eth0") for each in subnets))
-    assert sorted(map(str, found)) == ["2001:db8:1::/128", "2001:db8:2::100/128"]
+    subnets = ("192.0.2.0/24", "198.51.100.0/31", "2001:db8:2::100/120", "2001:db8:3::/127")
+    found = find_subnet_addresses([node], (NodeSubnet(ip_network(each), "eth0") for each in subnets))
+    assert sorted(map(str, found)) == ["192.0.2.0", "192.0.2.255", "2001:db8:1::", "2001:db8:2::100"]
 
 
 def test_invalid_entries_of_a_report_are_ignored() -> None:

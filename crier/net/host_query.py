@@ -1,0 +1,46 @@
+"""Asks one host on the LAN which of some IP addresses are its own."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Collection
+from contextlib import closing
+from ipaddress import IPv4Address, IPv6Address
+
+import trio
+
+from crier.net import arp, bpf, ndp
+from crier.net.ethernet import ETH_P_ARP, ETH_P_IPV6
+from crier.net.lan_client import TIMEOUT, decode_owner, hardware_address, own_address, receive
+
+
+async def ask_host(
+    interface: str, mac: str, addresses: Collection[IPv4Address | IPv6Address]
+) -> set[IPv4Address | IPv6Address]:
+    """Return those of the addresses, all of one family, for which the host with this MAC address replies.
+
+    Only that host gets the frames.  Linux replies to an ARP probe for an address of any of its interfaces,
+    unless `arp_ignore` is set, and never as a proxy.  Takes `TIMEOUT`, and raises OSError.
+    """
+    own_mac, receiver = hardware_address(interface), bytes.fromhex(mac.replace(":", ""))
+    index, first = socket.if_nametoindex(interface), next(iter(addresses))
+    endings = [int.from_bytes(each.packed[-4:]) for each in addresses]
+    wanted = ((min(endings), max(endings)),)
+    if first.version == 4:
+        queries = [arp.probe(own_mac, each.packed, receiver) for each in addresses]
+        sock = bpf.open_socket(interface, ETH_P_ARP, bpf.arp(index, wanted))
+    else:
+        source = own_address(interface, first).packed
+        queries = [
+            receiver + ndp.solicit(own_mac, source, each.packed)[len(receiver) :] for each in addresses
+        ]
+        sock = bpf.open_socket(interface, ETH_P_IPV6, bpf.neighbour_discovery(index, wanted))
+    found: set[IPv4Address | IPv6Address] = set()
+    with closing(sock):
+        for query in queries:
+            sock.send(query)
+        with trio.move_on_after(TIMEOUT):
+            while True:
+                frame = await receive(sock)
+                found.update(each for each in addresses if decode_owner(frame, each) == mac)
+    return found

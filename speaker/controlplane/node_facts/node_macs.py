@@ -1,0 +1,66 @@
+"""Finds out whether a host that uses a VIP is one of the cluster's own nodes.
+
+Gossip knows only the MAC addresses of nodes with a speaker.  So this asks the host whether it has the
+InternalIP of one of the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from itertools import islice, product
+from typing import Final
+
+import trio
+
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.node import Node
+from crier.kube.model.taken_addresses import MAX_NODE_MACS
+from crier.net.host_query import ask_host
+
+MAX_ASKED: Final = 2
+"""Number of MAC addresses that are asked within `ASK_INTERVAL` and are no node's.  Anybody can forge more."""
+ASK_INTERVAL: Final = 10.0
+MAX_NODES: Final = 128
+MAX_INTERFACES: Final = 8
+"""A host gets one frame for each address of this many nodes, on this many interfaces."""
+
+
+class NodeMacs:
+    def __init__(self) -> None:
+        self.nodes: dict[str, str] = {}
+        """The node of each MAC address that has turned out to be a node's."""
+        self._asked_at: dict[str, float] = {}
+        self._waiting: list[str] = []
+
+    def note(self, mac: str, now: float) -> bool:
+        """Note a host that uses a VIP.  Return True if `identify` must be called."""
+        self._asked_at = {each: at for each, at in self._asked_at.items() if now < at + ASK_INTERVAL}
+        is_known = mac in self.nodes or mac in self._asked_at
+        if not mac or is_known or max(len(self._asked_at), len(self._waiting)) >= MAX_ASKED:
+            return False
+        self._asked_at[mac] = now
+        self._waiting.append(mac)
+        return True
+
+    @property
+    def is_due(self) -> bool:
+        return bool(self._waiting)
+
+    async def identify(self, nodes: Iterable[Node], interfaces: Collection[str]) -> None:
+        """Ask the hosts that were noted.  `nodes`: those whose MAC addresses gossip does not know."""
+        families: dict[int, dict[Address, str]] = {}
+        for node in islice(nodes, MAX_NODES):
+            for address in valid_addresses(node.internal_ips[:2]):
+                families.setdefault(address.version, {})[address] = node.name
+        macs, self._waiting = self._waiting, []
+        async with trio.open_nursery() as nursery:
+            for mac, interface, names in product(macs, islice(interfaces, MAX_INTERFACES), families.values()):
+                nursery.start_soon(self._ask, mac, interface, names)
+
+    async def _ask(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
+        with suppress(OSError):  # the host then counts as no node
+            found = {names[address] for address in await ask_host(interface, mac, names)}
+            if len(found) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
+                self.nodes[mac] = found.pop()
+                self._asked_at.pop(mac, None)

@@ -1,0 +1,56 @@
+"""A speaker recognizes a node without a speaker by its MAC address.  The other host is a real kernel."""
+
+import pytest
+import trio
+
+from crier.diagnosis.health import other_host
+from crier.kube.model.node import Node
+from lab.host import netns, run_directory
+from speaker.controlplane.node_facts.node_macs import ASK_INTERVAL, MAX_ASKED, NodeMacs
+from tests.waiting import wait_until
+
+MAC, PRINTER = "02:00:00:00:00:14", "02:00:00:00:00:3c"
+
+
+@pytest.fixture
+def speaker():
+    with run_directory.create() as run:
+        own, other = run.netns("node"), run.netns("gpu")
+        netns.add(own)
+        netns.add(other)
+        netns.ip(own, f"link add eth0 type veth peer name eth0 address {MAC} netns {other}")
+        for number, name in enumerate((own, other), 1):
+            addresses = f"192.0.2.{number}/24 dev eth0", f"2001:db8::{number}/64 dev eth0 nodad"
+            netns.ip(
+                name, "link set eth0 up", "link set lo up", *(f"address add {each}" for each in addresses)
+            )
+        netns.ip(other, "address add 198.51.100.2/32 dev lo")
+        yield own
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize("internal_ip", ["192.0.2.2", "2001:db8::2", "198.51.100.2"])
+def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
+    nodes = [Node(name="away", internal_ips=("192.0.2.9",)), Node(name="gpu-1", internal_ips=(internal_ip,))]
+
+    def identify():
+        macs = NodeMacs()
+        assert macs.note(MAC, 0.0)
+        assert macs.note(PRINTER, 0.0)
+        netns.inside(speaker, lambda: trio.run(macs.identify, nodes, ["gone0", "eth0"]))
+        return macs.nodes
+
+    assert wait_until(identify) == {MAC: "gpu-1"}
+
+
+async def test_forged_addresses_cause_few_queries():
+    macs = NodeMacs()
+    assert sum(macs.note(f"02:00:00:00:01:{each:02x}", 0.0) for each in range(100)) == MAX_ASKED
+    await macs.identify([], [])
+    assert (macs.note(MAC, 1.0), macs.note(MAC, ASK_INTERVAL)) == (False, True)
+
+
+def test_the_finding_names_the_node_and_strict_arp():
+    finding = other_host(MAC, "192.0.2.60", {}, {MAC: "gpu-1"}, "metallb-system")
+    assert finding.about.startswith("node gpu-1")
+    assert "strictARP" in str(finding.remedy)
