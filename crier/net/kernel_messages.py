@@ -16,14 +16,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from pyroute2.netlink import nla, nlmsg
-from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES, nfgen_msg
 
 from crier.net import netlink
 
 ROUTING, SOCK_DIAG = 0, 4
 """Protocols of netlink sockets."""
 _SOL_NETLINK, _STRICT_CHECK = 270, 12
-_DELETE_TABLE: Final = NFNL_SUBSYS_NFTABLES << 8 | 2
 _HEADER_SIZE: Final = 16
 _CODEC: Final = threading.Lock()
 """pyroute2 prepares each class when it is first used, and several threads may use it."""
@@ -63,10 +61,6 @@ class Socket(nlmsg):  # type: ignore[misc]
     fields = (("family", "B"), ("before", "23s"), ("peer", "16s"))
 
 
-class _Table(nfgen_msg):  # type: ignore[misc]
-    nla_map = (("NFTA_TABLE_UNSPEC", "none"), ("NFTA_TABLE_NAME", "asciiz"))
-
-
 def encode(kind: Any, attributes: Sequence[tuple[str, object]] = (), **fields: int) -> bytes:
     """Return the body of a message of a class."""
     with _CODEC:
@@ -98,13 +92,6 @@ def change(request: int, flags: int, body: bytes) -> None:
     """Add or delete an object of the routing protocol, such as a filter."""
     with _open(ROUTING) as kernel:
         netlink.confirm(kernel, netlink.encode(request, flags | netlink.ACK, body))
-
-
-def delete_table(family: int, name: str) -> None:
-    """Delete a table of nftables.  Raises FileNotFoundError if there is none."""
-    table = encode(_Table, [("NFTA_TABLE_NAME", name)], nfgen_family=family)
-    with _open(netlink.NETFILTER) as kernel:
-        netlink.confirm(kernel, netlink.frame_transaction(netlink.encode(_DELETE_TABLE, netlink.ACK, table)))
 
 
 def _open(protocol: int) -> socket.socket:

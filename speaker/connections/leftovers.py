@@ -5,28 +5,28 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterable
 from collections.abc import Set as AbstractSet
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Final
 
 from crier.net.ebpf.hooks import ClassicTc, Direction, Tcx
+from crier.net.nftables.ruleset import NFPROTO_INET, NFPROTO_NETDEV
+from crier.net.nftables.table import KernelTable
 from speaker.connections import pins, state_file
 from speaker.connections.installation import Installation
 
-_INET, _NETDEV = 1, 5
-_TABLES: Final = ((_NETDEV, "crier"), (_INET, "crier"), (_NETDEV, "crier-balance"))
+_TABLES: Final = ((NFPROTO_NETDEV, "crier"), (NFPROTO_INET, "crier"), (NFPROTO_NETDEV, "crier-balance"))
 """The family and the name of each nftables table with which releases up to 400494e kept connections."""
 
 
 def remove_tables(tables: Iterable[tuple[int, str]] = _TABLES) -> None:
-    from crier.net.kernel_messages import delete_table
-
     for family, name in tables:
-        with suppress(OSError):  # there is none, or the speaker lacks the capability NET_ADMIN
-            delete_table(family, name)
+        # The speaker may lack the capability NET_ADMIN.
+        with suppress(OSError), closing(KernelTable(name, family)) as table:
+            table.remove()
 
 
 def remove_egress_table(installation: Installation) -> None:
-    remove_tables([(_INET, installation.egress_table)])
+    remove_tables([(NFPROTO_INET, installation.egress_table)])
 
 
 def remove_programs(installation: Installation, interfaces: Iterable[int], *, keep: AbstractSet[int]) -> None:

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import socket
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
 import trio
 
+from crier.net.nftables.table import KernelTable
 from crier.ops import logs
 from crier.ops.pacing import Wakeup
 from speaker.standalone import kernel, old_connections
@@ -35,19 +34,10 @@ class AcceptedVips:
         self._owned: set[Address] = set()
         self._released: dict[Address, float] = {}
         """The time at which each VIP that has moved away must be removed from the kernel."""
-        self._forwarding: dict[Address, tuple[float, socket.socket]] = {}
-        """See `old_connections.forward`: the time at which each connection to the kernel must be closed."""
-        self._rules: dict[str, old_connections.Rules] = {}
-        """Empty until `prepare` has ended."""
+        self._forwarding: dict[Address, tuple[float, KernelTable]] = {}
+        """See `old_connections.forward`: the time at which each table must be closed."""
         self._stopping = False
         self._wakeup = Wakeup()
-
-    async def prepare(self, vips: Sequence[Address], peers: Sequence[Address]) -> None:
-        """Encode the rules that forward old connections.  No take-over waits for that."""
-        try:
-            self._rules = await old_connections.encode_rules(vips, peers, self._interface)
-        except OSError as problem:
-            log.warning("forwarding_not_prepared", error=problem)
 
     def accept(self, address: Address, old_owner: Address | None = None) -> None:
         """Accept a VIP from now on.
@@ -56,7 +46,7 @@ class AcceptedVips:
         """
         self._released.pop(address, None)
         self._owned.add(address)
-        if old_owner is not None and address not in self._forwarding:
+        if old_owner is not None and old_owner.version == address.version and address not in self._forwarding:
             self._forward(address, old_owner)
         self._accept(address)
         self._wakeup.set()
@@ -129,11 +119,7 @@ class AcceptedVips:
 
     def _forward(self, address: Address, old_owner: Address) -> None:
         try:
-            forwarding = old_connections.forward(self._rules, address, old_owner)
-        except KeyError:
-            log.info(
-                "old_connections_not_forwarded", address=str(address), error="the rules are not prepared"
-            )
+            forwarding = old_connections.forward(self._interface, address, old_owner)
         except OSError as problem:
             log.info("old_connections_not_forwarded", address=str(address), error=problem)
         else:

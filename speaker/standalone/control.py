@@ -112,9 +112,6 @@ class Standalone:
         await self._send(Seeds(tuple(f"[{a}]:{port}" if a.version == 6 else f"{a}:{port}" for a in seeds)))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._receive)
-            nursery.start_soon(
-                self.accepted.prepare, [vip.address for vip in self._vips], self._settings.peers
-            )
             nursery.start_soon(self.accepted.run)
             for vip in self._vips:
                 if vip.check is not None:

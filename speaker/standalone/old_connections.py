@@ -19,71 +19,63 @@ the requests on them would fail.  So it forwards these packets for a short time.
 So a connection is old if its SYN has not arrived here.  The old owner answers directly to the client.  The
 kernel removes the table when the netlink socket is closed.  It needs these options of the kernel:
 NF_TABLES_NETDEV and NFT_FWD_NETDEV.
-
-`forwarding_rules.py` encodes the rules with pyroute2, whose import takes 0.3 s and 10 MB.  So a child process
-does that at the start, for each VIP and each possible old owner.  A take-over only sends the result.
 """
 
 from __future__ import annotations
 
-import os
-import socket
-import struct
-import sys
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from socket import IPPROTO_TCP
 from typing import Final
 
-import msgspec
-import trio
-
-from crier.net import netlink
+from crier.net.nftables import expressions as nft
+from crier.net.nftables.ruleset import (
+    NF_NETDEV_INGRESS,
+    NFPROTO_NETDEV,
+    NFT_TABLE_F_OWNER,
+    Hook,
+    Set,
+    SetFlag,
+    SetType,
+    Table,
+)
+from crier.net.nftables.table import KernelTable
 from speaker.standalone.kernel import Address
 
-_ERROR_CODE: Final = struct.Struct("=i")
+PRIORITY: Final = -300
+MAX_NEW_CONNECTIONS: Final = 65536
 
 
-class Rules(msgspec.Struct, frozen=True):
-    """The netlink messages for one VIP.  `beginning` and one of the `ends` are a transaction."""
+def forward(interface: str, vip: Address, old_owner: Address) -> KernelTable:
+    """Forward packets to `old_owner` until the result is closed.  Both addresses must have one IP version.
 
-    beginning: bytes
-    ends: dict[str, bytes]
-    """For the address of each possible old owner."""
-
-
-async def encode_rules(vips: Sequence[Address], peers: Sequence[Address], interface: str) -> dict[str, Rules]:
-    """Return the rules of each VIP, by its address.  Raises OSError if the child process fails."""
-    lists = (" ".join(map(str, addresses)) for addresses in (vips, peers))
-    command = [sys.executable, "-P", "-m", "speaker.standalone.forwarding_rules", interface, *lists]
-    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    if done.returncode != 0:
-        last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise ChildProcessError(f"status {done.returncode}: {last_line}")
-    return msgspec.json.decode(done.stdout, type=dict[str, Rules])
-
-
-def forward(rules: Mapping[str, Rules], vip: Address, old_owner: Address) -> socket.socket:
-    """Forward packets to `old_owner` until the result is closed.
-
-    Raises KeyError if there are no rules for these addresses, and OSError if the kernel refuses them.
+    Raises OSError if the kernel refuses the rules.
     """
-    of_vip = rules[str(vip)]
-    transaction = of_vip.beginning + of_vip.ends[str(old_owner)]
-    sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, netlink.NETFILTER)
-    try:
-        sock.send(transaction)
-        _raise_first_error(sock)
-    except OSError:
-        sock.close()
-        raise
-    return sock
+    table = KernelTable(f"crier-{vip.packed.hex()}", NFPROTO_NETDEV)
+    table.write(_build_table(interface, vip, old_owner))
+    return table
 
 
-def _raise_first_error(sock: socket.socket) -> None:
-    """Read the kernel's answers.  It has written all of them during `send`."""
-    with suppress(BlockingIOError):
-        while True:
-            for answer in netlink.messages(sock.recv(netlink.MAX_DATAGRAM)):
-                (code,) = _ERROR_CODE.unpack_from(answer.body)
-                if code:
-                    raise OSError(-code, os.strerror(-code))
+def _build_table(interface: str, vip: Address, old_owner: Address) -> Table:
+    family, chain = nft.FAMILIES[vip.version], f"from-{interface}"
+    to_vip = nft.meta_protocol(family) + nft.meta_pkttype_host() + nft.daddr(family) + nft.eq(vip.packed)
+    tcp_to_vip, connection = to_vip + nft.meta_l4proto(IPPROTO_TCP), nft.saddr_sport_dport(family)
+    rules = (
+        tcp_to_vip + nft.tcp_flags_syn() + connection + nft.add("new") + nft.ACCEPT,
+        tcp_to_vip + connection + nft.in_set("new") + nft.ACCEPT,
+        tcp_to_vip + nft.goto("old"),
+    )
+    return Table(
+        sets={"new": Set(_describe_connections(family))},
+        chains={chain: rules, "old": (nft.fwd(old_owner),)},
+        hooks={chain: Hook("filter", NF_NETDEV_INGRESS, PRIORITY, interface)},
+        flags=NFT_TABLE_F_OWNER,
+    )
+
+
+def _describe_connections(family: nft.Family) -> SetType:
+    address_and_port = family.address_type << nft.TYPE_BITS | nft.TYPE_INET_SERVICE
+    return SetType(
+        key_type=address_and_port << nft.TYPE_BITS | nft.TYPE_INET_SERVICE,
+        key_len=family.size + 2 * nft.NFT_REG32_SIZE,
+        flags=SetFlag.EVAL | SetFlag.TIMEOUT,
+        size=MAX_NEW_CONNECTIONS,
+    )

@@ -20,6 +20,8 @@ from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex
 from crier.kube.selected_labels import SelectedLabels
 from crier.kube.watch import watch
+from crier.net.nftables.ruleset import Table
+from crier.net.nftables.table import KernelTable
 from crier.ops import logs
 from crier.ops.metrics import Family
 from crier.ops.pacing import Wakeup
@@ -33,7 +35,6 @@ from speaker.controlplane.egress.planner import EgressPlanner
 from speaker.controlplane.egress.problems import LastingProblems, NodeState, find_bypassing
 from speaker.controlplane.egress.rules import Surroundings, Translation
 from speaker.controlplane.egress.sources import Sources, find_sources
-from speaker.controlplane.egress.table import KernelTable, Table
 from speaker.controlplane.egress.translation import find_surroundings
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
 from crier.net import netlink
+from crier.net.nftables.attributes import nest, number
 from speaker.connections.conntrack import dump, read_attributes
-from speaker.controlplane.egress.expressions import nest, number
 
 IPCTNL_MSG_CT_GET, IPCTNL_MSG_CT_DELETE, IPCTNL_MSG_CT_GET_STATS_CPU = 0x101, 0x102, 0x104
 CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS, CTA_PROTOINFO, CTA_TIMEOUT = 1, 2, 3, 4, 7

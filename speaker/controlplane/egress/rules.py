@@ -16,23 +16,32 @@ from socket import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address, Network
-from speaker.controlplane.egress import expressions as nft
-from speaker.controlplane.egress.expressions import FAMILIES, Family, Meta, Verdict
-from speaker.controlplane.egress.table import Element, Kind, Set, SetFlag, Table
+from crier.net.nftables import expressions as nft
+from crier.net.nftables.attributes import Verdict
+from crier.net.nftables.expressions import FAMILIES, Family, Meta
+from crier.net.nftables.ruleset import (
+    BYTEORDER_HOST_ENDIAN,
+    NF_INET_POST_ROUTING,
+    Element,
+    Hook,
+    Set,
+    SetFlag,
+    SetType,
+    Table,
+)
 
-PRIORITY: Final = 90
-"""Network plugins masquerade at 100."""
+HOOK: Final = Hook("nat", NF_INET_POST_ROUTING, priority=90)
+"""Network plugins masquerade at priority 100."""
+MAX_WAITING: Final = 4096
+"""Limit for the sources that wait."""
 WAIT_TIME: Final = 30
 """Longest time in seconds for which the new flows of one source wait."""
 SEEN_TIME: Final = 3600
 """A source that has been silent for so many seconds waits again."""
 LEASE: Final = "lease"
 """The set whose elements expire if no speaker renews them.  Then the table translates no new flow."""
-LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.number])) for family in FAMILIES.values())
+LEASE_ELEMENTS: Final = frozenset(Element(bytes([family.nfproto])) for family in FAMILIES.values())
 _WITH_PORTS: Final = (IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP)
-_NFPROTO, _IFNAME = 2, 41
-"""The numbers by which nft(8) knows how to print a key."""
-_ACCEPT: Final = nft.decide(Verdict.ACCEPT)
 
 
 class SourcePorts(NamedTuple):
@@ -95,10 +104,10 @@ class Translation(NamedTuple):
 def build_table(wanted: Translation, lease_time: int) -> Table:
     """`lease_time`: seconds for which the table works after `LEASE` was filled."""
     around = wanted.surroundings
-    lans = frozenset(Element(nft.interface_key(name)) for name in around.interfaces)
+    lans = frozenset(Element(nft.ifname_key(name)) for name in around.interfaces)
     sets = {
-        LEASE: Set(Kind(_NFPROTO, 1, SetFlag.EXPIRES, lease_time), LEASE_ELEMENTS),
-        "lans": Set(Kind(_IFNAME, len(nft.interface_key("")), is_text=True), lans),
+        LEASE: Set(SetType(nft.TYPE_NFPROTO, 1, SetFlag.TIMEOUT, lease_time), LEASE_ELEMENTS),
+        "lans": Set(SetType(nft.TYPE_IFNAME, nft.IFNAMSIZ, byteorder=BYTEORDER_HOST_ENDIAN), lans),
     }
     chains = {"outgoing": _OUTGOING}
     for version, family in FAMILIES.items():
@@ -114,7 +123,7 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
         if sender.address is not None and sender.udp_ports:
             name = _name_snat_chain(version, sender)
             chains[name] = _keep_udp_ports(sender.address, sender.udp_ports)
-    return Table(sets, chains, PRIORITY)
+    return Table(sets, chains, {"outgoing": HOOK})
 
 
 # ---------------------------------------------------------------------------------------------------- sets
@@ -122,8 +131,8 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
 
 def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
     family = FAMILIES[version]
-    plain = Kind(family.key_type, family.size)
-    growing = plain._replace(flags=SetFlag.EXPIRES | SetFlag.ADDED_BY_RULES)
+    plain = SetType(family.address_type, family.size)
+    growing = plain._replace(flags=SetFlag.TIMEOUT | SetFlag.EVAL, size=MAX_WAITING)
     senders = {pod.packed: sender for pod, sender in wanted.senders.items() if pod.version == version}
     of_services = {sender.service: sender for sender in senders.values()}
     chains = {service: _name_chain(version, sender) for service, sender in of_services.items()}
@@ -132,11 +141,11 @@ def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
     pods += (Element(key, Verdict.ACCEPT) for key in others)
     inside, next_hops = _list_surroundings(wanted.surroundings, version)
     sets = {
-        "pods": Set(plain._replace(flags=SetFlag.VERDICTS), frozenset(pods)),
-        "inside": Set(plain._replace(flags=SetFlag.INTERVALS), inside),
+        "pods": Set(plain._replace(flags=SetFlag.MAP), frozenset(pods)),
+        "inside": Set(plain._replace(flags=SetFlag.INTERVAL), inside),
         "nodes": Set(plain, next_hops),
-        "seen": Set(growing._replace(seconds=SEEN_TIME), version=wanted.arrivals),
-        "waiting": Set(growing._replace(seconds=WAIT_TIME), version=wanted.arrivals),
+        "seen": Set(growing._replace(timeout=SEEN_TIME), version=wanted.arrivals),
+        "waiting": Set(growing._replace(timeout=WAIT_TIME), version=wanted.arrivals),
     }
     return {f"{name}-{family.name}": each for name, each in sets.items()}
 
@@ -166,10 +175,10 @@ def _list_surroundings(around: Surroundings, version: int) -> tuple[frozenset[El
 # -------------------------------------------------------------------------------------------------- chains
 
 _OUTGOING: Final = (
-    nft.meta(Meta.NFPROTO) + nft.is_not_in(LEASE) + _ACCEPT,
-    nft.meta(Meta.OIFNAME) + nft.is_not_in("lans") + _ACCEPT,
-    nft.has_new_target() + _ACCEPT,  # it is for a Service
-    *(nft.is_family(family) + nft.decide(Verdict.GOTO, family.name) for family in FAMILIES.values()),
+    nft.meta(Meta.NFPROTO) + nft.not_in_set(LEASE) + nft.ACCEPT,
+    nft.meta(Meta.OIFNAME) + nft.not_in_set("lans") + nft.ACCEPT,
+    nft.ct_status_dnat() + nft.ACCEPT,  # it is for a Service
+    *(nft.meta_nfproto(family) + nft.goto(family.name) for family in FAMILIES.values()),
 )
 
 
@@ -195,16 +204,16 @@ def _name_snat_chain(version: int, sender: Sender) -> str:
 
 @lru_cache
 def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
-    ours = nft.is_family(family)
+    ours = nft.meta_nfproto(family)
     known = (
-        ours + nft.target(family) + nft.is_in(f"inside-{family.name}") + _ACCEPT,
-        ours + nft.next_hop(family) + nft.is_in(f"nodes-{family.name}") + _ACCEPT,
-        ours + nft.source(family) + nft.decide_by(f"pods-{family.name}"),
+        ours + nft.daddr(family) + nft.in_set(f"inside-{family.name}") + nft.ACCEPT,
+        ours + nft.rt_nexthop(family) + nft.in_set(f"nodes-{family.name}") + nft.ACCEPT,
+        ours + nft.saddr(family) + nft.vmap(f"pods-{family.name}"),
     )
     unknown = (
-        nft.meta(Meta.IIFNAME) + nft.is_in("lans") + _ACCEPT,
-        nft.is_from_this_node() + _ACCEPT,
-        nft.decide(Verdict.GOTO, f"wait-{family.name}"),
+        nft.meta(Meta.IIFNAME) + nft.in_set("lans") + nft.ACCEPT,
+        nft.fib_saddr_type_local() + nft.ACCEPT,
+        nft.goto(f"wait-{family.name}"),
     )
     return known + unknown if expects_pod else known
 
@@ -212,39 +221,39 @@ def _choose_pod(family: Family, *, expects_pod: bool) -> tuple[bytes, ...]:
 @lru_cache
 def _wait(family: Family) -> tuple[bytes, ...]:
     """Drop first packets for a while.  They leave nothing in conntrack, so a repetition comes here again."""
-    source = nft.is_family(family) + nft.source(family)
+    source = nft.meta_nfproto(family) + nft.saddr(family)
     seen, waiting = f"seen-{family.name}", f"waiting-{family.name}"
     return (
-        source + nft.is_not_in(seen) + nft.source(family) + nft.add_to(waiting),
-        source + nft.add_to(seen, renews=True),
-        source + nft.is_in(waiting) + nft.decide(Verdict.DROP),
+        source + nft.not_in_set(seen) + nft.saddr(family) + nft.add(waiting),
+        source + nft.update(seen),
+        source + nft.in_set(waiting) + nft.DROP,
     )
 
 
 @lru_cache(maxsize=1024)
 def _choose_destinations(version: int, sender: Sender) -> tuple[bytes, ...]:
-    go_on = nft.decide(Verdict.GOTO, _name_snat_chain(version, sender))
-    excepted = (nft.is_to(each) + _ACCEPT for each in sender.exceptions if each.version == version)
-    named = (nft.is_to(each) + go_on for each in sender.destinations if each.version == version)
+    go_on = nft.goto(_name_snat_chain(version, sender))
+    excepted = (nft.daddr_in(each) + nft.ACCEPT for each in sender.exceptions if each.version == version)
+    named = (nft.daddr_in(each) + go_on for each in sender.destinations if each.version == version)
     return (*excepted, *named) if sender.destinations else (*excepted, go_on)
 
 
 @lru_cache(maxsize=512)
 def _keep_udp_ports(address: Address, ports: tuple[tuple[range, range], ...]) -> tuple[bytes, ...]:
-    udp = nft.is_protocol(IPPROTO_UDP)
-    keeping = (udp + nft.is_from_ports(own) + nft.translate(address, possible) for own, possible in ports)
-    return *keeping, nft.decide(Verdict.GOTO, _name_address(address))
+    udp = nft.meta_l4proto(IPPROTO_UDP)
+    keeping = (udp + nft.sport_in(own) + nft.snat(address, possible) for own, possible in ports)
+    return *keeping, nft.goto(_name_address(address))
 
 
 @lru_cache(maxsize=512)
 def _translate(address: Address, ports: SourcePorts) -> tuple[bytes, ...]:
     rules = [
-        nft.is_protocol(protocol) + nft.is_from_ports(each) + nft.translate(address, each)
+        nft.meta_l4proto(protocol) + nft.sport_in(each) + nft.snat(address, each)
         for protocol in _WITH_PORTS
         for each in ports.kept
     ]
     for protocol in (*_WITH_PORTS, FAMILIES[address.version].icmp):
-        rules += (nft.is_protocol(protocol) + each for each in _share_out(address, ports.shared_out))
+        rules += (nft.meta_l4proto(protocol) + each for each in _share_out(address, ports.shared_out))
     return tuple(rules)
 
 
@@ -252,6 +261,6 @@ def _share_out(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
     """Yield a rule for each range, which gets a part of the flows that fits its size."""
     left = sum(map(len, ranges))
     for each in ranges:
-        chance = nft.by_chance(len(each), left) if len(each) < left else b""
-        yield chance + nft.translate(address, each)
+        chance = nft.numgen_random(left, below=len(each)) if len(each) < left else b""
+        yield chance + nft.snat(address, each)
         left -= len(each)

@@ -11,10 +11,10 @@ from ipaddress import ip_address
 import pytest
 
 from crier.kube.model.node import Node
+from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
 from speaker.controlplane.egress import flows, rules
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.table import KernelTable
 from speaker.controlplane.egress.translation import find_surroundings
 from tests.speaker.egress.builders import VIP, VIPS, pod, service, settle, sources_of
 from tests.waiting import PATIENCE

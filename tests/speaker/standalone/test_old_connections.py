@@ -15,7 +15,7 @@ pytestmark = pytest.mark.netns
 VIPS = ("10.77.0.200", "fd77::200")
 
 SERVER = """
-import socket, sys, threading, trio
+import socket, sys, threading
 from ipaddress import ip_address
 from speaker.standalone import kernel, old_connections
 
@@ -39,8 +39,7 @@ for line in sys.stdin:  # the addresses of the old owner; or an empty line
     for each in forwarding:
         each.close()
     addresses, owners = [*map(ip_address, vips)], [*map(ip_address, line.split())]
-    rules = trio.run(old_connections.encode_rules, addresses, owners, "eth0")
-    forwarding = [old_connections.forward(rules, vip, owner) for vip, owner in zip(addresses, owners)]
+    forwarding = [old_connections.forward("eth0", vip, owner) for vip, owner in zip(addresses, owners)]
     for vip in vips:
         kernel.accept(ip_address(vip))
     print("ready", flush=True)
@@ -115,13 +114,13 @@ def test_the_old_owner_serves_its_connections_while_packets_are_forwarded() -> N
 
 
 TWICE = """
-import trio
+from contextlib import closing
 from ipaddress import ip_address
-from speaker.standalone.old_connections import encode_rules, forward
+from speaker.standalone.old_connections import forward
 
 vip, owner = ip_address("10.77.0.200"), ip_address("10.77.0.9")
-arguments = trio.run(encode_rules, [vip], [owner], "eth0"), vip, owner
-with forward(*arguments):
+arguments = "eth0", vip, owner
+with closing(forward(*arguments)):
     try:
         forward(*arguments)
     except PermissionError:
@@ -149,15 +148,14 @@ def take_over(vip):
 
 async def main():
     take_over("10.77.0.200")
-    await accepted.prepare([ip_address("10.77.0.201")], [ip_address("10.77.0.9")])
-    take_over("10.77.0.201")
+    take_over("fd77::200")  # the old owner has no known address of this version
 
 accepted = AcceptedVips("eth0")
 trio.run(main)
 """
 
 
-def test_the_speaker_does_not_import_pyroute2_and_no_take_over_waits_for_it() -> None:
+def test_the_first_take_over_forwards_and_does_not_import_pyroute2() -> None:
     with lan(["a"]) as (a,):
         printed = a.run(sys.executable, "-c", TAKE_OVER).splitlines()
-        assert [line for line in printed if not line.startswith("{")] == ["False 0", "False 1"]
+        assert [line for line in printed if not line.startswith("{")] == ["False 1", "False 1"]

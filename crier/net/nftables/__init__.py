@@ -1,0 +1,9 @@
+"""Writes nftables tables over netlink.  docs/dependencies.md says why neither nft(8) nor pyroute2 does it.
+
+    attributes.py    encodes netfilter's attributes
+    expressions.py   encodes the parts of a rule, named as in nft(8)
+    ruleset.py       describes a table as data, and encodes the requests that create or change it
+    table.py         sends them to the kernel
+
+Constants have the names of linux/netfilter/nf_tables.h, and `TYPE_*` those of nft's datatype.h.
+"""

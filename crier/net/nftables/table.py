@@ -1,0 +1,103 @@
+"""Writes one nftables table into the kernel.  Each write is one transaction with only the differences.
+
+nft(8) first reads the tables of all other programs, which takes long beside a large kube-proxy.  This module
+reads none.  Its methods wait for the transactions of other programs, and raise OSError.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Final
+
+from crier.net import netlink
+from crier.net.nftables.ruleset import (
+    NFGENMSG,
+    NFPROTO_INET,
+    NFTA_TABLE_HANDLE,
+    Element,
+    Requests,
+    Table,
+    encode_batch,
+)
+
+_SO_SNDBUFFORCE: Final = 32
+
+
+class KernelTable:
+    def __init__(self, name: str, family: int = NFPROTO_INET) -> None:
+        self._requests = Requests(family, name)
+        self.creations = 0
+        """How often all of the table was written.  Before that, packets may have passed without it."""
+        self._written: Table | None = None
+        self._handle: bytes | None = None
+        self._socket: socket.socket | None = None
+        """It stays open, because the kernel lets `close` wait for the end of the last transaction."""
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+        self._socket = None
+
+    def write(self, table: Table) -> None:
+        """Let the kernel have this table.  Write all of it if another program has changed it."""
+        before, self._written = self._written, None
+        handle = self._read_handle()
+        if before is not None and handle == self._handle and self._has_rules(before):
+            with suppress(OSError):  # another program has changed it
+                self._commit(self._requests.change(before, table))
+                self._written = table
+                return
+        deletion = b"" if handle is None else self._requests.delete_table()
+        self._commit((deletion, *self._requests.create(table)))
+        self._written, self._handle = table, self._read_handle()
+        self.creations += 1
+
+    def refill(self, name: str, elements: Iterable[Element]) -> None:
+        """Fill one set again, also in the table of an earlier speaker.  Raises FileNotFoundError."""
+        self._commit(self._requests.refill(name, elements))
+
+    def remove(self) -> None:
+        self._written = None
+        if self._read_handle() is not None:
+            self._commit([self._requests.delete_table()])
+
+    def _read_handle(self) -> bytes | None:
+        """Return the number that the kernel has given to the table; None if there is no table."""
+        with suppress(FileNotFoundError):
+            for answer in self._send(self._requests.get_table()):
+                return dict(netlink.attributes(answer, NFGENMSG.size)).get(NFTA_TABLE_HANDLE, b"")
+        return None
+
+    def _has_rules(self, table: Table) -> bool:
+        """Return False after `nft flush table`."""
+        return all(netlink.dump(self._open(), *self._requests.get_rules(chain)) for chain in table.hooks)
+
+    def _open(self) -> socket.socket:
+        if self._socket is None:
+            self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
+        return self._socket
+
+    def _commit(self, requests: Iterable[bytes]) -> None:
+        if batch := b"".join(requests):
+            self._send(encode_batch(batch))
+
+    def _send(self, requests: bytes) -> list[bytes]:
+        """Return the answers.  The kernel handles the requests during the call, and reports only errors."""
+        kernel = self._open()
+        try:
+            if len(requests) > kernel.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
+                kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(requests))
+            kernel.send(requests)
+            answers = list(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
+        except BlockingIOError:
+            return []
+        except OSError:
+            self.close()
+            raise
+        for answer in answers:
+            if answer.kind == netlink.ERROR:
+                self.close()  # more errors may wait in the socket
+                raise netlink.read_error(answer)
+        return [answer.body for answer in answers]
