@@ -282,6 +282,7 @@ class Cluster:
             *(f"--address={host.internal4}", f"--address={host.internal6}", "--interface=eth0"),
             *(("--interface=eth1",) if host.on_fabric else ()),
             *(("--health",) if plugin.health else ()),
+            *(("--drop-other-ports",) if plugin.drops_other_ports else ()),
         ]
 
     async def start_controller(self) -> None:

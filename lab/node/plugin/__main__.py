@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import signal
 import sys
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from typing import NoReturn
@@ -31,6 +32,9 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
         "--address", action="append", type=ip_address, required=True, help="of the node, for each IP version"
     )
     parser.add_argument("--health", action="store_true", help="answer on kube-proxy's health port")
+    parser.add_argument(
+        "--drop-other-ports", action="store_true", help="drop packets for a VIP's ports that no Service has"
+    )
     add_api_flags(parser)
     return parser.parse_args(argv)
 
@@ -40,14 +44,15 @@ def main(argv: list[str] | None = None) -> NoReturn:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     plugin = Plugin(options.bpffs / "plugin", options.hook, options.interface, options.address)
     watch = FrontWatch(options.node, api_of(options))
-    plugin.write(watch.wait())  # first, because the programs of the last process still serve
+    write = partial(plugin.write, drops_other_ports=options.drop_other_ports)
+    write(watch.wait())  # first, because the programs of the last process still serve
     plugin.attach()
     if options.health:
         start_health_server()
     print(ATTACHED, flush=True)
     while True:
         fronts = watch.wait()
-        plugin.write(fronts)
+        write(fronts)
         print(f"{len(fronts)} ports programmed", flush=True)
 
 

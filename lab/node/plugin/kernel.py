@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from ipaddress import IPv6Address
 from pathlib import Path
 from typing import Final
@@ -54,9 +54,12 @@ class Plugin:
             pin(self._loaded.maps["flows"], flows)
         self._services = Map(self._loaded.maps["services"])
 
-    def write(self, fronts: Iterable[Front]) -> None:
+    def write(self, fronts: Collection[Front], *, drops_other_ports: bool = False) -> None:
         """Replace the ports of all VIPs.  Raises LabError if one has too many backends."""
         wanted = {_encode_key(front): self._encode_service(front) for front in fronts}
+        if drops_other_ports:
+            wildcards = (_SERVICE_KEY.pack(_encode_address(front.address), b"", 0) for front in fronts)
+            wanted |= dict.fromkeys(wildcards, bytes(_SERVICE.size))
         for key, service in wanted.items():
             self._services.put(key, service)
         for key in self._services.read().keys() - wanted.keys():

@@ -277,8 +277,12 @@ SEC("tc") int from_netdev(struct __sk_buff *skb)
     struct service_key port = {packet.key.tuple.target, packet.key.tuple.target_port, packet.key.protocol};
     struct service *service = bpf_map_lookup_elem(&services, &port);
     struct translation *known = bpf_map_lookup_elem(&flows, &packet.key);
-    if (!service) /* the answer of a backend on another node, or nothing of ours */
-        return known ? translate(skb, &packet, known) : TC_ACT_OK;
+    if (!service && known) /* the answer of a backend on another node */
+        return translate(skb, &packet, known);
+    if (!service) {
+        struct service_key wildcard = {.vip = port.vip};
+        return bpf_map_lookup_elem(&services, &wildcard) ? TC_ACT_SHOT : TC_ACT_OK;
+    }
 
     /* An open TCP connection stays with a backend that is no longer ready.  Other flows leave it. */
     if (!known || (packet.may_begin && !has_backend(service, &known->tuple)))

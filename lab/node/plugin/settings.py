@@ -18,6 +18,9 @@ class PluginSettings:
     """The plugin attaches its programs before or after the speaker of its node does."""
     health: bool = False
     """If True, the plugin answers on kube-proxy's health port, as Cilium can."""
+    drops_other_ports: bool = False
+    """If True, it drops TCP and UDP for a VIP's ports that no Service has, and so the replies of egress.
+    Cilium does that unless it has `defaultLBServiceIPAM=none`."""
 
 
 def add_plugin_flags(parser: argparse.ArgumentParser) -> None:
