@@ -198,6 +198,10 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     """See `BalancingStatus`."""
 
 
+EGRESS_DOUBTS: Final = frozenset({"doubtful_network", "doubtful_route"})
+"""The kinds of `EgressProblem` that only the routes suggest.  Egress may work."""
+
+
 class EgressProblem(msgspec.Struct, frozen=True):
     """A reason why pods of a node cannot send from the address of their Service."""
 
@@ -212,10 +216,18 @@ class EgressProblem(msgspec.Struct, frozen=True):
     - `bypassed`: the packets of pods do not pass netfilter; these pods.
     - `no_path`: no test frame returns from nodes that get the answers; these nodes.
     - `not_passed_on`: nodes that get the answers lack `--egress` or the BPF program; these nodes.
+    - `replies_dropped`: replies reach the node's interface, but not conntrack; the servers.
+    - `replies_not_forwarded`: replies reach conntrack, but not the pod; the servers' networks.
+    - `no_replies`: TCP flows stay unreplied; the servers' networks, or nothing if it concerns all.
+    - `doubtful_network`: replies from a network may not find the address; these networks.
+    - `doubtful_route`: the default route is not on the address's LAN; its interface.
+    - `ports_exhausted`: new flows have found no free source port; the address.
     """
     subjects: tuple[str, ...] = ()
     text: str = ""
     """The problem, and what the pods' packets do."""
+    annotation: str = ""
+    """`NAME=VALUE` with which the affected flows keep their normal source; "" if that is no remedy."""
 
 
 class EgressAddress(msgspec.Struct, frozen=True):
@@ -226,6 +238,14 @@ class EgressAddress(msgspec.Struct, frozen=True):
     """The number of ports that flows have."""
     keeps_source_ports: bool = False
     """True if no other node sends from the address, so that a pod's source port stays if it is free."""
+    reply_age: int | None = None
+    """Seconds since the last evidence of a reply; None if there is no recent one, or the speaker is older."""
+    replying: tuple[str, ...] = ()
+    """Some networks from which replies have arrived lately."""
+    unreplied: tuple[str, ...] = ()
+    """Some servers whose last flow has got no reply."""
+    connections: int | None = None
+    """The number of established TCP connections; None if the speaker is older."""
 
 
 class EgressService(msgspec.Struct, frozen=True):

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from crier.net import netlink
-from speaker.connections.keys import PROTOCOLS, widen
+from speaker.connections.keys import IPV4_PREFIX, PROTOCOLS, widen
 from speaker.connections.layout import FlowKey
 
 _GET: Final = 1 << 8 | 1
@@ -23,8 +23,11 @@ _GET: Final = 1 << 8 | 1
 _HEADER: Final = struct.Struct("!BxH")
 _TUPLE, _ADDRESSES, _PORTS, _TIMEOUT_LEFT = 1, 1, 2, 7
 _PROTOCOL, _SOURCE_PORT, _TARGET_PORT = 1, 2, 3
+_IPV4_PAIR, _IPV6_PAIR = (1, 2), (3, 4)
+"""CTA_IP_V4_SRC and CTA_IP_V4_DST, and the same for IPv6."""
 _ATTRIBUTE: Final = 4
 """Length of the header of an attribute."""
+_NESTED: Final = 0x8000
 _TYPE_BITS: Final = 0x3FFF
 _CLOSED: Final = 120
 """A TCP connection that connection tracking forgets within so many seconds has ended, or has just begun."""
@@ -56,6 +59,28 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
             for body in islice(dump(family), MAX_READ):
                 if widen(body[start : start + length]) in vips and (tracked := _decode(body)):
                     yield tracked
+
+
+def is_tracked(sent: FlowKey) -> bool:
+    """Return whether conntrack knows a packet that has left from `client` to `vip`.  Raises OSError.
+
+    Whatever NAT has done to the packet, its reverse is one of the two tuples of its entry.
+    """
+    is_ipv4, attribute = sent.client.startswith(IPV4_PREFIX), netlink.encode_attribute
+    family, size, source, target = (
+        (socket.AF_INET, 4, *_IPV4_PAIR) if is_ipv4 else (socket.AF_INET6, 16, *_IPV6_PAIR)
+    )
+    addresses = attribute(source, sent.vip[-size:]) + attribute(target, sent.client[-size:])
+    ports = attribute(_PROTOCOL, bytes([sent.protocol]))
+    ports += attribute(_SOURCE_PORT, sent.vip_port) + attribute(_TARGET_PORT, sent.client_port)
+    reverse = attribute(_ADDRESSES | _NESTED, addresses) + attribute(_PORTS | _NESTED, ports)
+    request = _HEADER.pack(family, 0) + attribute(_TUPLE | _NESTED, reverse)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as sock:
+        try:
+            netlink.confirm(sock, netlink.encode(_GET, netlink.ACK, request))
+        except FileNotFoundError:
+            return False
+    return True
 
 
 def dump(family: int, selection: bytes = b"") -> Iterator[bytes]:

@@ -313,6 +313,25 @@ class FlowKey(NamedTuple):
         return cls(*FLOW_KEY.unpack(data))
 
 
+ARRIVAL: Final = struct.Struct("<I I B B B B")
+
+
+class Arrival(NamedTuple):
+    interface: int = 0
+    second: int = 0
+    ttl: int = 0
+    may_be_routed: int = 0
+    is_icmp_error: int = 0
+    tcp_flags: int = 0
+
+    def pack(self) -> bytes:
+        return ARRIVAL.pack(*self)
+
+    @classmethod
+    def unpack(cls, data: bytes) -> Arrival:
+        return cls(*ARRIVAL.unpack(data))
+
+
 class FlowFlag(enum.IntFlag):
     KNOWS_NEXT_BYTE = 1
     ANSWERED = 2

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from crier.net.ebpf.calls import Map, Program
 from speaker.connections import hints, layout
 from speaker.connections.keys import Entries, number
-from speaker.connections.layout import Answer, Counters, Limits, Mode, Rate, Traffic
+from speaker.connections.layout import Answer, Arrival, Counters, FlowKey, Limits, Mode, Rate, Traffic
 from speaker.connections.loader import Descriptors
 from speaker.connections.node_ids import node_id
 
@@ -175,13 +175,22 @@ class KeepingProgram:
         }
         return others | {self.read_settings().node: Traffic(counters.own_connections, counters.own_packets)}
 
-    def take_untranslated(self) -> dict[bytes, bytes]:
-        """Return the pods that have sent from their own address since the last call, each with a target."""
+    def take_untranslated(self) -> dict[bytes, FlowKey]:
+        """Return the pods that have sent from their own address since the last call, each with one flow.
+
+        The pod is the `client` of that flow, and its destination the `vip`.
+        """
         pods = self.maps["untranslated"]
-        found = {pod: target for pod, target in pods.read().items() if any(target)}
+        found = {pod: FlowKey.unpack(flow) for pod, flow in pods.read().items() if any(flow)}
         for pod in found.keys() & self._written.get("untranslated", {}).keys():
             pods.put(pod, bytes(pods.value_size))
         return found
+
+    def find_reply(self, flow: FlowKey) -> Arrival | None:
+        """Return the last reply that has reached this node's interface, if the cache still has it."""
+        value = self.maps["unclaimed"].get(flow.pack())
+        arrival = None if value is None else Arrival.unpack(value)
+        return None if arrival is None or arrival.is_icmp_error else arrival
 
     def was_full(self) -> bool:
         """Return whether a connection has found no room in the last seconds."""

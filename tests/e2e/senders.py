@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import trio
 
+from crier.inspect.speaker_documents import EGRESS_DOUBTS
 from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, NODE_ANNOTATION
 from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory
@@ -50,7 +51,9 @@ class Senders:
         for attempt in eventually():
             with attempt:
                 services = self.status(pod.node)["egress"]["services"]
-                assert [each["problems"] for each in services if pod.name in each[state]] == [[]]
+                found = [each["problems"] for each in services if pod.name in each[state]]
+                assert len(found) == 1
+                assert {each["kind"] for each in found[0]} <= EGRESS_DOUBTS
 
     def call(self, pod, server, protocol="TCP", **more):
         return self.cleanup.enter_context(Call(pod, server, protocol, **more))

@@ -40,14 +40,6 @@ struct spare {
     __u8 rounds;
 };
 
-/* See strays.h. */
-struct arrival {
-    __u32 interface;
-    __u32 second;
-    __u8 ttl;
-    bool may_be_routed;
-};
-
 /* Written by the speaker. */
 SINGLE(struct hints) hints SEC(".maps");
 SINGLE(struct settings) settings SEC(".maps");
@@ -63,8 +55,8 @@ TABLE(__u32, struct order, 4096) orders SEC(".maps"); /* for each LAN interface 
 TABLE(struct block_key, struct block, 32768) shares SEC(".maps");
 TABLE(struct sharing_key, __u8, 16384) sharing SEC(".maps");
 TABLE(struct address, struct senders, 4096) senders SEC(".maps");
-/* The speaker adds the pods that send from a VIP, and the program the target of a packet that has kept its source. */
-TABLE(struct address, struct address, 8192) untranslated SEC(".maps");
+/* The speaker adds the pods that send from a VIP, and the program the flow of a packet that has kept its source. */
+TABLE(struct address, struct flow_key, 8192) untranslated SEC(".maps");
 TABLE(__be32, __u8, 16384) tests SEC(".maps"); /* the speaker adds a number, and the program an `enum answer` */
 
 /* Written by the speaker's data plane (../lost_nodes.py). */

@@ -29,7 +29,7 @@ static __always_inline void note_untranslated(struct frame *frame)
     const struct packet *packet = &frame->packet;
     if (packet->kind != KIND_FIRST && packet->kind != KIND_DATAGRAM)
         return;
-    struct address *target = bpf_map_lookup_elem(&untranslated, &packet->ip.source);
-    if (target && find_link(frame) && !find_member(frame->ethernet.h_dest))
-        *target = packet->ip.target;
+    struct flow_key *flow = bpf_map_lookup_elem(&untranslated, &packet->ip.source);
+    if (flow && find_link(frame) && !find_member(frame->ethernet.h_dest))
+        *flow = packet->key;
 }

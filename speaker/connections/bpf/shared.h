@@ -194,6 +194,16 @@ struct flow_key {
     __u8 unused[3];
 };
 
+/* The last packet of a flow without an entry.  strays.h uses it, and the speaker reads which replies have arrived. */
+struct arrival {
+    __u32 interface;
+    __u32 second;
+    __u8 ttl;
+    __u8 may_be_routed;
+    __u8 is_icmp_error;
+    __u8 tcp_flags;
+};
+
 enum flow_flag {
     FLOW_KNOWS_NEXT_BYTE = 1,
     FLOW_ANSWERED = 2, /* the program sees the server's packets; a network plugin may hide them */

@@ -29,6 +29,8 @@ static __always_inline void note_unclaimed(const struct frame *frame, node_t sen
     arrival.second = frame->second;
     arrival.ttl = ttl;
     arrival.may_be_routed = !sender && frame->vip->flags & VIP_ELSEWHERE;
+    arrival.is_icmp_error = frame->packet.kind == KIND_ERROR;
+    arrival.tcp_flags = frame->packet.tcp_flags;
     bpf_map_update_elem(&unclaimed, &frame->packet.key, &arrival, BPF_ANY);
 }
 

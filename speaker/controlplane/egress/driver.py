@@ -14,7 +14,6 @@ import trio
 from crier.inspect.speaker_documents import EgressStatus
 from crier.kube import resources
 from crier.kube.client import Api
-from crier.kube.model.addresses import Address, parse_address
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node
 from crier.kube.model.pool import PoolIndex
@@ -26,13 +25,13 @@ from crier.ops import logs
 from crier.ops.metrics import Family
 from crier.ops.pacing import Wakeup
 from speaker.connections.installation import Installation
-from speaker.connections.keys import address_text
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.connections.keeper import LEASE_MARGIN, Keeper
 from speaker.controlplane.egress import flows, report, rules
+from speaker.controlplane.egress.exhaustion import ExhaustedPorts
 from speaker.controlplane.egress.lease import ClaimsWriter
+from speaker.controlplane.egress.monitor import Monitor
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.problems import LastingProblems, NodeState, find_bypassing
 from speaker.controlplane.egress.rules import Surroundings, Translation
 from speaker.controlplane.egress.sources import Sources, find_sources
 from speaker.controlplane.egress.translation import find_surroundings
@@ -64,13 +63,13 @@ class Egress:
         record: Callable[[events.Event], None],
     ) -> None:
         self._settings, self._dataplane, self._watches = settings, dataplane, watches
-        self._keeper, self._record = keeper, record
+        self._keeper = keeper
         self._node = settings.node_name
         self._planner = EgressPlanner(self._node, random.SystemRandom())
         self._labels = SelectedLabels()
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
-        self._problems = LastingProblems()
+        self._monitor = Monitor(self._node, self._planner, dataplane, keeper, record)
         self._due, self._count_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
@@ -83,7 +82,6 @@ class Egress:
         """True while the kernel has the planner's newest result."""
         self._has_claims = False
         self._kernel_error = ""
-        self._bypassing: frozenset[Address] = frozenset()
         self._renewed_at = -math.inf
 
     def wake(self) -> None:
@@ -196,55 +194,23 @@ class Egress:
                     log.warning("egress_flows_not_counted", error=problem)
                 count_at = began_at + (trio.current_time() - began_at) / COUNT_SHARE
                 self.wake()
-            self._review_problems()
+            await self._monitor.review(self._around, self._kernel_error, {}, ExhaustedPorts())
 
     async def _count_flows(self) -> None:
         planner = self._planner
         counted = dict(planner.own)
         for each in counted.values():
             each.begin_count()
-        untranslated = self._take_untranslated()
-        usage = await trio.to_thread.run_sync(flows.scan, counted, planner.may_keep_flows)
+        scan = self._monitor.begin_scan()
+        usage = await trio.to_thread.run_sync(flows.scan, counted, planner.may_keep_flows, scan.sample.add)
         for address, each in counted.items():
             each.end_count(usage[address].ports)
-        self._bypassing = find_bypassing(self._bypassing, untranslated, planner.senders, self._around, usage)
-
-    def _take_untranslated(self) -> dict[Address, Address]:
-        found = {} if self._keeper.program is None else self._keeper.program.take_untranslated()
-        return {
-            parse_address(address_text(pod)): parse_address(address_text(to)) for pod, to in found.items()
-        }
+        self._monitor.end_scan(scan, self._around)
 
     # -------------------------------------------------------------------------------------------- the reports
 
-    def _review_problems(self) -> None:
-        pods = self._planner.pods
-        state = self._read_state() if pods.of_services else NodeState(self._node)
-        for key, problem in self._problems.update(pods, state, trio.current_time()):
-            log.warning("egress_problem", service=key, kind=problem.kind, why=problem.text)
-            self._record(
-                events.egress_problem(pods.of_services[key].source.service, self._node, problem.text)
-            )
-
-    def _read_state(self) -> NodeState:
-        planner, keeper = self._planner, self._keeper
-        running = [each for each in self._dataplane.member_statuses if each.reachable]
-        return NodeState(
-            self._node,
-            planner.ports.keys(),
-            {each.address: each.owner for each in self._dataplane.vip_statuses if each.owner},
-            set(keeper.paths.find_unreached()) if keeper.works else {each.name for each in running},
-            {each.name for each in running if not each.keeps or each.name not in planner.claims.nodes},
-            self._kernel_error,
-            self._bypassing,
-        )
-
     def _list_facts(self) -> report.Facts:
-        planner = self._planner
-        used = {address: each.used_ports for address, each in planner.own.items()}
-        return report.Facts(
-            planner.pods, {} if self._kernel_error else planner.ports, used, self._problems.of_services
-        )
+        return self._monitor.list_facts(has_table=not self._kernel_error)
 
     def describe(self) -> EgressStatus:
         return report.describe(self._list_facts())

@@ -2,21 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
 from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address
 from crier.ops.text import some
-from speaker.controlplane.egress.flows import Usage
+from speaker.controlplane.egress.evidence import Verdict
+from speaker.controlplane.egress.exhaustion import Exhaustion
 from speaker.controlplane.egress.pods import NodePods, SelectedPods
+from speaker.controlplane.egress.reply_problems import (
+    describe_doubts,
+    describe_fault,
+    find_doubt,
+    make_problem,
+)
+from speaker.controlplane.egress.return_paths import DoubtfulNetwork
 from speaker.controlplane.egress.rules import WAIT_TIME, Sender, Surroundings
+from speaker.controlplane.egress.sources import Source
 
 PATIENCE: Final = 10.0
 """Seconds for which a problem of the network must last.  Each start of a speaker causes a short one."""
 _MAY_PASS: Final = frozenset({"no_ports", "no_path", "not_passed_on"})
-MAX_SUBJECTS: Final = 20
+_OF_NETWORKS: Final = frozenset({"no_replies", "doubtful_network"})
+"""The kinds of problems for which each further subject is news."""
 _AS_BEFORE: Final = "Their packets leave as without the annotation"
 
 
@@ -34,6 +44,12 @@ class NodeState(NamedTuple):
     kernel_error: str = ""
     bypassing: AbstractSet[Address] = frozenset()
     """The IP addresses of the pods whose packets do not pass netfilter."""
+    verdicts: Mapping[Address, Verdict] = {}
+    doubts: Mapping[str, tuple[DoubtfulNetwork, ...]] = {}
+    """By Service."""
+    exhausted: Mapping[Address, Exhaustion] = {}
+    disproved: AbstractSet[DoubtfulNetwork] = frozenset()
+    """The doubtful networks with which a TCP handshake has ever completed."""
 
 
 def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
@@ -42,33 +58,35 @@ def find_problems(selected: SelectedPods, state: NodeState) -> Iterator[EgressPr
     if not selected.chosen:
         return
     if state.kernel_error:
-        yield _problem(
+        yield make_problem(
             "no_rules", (), f"the kernel refuses the nftables table: {state.kernel_error}. {_AS_BEFORE}"
         )
     if bypassing := [pod.name for pod in selected.chosen if not state.bypassing.isdisjoint(pod.addresses)]:
         text = f"the network plugin takes the packets of {some(bypassing)} past netfilter. {_AS_BEFORE}"
-        yield _problem("bypassed", bypassing, text)
+        yield make_problem("bypassed", bypassing, text)
     result = f"New flows wait for {WAIT_TIME} s, and then leave as without the annotation"
     if not selected.source.addresses:
-        yield _problem("no_ports", (), f"the Service has no address that speakers announce. {result}")
+        yield make_problem("no_ports", (), f"the Service has no address that speakers announce. {result}")
     elif without := [str(each) for each in selected.source.addresses if each not in state.with_ports]:
-        yield _problem("no_ports", without, f"the node has no source ports of {some(without)}. {result}")
+        yield make_problem("no_ports", without, f"the node has no source ports of {some(without)}. {result}")
+    yield from _find_exhaustion(selected.source, state)
     yield from _find_lost_answers(selected, state)
+    yield from _find_reply_problems(selected.source, state)
 
 
 def _find_refusals(selected: SelectedPods) -> Iterator[EgressProblem]:
     if pool := selected.source.refused_pool:
-        yield _problem(
+        yield make_problem(
             "pool", [pool], f"pods may not send from the pool {pool} (--egress-pools). {_AS_BEFORE}"
         )
     elif names := [pod.name for pod in selected.refused]:
         text = f"pods with hostNetwork cannot send from the address: {some(names)}. {_AS_BEFORE}"
-        yield _problem("host_network", names, text)
+        yield make_problem("host_network", names, text)
     if older := sorted(selected.older_services):
         text = (
             f"its pods also belong to the older Service {some(older)}, and send from the address of that one"
         )
-        yield _problem("two_services", older, text)
+        yield make_problem("two_services", older, text)
 
 
 def _find_lost_answers(selected: SelectedPods, state: NodeState) -> Iterator[EgressProblem]:
@@ -76,22 +94,42 @@ def _find_lost_answers(selected: SelectedPods, state: NodeState) -> Iterator[Egr
         owners = {state.owners.get(str(each)) for each in selected.source.addresses}
         return sorted(node for node in nodes if node != state.node and (node in owners or None in owners))
 
-    result = "The pods' packets leave with the Service's address, but get no answers"
+    result = "The pods' packets leave with the Service's address, but get no replies"
     if nodes := find_receivers(state.not_passing):
         text = (
-            f"the answers arrive at {some(nodes)}, whose speaker lacks --egress or its BPF program. {result}"
+            f"the replies arrive at {some(nodes)}, whose speaker lacks --egress or its BPF program. {result}"
         )
-        yield _problem("not_passed_on", nodes, text)
+        yield make_problem("not_passed_on", nodes, text)
     if nodes := find_receivers(state.unreached - state.not_passing):
         text = (
-            f"the answers arrive at {some(nodes)}, and no test frame returns from there: it is on another "
-            f"LAN, a switch refuses foreign source addresses, or this node has no BPF program. {result}"
+            f"the replies arrive at {some(nodes)}, and no test frame returns from there: it is on another "
+            f"LAN, a switch or a stateful hypervisor firewall drops it, or this node has no BPF program. "
+            f"{result}"
         )
-        yield _problem("no_path", nodes, text)
+        yield make_problem("no_path", nodes, text)
 
 
-def _problem(kind: str, subjects: Iterable[str], text: str) -> EgressProblem:
-    return EgressProblem(kind, tuple(sorted(subjects)[:MAX_SUBJECTS]), text)
+def _find_exhaustion(source: Source, state: NodeState) -> Iterator[EgressProblem]:
+    for vip in source.addresses:
+        if found := state.exhausted.get(vip):
+            text = (
+                f"the source ports of {vip} are exhausted: {found.flows} flows to {found.server} port "
+                f"{found.server_port} share {found.ports} ports. New flows to it have lost their first packet"
+            )
+            yield make_problem("ports_exhausted", [vip], text)
+
+
+def _find_reply_problems(source: Source, state: NodeState) -> Iterator[EgressProblem]:
+    doubts = state.doubts.get(source.service.key, ())
+    for vip in source.addresses:
+        for fault in state.verdicts.get(vip, Verdict()).faults:
+            yield describe_fault(fault, vip, source.request, doubts)
+    yield from describe_doubts(source.request, [each for each in doubts if each not in state.disproved])
+
+
+def _list_news(key: str, problem: EgressProblem) -> set[tuple[str, str, str]]:
+    subjects = problem.subjects if problem.kind in _OF_NETWORKS else ()
+    return {(key, problem.kind, subject) for subject in subjects or [""]}
 
 
 class LastingProblems:
@@ -100,14 +138,22 @@ class LastingProblems:
     def __init__(self) -> None:
         self.of_services: dict[str, tuple[EgressProblem, ...]] = {}
         self._since: dict[tuple[str, str], float] = {}
+        self._disproved: set[DoubtfulNetwork] = set()
 
     def update(self, pods: NodePods, state: NodeState, now: float) -> list[tuple[str, EgressProblem]]:
         """Return the new problems, each with its Service."""
+        self._update_disproved(state)
+        state = state._replace(disproved=self._disproved)
         found = [
             (key, each) for key, of_one in pods.of_services.items() for each in find_problems(of_one, state)
         ]
         self._since = {(key, each.kind): self._since.get((key, each.kind), now) for key, each in found}
-        known = {(key, each.kind) for key, problems in self.of_services.items() for each in problems}
+        known = {
+            news
+            for key, problems in self.of_services.items()
+            for each in problems
+            for news in _list_news(key, each)
+        }
         lasting = [
             (key, each)
             for key, each in found
@@ -116,29 +162,39 @@ class LastingProblems:
         self.of_services = {}
         for key, each in lasting:
             self.of_services[key] = (*self.of_services.get(key, ()), each)
-        return [(key, each) for key, each in lasting if (key, each.kind) not in known]
+        return [(key, each) for key, each in lasting if _list_news(key, each) - known]
+
+    def _update_disproved(self, state: NodeState) -> None:
+        doubts = {each for of_service in state.doubts.values() for each in of_service}
+        self._disproved &= doubts
+        for vip, verdict in state.verdicts.items():
+            of_vip = [each for each in doubts if each.address == vip]
+            self._disproved.update(
+                filter(None, (find_doubt(each, of_vip) for each in verdict.with_handshakes))
+            )
+
+
+def is_snated(sender: Sender | None, around: Surroundings, destination: Address) -> bool:
+    """Return whether a new flow of a pod should get the address."""
+    return sender is not None and sender.selects(destination) and around.is_outside(destination)
 
 
 def find_bypassing(
     before: AbstractSet[Address],
-    untranslated: Mapping[Address, Address],
+    untracked: Mapping[Address, Address],
     senders: Mapping[Address, Sender],
     around: Surroundings,
-    usage: Mapping[Address, Usage],
+    translated: AbstractSet[Address],
 ) -> frozenset[Address]:
-    """Return the pods that have sent to the outside from their own address, and have no translated flow.
+    """Return the pods that have sent to the outside past conntrack, and have had no new SNATed flow since.
 
-    `untranslated`: for each pod, the target of a packet that the BPF program has seen with the pod's address.
+    `untracked`: for each pod, the destination of a packet that has left with the pod's address, and that has
+    no conntrack entry.  `translated`: the pods with a new SNATed flow.
     """
-
-    def is_outside(target: Address, sender: Sender) -> bool:
-        is_meant = not sender.destinations or any(target in each for each in sender.destinations)
-        return is_meant and not any(target in each for each in around.inside)
-
     return frozenset(
         pod
         for pod, sender in senders.items()
         if sender.address is not None
-        and pod not in usage.get(sender.address, Usage()).pods
-        and (pod in before or (pod in untranslated and is_outside(untranslated[pod], sender)))
+        and pod not in translated
+        and (pod in before or (pod in untracked and is_snated(sender, around, untracked[pod])))
     )

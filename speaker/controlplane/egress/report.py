@@ -6,10 +6,18 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
-from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
+from crier.inspect.speaker_documents import (
+    EGRESS_DOUBTS,
+    EgressAddress,
+    EgressProblem,
+    EgressService,
+    EgressStatus,
+)
 from crier.kube.model.addresses import Address
 from crier.ops.metrics import Family, Reported, reading
+from speaker.controlplane.egress.evidence import Verdict
 from speaker.controlplane.egress.pods import NodePods, SelectedPods
+from speaker.controlplane.egress.reply_problems import MAX_SUBJECTS
 from speaker.controlplane.egress.rules import SourcePorts
 
 
@@ -18,6 +26,9 @@ class Facts(NamedTuple):
     ports: Mapping[Address, SourcePorts]
     used_ports: Mapping[Address, int]
     problems: Mapping[str, tuple[EgressProblem, ...]]
+    verdicts: Mapping[Address, Verdict] = {}
+    exhaustion_drops: Mapping[Address, int] = {}
+    now: float = 0.0
 
 
 def describe(facts: Facts) -> EgressStatus:
@@ -41,7 +52,23 @@ def _describe_service(key: str, selected: SelectedPods, facts: Facts) -> EgressS
 def _describe_address(address: Address, facts: Facts) -> EgressAddress:
     ports = facts.ports.get(address, SourcePorts(()))
     count = sum(map(len, ports.shared_out))
-    return EgressAddress(str(address), count, facts.used_ports.get(address, 0), bool(ports.kept))
+    verdict = facts.verdicts.get(address, Verdict())
+    return EgressAddress(
+        str(address),
+        count,
+        facts.used_ports.get(address, 0),
+        bool(ports.kept),
+        reply_age=None if verdict.replied_at is None else int(facts.now - verdict.replied_at),
+        replying=tuple(map(str, verdict.replying[:MAX_SUBJECTS])),
+        unreplied=tuple(map(str, verdict.unreplied[:MAX_SUBJECTS])),
+        connections=verdict.connections,
+    )
+
+
+def _count_problems(facts: Facts) -> Counter[tuple[str]]:
+    """Leave out the doubts, because they must cause no alert."""
+    kinds = ({each.kind for each in found} - EGRESS_DOUBTS for found in facts.problems.values())
+    return Counter((kind,) for of_service in kinds for kind in of_service)
 
 
 def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
@@ -63,6 +90,13 @@ def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
         lambda: [((each.address,), each.used_ports) for each in list_addresses()],
         ("address",),
     )
+    yield Reported(
+        "crier_egress_port_exhaustion_drops_total",
+        "First packets that conntrack has dropped because SNAT found no free source port.",
+        "counter",
+        lambda: [((str(address),), count) for address, count in read().exhaustion_drops.items()],
+        ("address",),
+    )
     yield reading(
         "crier_egress_pods",
         "Pods of this node that send from the address of their Service.",
@@ -72,6 +106,6 @@ def list_metrics(read: Callable[[], Facts]) -> Iterator[Family]:
         "crier_egress_problems",
         "Services whose pods on this node cannot send from their address, by the reason.",
         "gauge",
-        lambda: Counter((each.kind,) for found in read().problems.values() for each in found).items(),
+        lambda: _count_problems(read()).items(),
         ("kind",),
     )

@@ -84,9 +84,12 @@ def connections_not_kept(node: str, why: str) -> Event:
     return Event(about, "Warning", "ConnectionsNotKept", message)
 
 
-def egress_problem(service: Service, node: str, problem: str) -> Event:
+def egress_problem(service: Service, node: str, problem: str, annotation: str = "") -> Event:
     """Return the event which says that pods of a node cannot send from the address of their Service."""
-    return Event(_about(service), "Warning", "EgressProblem", f"on node {node}, {problem}")
+    advice = (
+        f". To keep the normal source there, annotate the Service with {annotation}" if annotation else ""
+    )
+    return Event(_about(service), "Warning", "EgressProblem", f"on node {node}, {problem}{advice}")
 
 
 def refused(about: Reference, why: str) -> Event:

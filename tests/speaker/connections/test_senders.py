@@ -147,5 +147,6 @@ def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
     node.program.copies[0].egress.run(make_frame(syn, MACS["b"], node.mac))
     assert node.program.take_untranslated() == {}
     assert node.transmit(syn) == GO_ON
-    assert node.program.take_untranslated() == {address_key(syn.src): address_key(syn.dst)}
+    ((pod, flow),) = node.program.take_untranslated().items()
+    assert (pod, flow.client, flow.vip) == (address_key(syn.src), pod, address_key(syn.dst))
     assert node.program.take_untranslated() == {}

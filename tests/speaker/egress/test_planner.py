@@ -15,7 +15,6 @@ from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.connections.shares import Port
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.egress import report
-from speaker.controlplane.egress.flows import Usage
 from speaker.controlplane.egress.problems import PATIENCE, LastingProblems, NodeState, find_bypassing
 from speaker.controlplane.egress.rules import Surroundings
 from speaker.controlplane.l2.plan import plan
@@ -156,7 +155,7 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
 
     def find(target, before=frozenset(), translated=()):
         seen = {own: ip_address(target)} if target else {}
-        return find_bypassing(before, seen, planner.senders, around, {VIP: Usage(pods=set(translated))})
+        return find_bypassing(before, seen, planner.senders, around, set(translated))
 
     assert find("10.9.9.9") == find("", {own}) == {own}
     assert find("10.244.2.2") == find("192.0.2.1") == find("10.9.9.9", {own}, [own]) == set()
@@ -171,6 +170,7 @@ def test_status_and_metrics_name_pods_and_ports():
     assert {each.name: list(each.samples()) for each in report.list_metrics(lambda: facts)} == {
         "crier_egress_ports": [((VIPS[0],), 2048)],
         "crier_egress_ports_used": [((VIPS[0],), 7)],
+        "crier_egress_port_exhaustion_drops_total": [],
         "crier_egress_pods": [((), 1)],
         "crier_egress_problems": [],
     }
