@@ -296,6 +296,10 @@ class ClientWay:
         address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
         if answer.problem:
             return step("lan", "skipped", f"{address}: {answer.problem}")
+        if others and self._cluster.arp_proxies.issuperset(others):
+            return step(
+                "lan", "ok", f"{address}: a router ({some(others)}) answers {HERE} by local proxy ARP"
+            )
         if nodes and others:
             cluster = self._cluster
             cause = other_host(

@@ -9,6 +9,7 @@ from typing import Final, Literal, TypeAlias
 
 from crier.cli._client_way import CHECK, OwnTest
 from crier.cli._way import Way
+from crier.diagnosis.checks.egress import EGRESS
 from crier.diagnosis.checks.links import loss
 from crier.diagnosis.finding import Finding, Grade, Symptom, named
 from crier.diagnosis.health import DOCTOR
@@ -22,6 +23,7 @@ HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 TESTS: Final = (CHECK, "answer", "lan", "port")
 REQUESTS: Final = "requests (the test only opens connections)"
 CLIENTS: Final = "the way between a client and the node"
+ROUTED_CLIENTS: Final = "clients behind a router"
 
 # The first words of a conclusion that names a fault.
 BROKEN: Final = "It does not work"
@@ -30,11 +32,13 @@ CONNECTS: Final = "This machine connects to it, but a check fails"
 NODES_CONNECT: Final = "Other nodes connect to it, but a check fails"
 NOT_SERVED: Final = "Crier does not serve it"
 NOT_ANNOUNCED: Final = "Crier does not announce it"
+EGRESS_FAILS: Final = "Its egress fails"
 
 # The conclusions of tests that have succeeded.  Each says how far its test went.
 OPENS_AND_CLOSES: Final = "It works from this machine: connections open and close. No request was sent."
 OPENS: Final = "It works from this machine, as far as a handshake shows."
 NODES_OPEN: Final = "It works from other nodes, over the LAN, as far as a handshake shows."
+IDLE: Final = "It is idle: it has no pod now. The next one should send from its address."
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,12 +53,25 @@ class Conclusion:
 
 def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) -> Conclusion:
     """`own`: the tests from this machine."""
-    from_here = any(each.open_ports for each in own)
-    return (
-        _find_failure(way, steps, own)
-        or _find_doubt(way, steps, from_here=from_here)
-        or _describe_success(way, steps, own)
-    )
+    inbound = [step for step in steps if step.check != EGRESS]
+    outbound = next((step for step in steps if (step.check, step.severity) == (EGRESS, "error")), None)
+    if failure := _find_failure(way, inbound, own):
+        return replace(failure, text=f"{failure.text}. {EGRESS_FAILS}, too") if outbound else failure
+    if outbound:
+        return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
+    if way.is_idle:
+        return Conclusion(IDLE, untested=("egress", "its ports"))
+    doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
+    return doubt or _limit_to_own_subnet(way, _describe_success(way, inbound, own), own)
+
+
+def _limit_to_own_subnet(way: Way, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
+    """Add that the tests say nothing about routed clients, if their replies take another path."""
+    asymmetry = way.find_asymmetry()
+    if not asymmetry or any(each.open_ports and each.place.gateway for each in own):
+        return success
+    text = f"{success.text} Not tested: {ROUTED_CLIENTS}, whose return path is asymmetric ({asymmetry})."
+    return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))
 
 
 def _find_failure(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion | None:
@@ -72,7 +89,7 @@ def _name_effect(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> 
     A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
     the address itself can bring their packets.
     """
-    if way.has_other_host or any(each.other_hosts for each in own):
+    if way.has_other_host or any({*each.other_hosts} - way.cluster.arp_proxies for each in own):
         return BROKEN  # this host may be the one that has accepted the connections
     failed = {step.check for step in steps if step.severity == "error"}
     return (

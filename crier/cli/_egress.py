@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import asdict
+
 from crier.cli._output import Table
-from crier.diagnosis.checks.egress import EGRESS, asks_for_egress, find_pod_nodes
+from crier.diagnosis.checks.egress import EGRESS, OF_OTHER_PODS, asks_for_egress, find_pod_nodes
 from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.health import since
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import EgressService
+from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import some
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
-OF_OTHER_PODS: Final = frozenset({"host_network", "two_services"})
-"""The kinds of problems that do not concern the pods in `Sender.pods`."""
+_STILL_SENDING: Final = OF_OTHER_PODS | EGRESS_DOUBTS
+"""The kinds of problems in spite of which the pods in `Sender.pods` may work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +34,14 @@ class SourcePorts:
     """The number of ports that flows have."""
     keeps_source_ports: bool
     """True if no other node sends from the address, so that a pod's source port stays if it is free."""
+    reply_age: int | None = None
+    """Seconds since the last evidence of a reply; None without a recent one."""
+    replying: tuple[str, ...] = ()
+    """Some networks from which replies have arrived lately."""
+    unreplied: tuple[str, ...] = ()
+    """Some servers whose last flow has got no reply."""
+    connections: int | None = None
+    """The number of established TCP connections; None if the speaker is too old to collect evidence."""
 
     def __str__(self) -> str:
         kept = ", pods keep their own" if self.keeps_source_ports else ""
@@ -51,10 +63,7 @@ class Sender:
 
     @classmethod
     def of(cls, node: str, report: EgressService) -> Sender:
-        addresses = tuple(
-            SourcePorts(each.address, each.ports, each.used_ports, each.keeps_source_ports)
-            for each in report.addresses
-        )
+        addresses = tuple(SourcePorts(**asdict(each)) for each in report.addresses)
         kinds = tuple(dict.fromkeys(problem.kind for problem in report.problems))
         return cls(node, report.pods, report.waiting, addresses, kinds)
 
@@ -79,19 +88,56 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
     if request is None:
         return
     addresses = ", ".join(filter(None, service.ingress_ips))
-    if working := [sender for sender in senders if sender.pods and {*sender.problems} <= OF_OTHER_PODS]:
-        count = sum(len(sender.pods) for sender in working)
-        nodes = some(sender.node for sender in working)
+    if sending := [sender for sender in senders if sender.pods and {*sender.problems} <= _STILL_SENDING]:
         destinations = some(map(str, request.destinations)) or "the outside"
-        pods = f"1 pod on {nodes} sends" if count == 1 else f"{count} pods on {nodes} send"
-        yield step(EGRESS, "ok", f"{pods} from {addresses} to {destinations}")
+        if exceptions := some(map(str, request.exceptions)):
+            destinations += f", except {exceptions}"
+        yield from _describe_evidence(sending, destinations)
     elif not addresses:
         yield step(EGRESS, "skipped", "it has no address from which its pods could send")
     elif not any(sender.problems for sender in senders):
         yield step(EGRESS, "skipped", f"no speaker reports a pod that sends from {addresses}")
+    yield from _describe_udp_ports(service)
     silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
     if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):
         yield step(EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there")
+
+
+def _describe_udp_ports(service: Service) -> Iterator[Finding]:
+    """With `Cluster`, the masqueraded flow of a peer that sends first has the tuple that the pod needs."""
+    ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
+    if ports and service.external_traffic_policy != "Local":
+        text = (
+            f"a pod that sends from UDP port {ports} keeps it reliably only with externalTrafficPolicy: Local"
+        )
+        yield step("source-port", "hint", text, grade="follows")
+
+
+def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
+    """Yield for each address a step about the nodes that have seen replies, and one about the others."""
+    groups: dict[tuple[str, bool], dict[Sender, SourcePorts]] = defaultdict(dict)
+    for sender in senders:
+        for each in sender.addresses:
+            groups[each.address, each.reply_age is None][sender] = each
+    for (address, is_untested), group in sorted(groups.items()):
+        count = sum(len(sender.pods) for sender in group)
+        pods = f"{count} {'pod' if count == 1 else 'pods'} on {some(sorted(sender.node for sender in group))}"
+        path = f"from {address} to {destinations}"
+        if is_untested:
+            text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(group.values())}"
+        else:
+            networks = some(sorted({network for each in group.values() for network in each.replying}))
+            age = since(max(each.reply_age or 0 for each in group.values()))
+            text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
+        if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
+            text += f"; no reply from {servers}, which may be down"
+        yield step(EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+
+
+def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:
+    if all(each.connections is None for each in addresses):
+        return "the speaker there is too old to report replies"
+    return "conntrack shows no recent reply"
 
 
 def make_senders_table(senders: Sequence[Sender], most: int | None = None) -> Table:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import Final
 
 from crier.cli._election import elect
 from crier.cli._tables import listed
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
+from crier.diagnosis.checks.egress import EGRESS, describe_idle_sender, is_idle_sender
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.health import DUPLICATES
@@ -26,6 +28,7 @@ from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import Connection, ServicePlacement
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
@@ -75,6 +78,8 @@ class Way:
         self.addresses = tuple(filter(None, service.ingress_ips))
         self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
         self.vips = tuple(vip for vip, _ in self.verdicts)
+        self.is_idle = is_idle_sender(cluster, service, election.view.slices.get(key, ()))
+        """True if it has egress and no pod.  Then no port has to answer."""
         self.owner = self._find_owner()
         self.roles = tuple(self._find_roles()) if self.addresses else ()
         self.serving = self._find_serving()
@@ -101,6 +106,21 @@ class Way:
         ports = (each for each in tried if not each.node and each.protocol == "TCP")
         return pods == {True, False} or any(not each.error for each in ports)
 
+    def find_asymmetry(self) -> str:
+        """Say where replies to clients behind a router leave by another interface than the VIP's; or ""."""
+        hosts = self.cluster.hosts
+        for node, address in product(sorted(self.serving & hosts.keys()), self.addresses):
+            routes = hosts[node].routes
+            everything = "::/0" if ":" in address else "0.0.0.0/0"
+            default = {each.interface for each in routes if each.network == everything}
+            own = {
+                each.interface for each in routes if not each.gateway and is_within(address, [each.network])
+            }
+            if own and default and own.isdisjoint(default):
+                inward, outward = some(sorted(own)), some(sorted(default))
+                return f"{node} has {address} on {inward}, but its default route on {outward}"
+        return ""
+
     def _find_owner(self) -> str:
         return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
 
@@ -119,7 +139,7 @@ class Way:
         ]
 
     def steps(self) -> Iterator[Finding]:
-        """Yield the steps.  Only one at which clients fail is an error."""
+        """Yield the steps.  Only one at which clients or egress fail is an error."""
         yield (first := self._explain_service())
         if first.severity == "ok":
             yield self._explain_allocation()
@@ -136,12 +156,14 @@ class Way:
             yield from self._explain_owner()
             yield from self._explain_candidates()
             yield from self._explain_answers()
-            yield from self._explain_ports()
+            if not self.is_idle:
+                yield from self._explain_ports()
         if ranges := some(self.service.source_ranges, MAX_NAMES):
             yield step(
                 "source-ranges", "ok", f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
             )
-        yield from (replace(each, severity="warning") if each.is_problem else each for each in self._found)
+        for each in self._found:
+            yield replace(each, severity="warning") if each.is_problem and each.check != EGRESS else each
 
     def _explain_service(self) -> Finding:
         service, served = self.service, self.cluster.speaker_flag("lb-class")
@@ -187,6 +209,8 @@ class Way:
         return Remedy("read its Events", shell("crier", "events", self.service.key))
 
     def _explain_endpoints(self, slices: Sequence[EndpointSlice]) -> Finding:
+        if self.is_idle:
+            return describe_idle_sender(self.service)
         ready = [each for part in slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
             return replace(explain_endpoints(self.service, slices, self.cluster.nodes), check="endpoints")

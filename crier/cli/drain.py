@@ -46,6 +46,8 @@ class Drained:
     connections: int | None = None
     """Number of open connections that still need the node.  None if the drain is not complete, the node keeps
     no connections, or its speaker does not answer."""
+    outgoing_connections: int = 0
+    """Number of connections that the node's pods have open from the address of their Service."""
 
 
 def main(argv: list[str]) -> int:
@@ -86,7 +88,7 @@ async def run(command: Command) -> Exit:
     status = Exit.WRONG
     if result.complete:
         connections, status = await report_connections(command, cluster, node)
-        result = replace(result, connections=connections)
+        result = replace(result, connections=connections, outgoing_connections=count_outgoing(cluster, node))
     if command.options.json:
         command.document("Drain", result)
     elif result.complete:
@@ -107,6 +109,8 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
     waits: bool = command.options.wait_for_connections
     speaker = next((each for each in cluster.speakers if each.node == node), None)
     patience = command.options.connections_timeout if waits else 0.0
+    if outgoing := count_outgoing(cluster, node):
+        command.say(f"outgoing connections of pods on {node}: {outgoing}; they end when these pods stop")
     try:
         count = await steps.count_connections(command, speaker, patience) if speaker else None
     except Unreachable as problem:
@@ -116,10 +120,20 @@ async def report_connections(command: Command, cluster: ClusterState, node: str)
         more = f" after {patience:g} s" if waits else "; --wait-for-connections waits for them"
         command.say(f"open connections that still need {node}: {count}{more}")
     elif count == 0:
-        command.say(f"no open connection needs {node}")
+        command.say(f"no {'incoming' if outgoing else 'open'} connection needs {node}")
     elif waits:
         command.say(f"{node} keeps no connections, so there are none to wait for")
     return count, Exit.WRONG if waits and count else Exit.OK
+
+
+def count_outgoing(cluster: ClusterState, node: str) -> int:
+    """Count the egress connections of a node's pods.  Of an older speaker, count the source ports in use."""
+    document = cluster.documents.get(node)
+    services = document.egress.services if document else ()
+    addresses = {each.address: each for service in services for each in service.addresses}
+    return sum(
+        each.used_ports if each.connections is None else each.connections for each in addresses.values()
+    )
 
 
 class _Drain:

@@ -69,7 +69,7 @@ class Explanation:
     """The hosts that answered this machine's queries."""
     events: tuple[str, ...]
     conclusion: str = ""
-    """One sentence that says whether clients can use the Service."""
+    """One sentence that says whether clients can use the Service, and whether its egress fails."""
     remedy: str = ""
     """The next step: it ends the fault or, if there is none, tests from elsewhere."""
     command: str = ""
@@ -87,7 +87,7 @@ class Explanation:
 
     @property
     def healthy(self) -> bool:
-        """False if clients fail, even if only some of their connections do."""
+        """False if clients or egress fail, even if only some of their connections do."""
         return not any(
             step.state == "fail" or (step.step, step.state) == (CHECK, "warn") for step in self.steps
         )
@@ -160,7 +160,7 @@ def explain(
     way = Way(cluster, service)
     steps = [*way.steps(), *disproved]
     own_tests = {each.address: each for each in own}
-    if tests is not None:
+    if tests is not None and not way.is_idle:
         for vip in way.vips:
             steps += ClientWay(cluster, service, vip).judge(tests, own_tests.get(vip.address))
     conclusion = conclude(way, steps, own)
@@ -195,7 +195,7 @@ def render(command: Command, explanation: Explanation) -> None:
         text = "see the first line" if _is_told(step, explanation) else step.text
         gap = " " * (state_width - len(step.state))
         command.say(tables.mark(step.state), f"{gap}  {step.step:{name_width}}  {text}")
-        if step.step == EGRESS:  # the verdict and its remedy are only about clients
+        if step.step == EGRESS and step.remedy != explanation.remedy:
             command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
     if explanation.egress:
         command.say()

@@ -89,6 +89,8 @@ class Observations:
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""
     nodes_without_speaker: Mapping[str, str] = field(default_factory=dict)
+    arp_proxies: AbstractSet[str] = frozenset()
+    """See `ClusterState.arp_proxies`."""
     announced_by: Sequence[str] = ()
     """Nodes that have sent a route to the address to a BGP peer."""
     unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
@@ -146,6 +148,10 @@ class Observations:
             for node, report in self.reports.items()
             if report.anomaly and (report.answered_by or node not in self.cut_off)
         )
+
+    def is_proxy(self, mac: str) -> bool:
+        """Return True for a router that answers for the address only to forward its packets."""
+        return mac in self.arp_proxies and self.address not in self.routers.values()
 
     def age(self, report: SpeakerVip) -> float | None:
         """Return the seconds since a speaker's last query; None if there was none, or if it is too old.
@@ -262,7 +268,7 @@ def _find_conflict(seen: Observations) -> Verdict | None:
         remedy = free_address(seen.address, seen.holder, seen.namespace)
         return _wrong("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES))
     for node, report in seen.reports.items():
-        if report.claimed_by:
+        if report.claimed_by and not seen.is_proxy(report.claimed_by):
             cause = other_host(
                 report.claimed_by, seen.address, seen.routers, seen.nodes_without_speaker, seen.namespace
             )
@@ -318,6 +324,10 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     if owner == answering:
         note = "" if owner in seen.responding else f"{owner} answers, although its speaker did not respond"
     expected = {answering, owner}
+    strangers = {host for report in seen.reports.values() for host in report.answered_by} - expected
+    if strangers and all(map(seen.is_proxy, strangers)):
+        why = "a router does local proxy ARP (a private VLAN?)"
+        return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
     ages = _find_confirmations(seen, expected)
     if seen.complaining:
         return _explain_faults(seen, owner, expected, sorted(ages))

@@ -134,6 +134,7 @@ class _Observer:
             if any(fault.reason == "cut_off" for fault in document.cannot_serve)
         }
         self._routers, self._nodes_without_speaker = cluster.routers, cluster.nodes_without_speaker
+        self._arp_proxies = cluster.arp_proxies
         self._planned = planned_peers(cluster.bgp_statuses)
         self._receivers = RouteReceivers(cluster.speakers)
         self._connections = {each.node: each.why.connections for each in cluster.speakers if each.why}
@@ -162,6 +163,7 @@ class _Observer:
             holder=self._holders.get(address) if address else None,
             routers=self._routers,
             nodes_without_speaker=self._nodes_without_speaker,
+            arp_proxies=self._arp_proxies,
             announced_by=tuple(sorted(peers.keys() - unreceived.keys())),
             unreceived=unreceived,
             obstacle=self._find_obstacle(services, pool),

@@ -152,6 +152,18 @@ class ClusterState:
         return {route.gateway_mac: route.gateway for host in self.hosts.values() for route in host.routes}
 
     @property
+    def arp_proxies(self) -> set[str]:
+        """The MAC addresses of routers that answer ARP even for the nodes, as in a private VLAN (RFC 3069).
+
+        Such a router forwards the packets, so its answer for a VIP is no conflict.
+        """
+        hosts = self.hosts
+        of_nodes = {
+            each.mac for host in hosts.values() for each in host.gossip if each.name in hosts and not each.tcp
+        }
+        return (of_nodes & self.routers.keys()) - self.macs - {""}
+
+    @property
     def has_kube_proxy(self) -> bool:
         """True if kube-proxy itself has answered a speaker.  Its replacements may use its health port."""
         return any(host.kube_proxy for host in self.hosts.values())

@@ -14,6 +14,7 @@ from msgspec.structs import replace as change
 
 from crier.cli._election import elect, without
 from crier.cli._output import Output
+from crier.cli.drain import count_outgoing
 from crier.cli.why import Explanation, Step, explain, render, render_all
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Speaker
@@ -25,12 +26,13 @@ VIP = "10.20.30.1"
 ASKS = {"crier.dev/egress": "true"}
 KINDS = (
     "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
-    "of_a_newer_speaker",
+    "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
 )  # fmt: skip
+REPLIED = EgressAddress(VIP, 4096, 7, reply_age=3, replying=("192.0.2.0/24",), connections=33)
 
 
 def sends(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
-    usual = EgressService("default/web", (f"web-{node}",), (), (EgressAddress(VIP, 4096, 7),), problems)
+    usual = EgressService("default/web", (f"web-{node}",), (), (REPLIED,), problems)
     return EgressStatus(True, (change(usual, **fields),))
 
 
@@ -61,16 +63,19 @@ def show(explanation: Explanation, how: Any = render) -> str:
     return re.sub(r"[ \n]+", " ", stream.getvalue())
 
 
-def find_only_problem(state: ClusterState) -> Step:
-    """Return the problem that all verbs name.  It changes no verdict, and concerns no other Service."""
-    (step,) = [step for step in egress_steps(state) if step.state == "warn"]
+def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
+    """Return the problem that all verbs name.  It concerns no other Service."""
+    (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
     (check,) = [check for check in examine(state) if check.name == "egress"]
     (problem,) = overview(state).problems
     assert (step.text, step.remedy) == (check.text, check.advice) == (str(problem), problem.remedy)
-    assert (check.state, problem.severity, overview(state).healthy) == ("warn", "warning", True)
     explanation, usual = why(state), why(with_egress())
-    assert explanation.healthy
-    assert (explanation.conclusion, explanation.remedy) == (usual.conclusion, usual.remedy)
+    assert check.state == step.state == ("fail" if is_broken else "warn")
+    assert explanation.healthy == overview(state).healthy == (not is_broken)
+    expected = (
+        (f"Its egress fails: {step.text}", step.remedy) if is_broken else (usual.conclusion, usual.remedy)
+    )
+    assert (explanation.conclusion, explanation.remedy) == expected
     for how in (render, render_all):
         assert step.text in show(explanation, how)
         assert step.remedy in show(explanation, how)
@@ -79,7 +84,7 @@ def find_only_problem(state: ClusterState) -> Step:
 
 
 def test_why_shows_the_pods_and_ports_of_each_node() -> None:
-    alone = (EgressAddress(VIP, 60000, 1, keeps_source_ports=True),)
+    alone = (change(REPLIED, ports=60000, used_ports=1, keeps_source_ports=True),)
     reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
     state = with_egress(lambda node: reports.get(node, EgressStatus(True)))
     state = with_pods(state, *map(endpoint, reports))
@@ -92,7 +97,18 @@ def test_why_shows_the_pods_and_ports_of_each_node() -> None:
         "node": "iris1",
         "pods": ("web-iris1",),
         "waiting": ("new",),
-        "addresses": ({"address": VIP, "ports": 4096, "used_ports": 7, "keeps_source_ports": False},),
+        "addresses": (
+            {
+                "address": VIP,
+                "ports": 4096,
+                "used_ports": 7,
+                "keeps_source_ports": False,
+                "reply_age": 3,
+                "replying": ("192.0.2.0/24",),
+                "unreplied": (),
+                "connections": 33,
+            },
+        ),
         "problems": (),
     }
     assert overview(state).problems == ()
@@ -106,17 +122,19 @@ def test_without_the_annotation_no_verb_speaks_of_egress() -> None:
 
 def test_why_names_the_destinations() -> None:
     (step,) = egress_steps(with_egress(annotations=ASKS | {"crier.dev/egress-to": "198.51.100.0/24"}))
-    assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24")
+    assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24; 192.0.2.0/24 replied 3 s ago")
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     problem = EgressProblem(kind, ("x",), "it fails, so the pods send from the node's address")
     state = with_egress(lambda node: sends(node) if node == "iris1" else sends(node, problem))
-    step = find_only_problem(state)
+    step = find_only_problem(
+        state, is_broken=kind not in ("host_network", "two_services", "of_a_newer_speaker")
+    )
     assert step.text == f"default/web: on iris2, iris3: {problem.text}"
     assert step.remedy
-    assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "of_a_newer_speaker"))
+    assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
     (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
     assert works.startswith("3 pods" if kind in ("host_network", "two_services") else "1 pod on iris1 sends")
 
@@ -135,7 +153,9 @@ def test_a_missing_component_is_a_finding() -> None:
 
 
 def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
-    step = find_only_problem(with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)))
+    step = find_only_problem(
+        with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)), is_broken=False
+    )
     assert "the speaker knows none of them; possible causes: it lacks the permission" in step.text
     assert step.remedy.endswith("logs speaker-iris2")
 
@@ -198,3 +218,44 @@ def test_the_words_of_a_speaker_stay_text() -> None:
         assert "\x1b" not in text
         assert r"[bold]a\x1b[2J" in text
         assert r"[red]b\x1b[H" in text
+
+
+@pytest.mark.parametrize(
+    ("address", "words"),
+    [
+        (EgressAddress(VIP, 4096, 7), "too old to report replies"),
+        (EgressAddress(VIP, 4096, 7, connections=7), "no recent reply"),
+        (EgressAddress(VIP, unreplied=("192.0.2.9",), connections=0), "192.0.2.9, which may be down"),
+    ],
+)
+def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
+    state = with_egress(lambda node: sends(node, addresses=(address,)) if node == "iris3" else sends(node))
+    works, unknown = egress_steps(state)
+    assert (works.state, unknown.state, why(state).healthy) == ("ok", "skipped", True)
+    assert unknown.text.startswith("not tested: 1 pod on iris3")
+    assert unknown.text.endswith(words)
+    nowhere = with_egress(lambda node: sends(node, addresses=(address,)))
+    assert [check.state for check in examine(nowhere) if check.name == "egress"] == ["skipped"]
+
+
+def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
+    def find_command(annotation: str) -> str:
+        doubt = EgressProblem("doubtful_network", ("10.50.0.0/24",), "replies may not arrive", annotation)
+        return find_only_problem(with_egress(lambda node: sends(node, doubt)), is_broken=False).command
+
+    annotation = "crier.dev/egress-except=10.50.0.0/24"
+    assert find_command(annotation) == f"kubectl -n default annotate --overwrite service web {annotation}"
+    assert "--all" not in find_command("--all")
+
+
+def test_a_service_between_two_jobs_is_healthy() -> None:
+    state = with_pods(with_egress(lambda _: EgressStatus(True)))
+    assert overview(state).healthy
+    assert why(state).healthy
+    assert why(state).conclusion.startswith("It is idle")
+
+
+def test_a_drain_counts_outgoing_connections() -> None:
+    assert count_outgoing(with_egress(), "iris1") == 33
+    older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, 4096, 7),)))
+    assert count_outgoing(older, "iris1") == 7

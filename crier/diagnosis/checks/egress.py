@@ -1,30 +1,39 @@
 """Checks that pods send from the address of their Service, if it has `crier.dev/egress`.
 
-Faults of egress do not harm the Service's clients.  So they are warnings and explain no symptom.  Their
-only subject is the Service: with a node as their subject, `crier why` would show them for other Services.
+Faults of egress do not harm the Service's clients, so they explain no symptom.  Their only subject is the
+Service: with a node as their subject, `crier why` would show them for other Services.
 """
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Grade, join
+from crier.diagnosis.finding import Finding, Grade, Severity, join
 from crier.diagnosis.obstacles import explain_endpoints
 from crier.diagnosis.survey import Survey, check
 from crier.election.candidates import serving_endpoints
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import EgressProblem
+from crier.inspect.speaker_documents import EgressProblem, EgressService
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake, read_egress
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packets
 from crier.ops.text import printable, some
 
 EGRESS: Final = "egress"
+OF_OTHER_PODS: Final = frozenset({"host_network", "two_services"})
+"""The kinds of problems that do not concern the pods in `EgressService.pods`."""
+_OF_RECEIVERS: Final = frozenset({"no_path", "not_passed_on"})
+_BREAKING: Final = _OF_RECEIVERS | {
+    *("pool", "no_ports", "no_rules", "bypassed", "ports_exhausted"),
+    *("replies_dropped", "replies_not_forwarded", "no_replies"),
+}
 _FIXES: Final = {
     "pool": f"choose an allowed pool with {PREFIX}{ADDRESS_POOL}, or let an administrator add this pool to "
     "--egress-pools (chart: speaker.egress.pools)",
@@ -32,10 +41,16 @@ _FIXES: Final = {
     "two_services": f"keep {EGRESS_ANNOTATION} on only one of the Services that select these pods",
     "no_rules": "give the speakers NET_ADMIN, and use a kernel with nftables and its NAT (nft_chain_nat)",
     "bypassed": "let the network plugin pass the pods' packets through netfilter; with Cilium, set "
-    "bpf.masquerade=false and bpf.hostLegacyRouting=true",
+    "bpf.hostLegacyRouting=true and defaultLBServiceIPAM=none, and restart its agents",
+    "replies_dropped": "with Cilium, set defaultLBServiceIPAM=none and restart its agents; otherwise let the "
+    "node's firewall accept replies to all ports of the address",
+    "replies_not_forwarded": "set rp_filter to 2 on the nodes, and let their firewall forward the replies",
+    "ports_exhausted": "let the pods reuse their connections, or spread them over more Services",
     "not_passed_on": "run all speakers with --egress, and with a working BPF program (docs/connections.md)",
 }
 """The fix for each `EgressProblem.kind` that names a cause."""
+_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|except)=[0-9a-f.:/,]+")
+"""The annotations that a speaker may propose."""
 
 
 @check(EGRESS)
@@ -47,12 +62,16 @@ def egress(survey: Survey) -> Iterator[Finding]:
                 asking.append(key)
         except EgressMistake as mistake:
             remedy = Remedy(mistake.fix, edit_service(key))
-            faults.append((key, Finding("warning", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
+            faults.append((key, Finding("error", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
     faults += (*_find_speakers_without(survey, asking), *_find_unknown_pods(survey, asking))
     faults += _find_problems(survey)
     yield from join("Service", faults)
     if asking and survey.documents and not faults:
-        yield Finding("ok", f"no speaker reports a problem with the egress of {some(asking)}")
+        tested = {each.service for each in _list_reports(survey) if _has_replies(each)}
+        if working := some(key for key in asking if key in tested):
+            yield Finding("ok", f"replies reach the pods of {working}")
+        if untested := some(key for key in asking if key not in tested):
+            yield Finding("skipped", f"not tested: no speaker has seen a recent reply to {untested}")
 
 
 @check("endpoints")
@@ -67,9 +86,33 @@ def unready(survey: Survey) -> Iterator[Finding]:
     for key in sorted(announced):
         service, own = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):
-            if asks_for_egress(cluster, service) and not any(serving_endpoints(own)):
+            if is_idle_sender(cluster, service, own):
+                found.append((key, describe_idle_sender(service)))
+            elif asks_for_egress(cluster, service) and not any(serving_endpoints(own)):
                 found.append((key, explain_endpoints(service, own, cluster.nodes)))
     yield from join("Service", found)
+
+
+def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[EndpointSlice]) -> bool:
+    """Return True for a Service with egress and no pod at all.  That is normal between two Jobs."""
+    if any(each.endpoints for each in slices):
+        return False
+    try:
+        return asks_for_egress(cluster, service) and any(
+            each.egress.enabled for each in cluster.documents.values()
+        )
+    except EgressMistake:
+        return False
+
+
+def describe_idle_sender(service: Service) -> Finding:
+    selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
+    text = f"no pod with {selector} runs now, which is normal if the Service only gives Jobs their source"
+    look = Remedy(
+        "if it should serve clients, look for its pods",
+        kubectl(service.namespace, "get", "pods", "-l", selector),
+    )
+    return Finding("hint", text, look, grade="seen", check="endpoints")
 
 
 def asks_for_egress(cluster: ClusterState, service: Service) -> bool:
@@ -92,7 +135,7 @@ def _find_speakers_without(survey: Survey, asking: list[str]) -> Iterator[tuple[
     able = {node for node, document in survey.documents.items() if document.egress.enabled}
     silent = {speaker.node for speaker in survey.cluster.speakers} - survey.documents.keys()
     if not able and not silent:
-        off = Finding("warning", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
+        off = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
         yield from ((key, off) for key in asking)
         return
     pod_nodes = find_pod_nodes(survey.cluster)
@@ -100,7 +143,7 @@ def _find_speakers_without(survey: Survey, asking: list[str]) -> Iterator[tuple[
     for key in asking:
         if nodes := some(sorted(pod_nodes[key] - able - silent)):
             text = f"on {nodes}, {NO_EFFECT}: {NO_COMPONENT} there"
-            yield key, Finding("warning", text, Remedy(wait if able else ADD_COMPONENT), grade="seen")
+            yield key, Finding("error", text, Remedy(wait if able else ADD_COMPONENT), grade="seen")
 
 
 def _find_unknown_pods(survey: Survey, asking: list[str]) -> Iterator[tuple[str, Finding]]:
@@ -127,7 +170,9 @@ def _find_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
         for each in document.egress.services:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
-    return ((key, _explain(survey, key, by_node)) for (key, _), by_node in sorted(reports.items()))
+    # A known cause comes before the silence that it causes.
+    order = sorted(reports, key=lambda pair: (pair[0], pair[1] == "no_replies", pair[1]))
+    return ((key, _explain(survey, key, reports[key, kind])) for key, kind in order)
 
 
 def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> Finding:
@@ -135,9 +180,9 @@ def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> 
     node, problem = next(iter(by_node.items()))
     same = some(name for name, each in by_node.items() if each.text == problem.text)
     similar = some(name for name, each in by_node.items() if each.text != problem.text)
-    grade, remedy = _find_remedy(survey, key, node, problem.kind)
+    grade, remedy = _find_remedy(survey, key, node, problem)
     return Finding(
-        "warning",
+        _find_severity(survey, key, problem.kind, by_node),
         f"on {same}: {printable(problem.text)}",
         remedy,
         grade=grade,
@@ -145,13 +190,46 @@ def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> 
     )
 
 
-def _find_remedy(survey: Survey, key: str, node: str, kind: str) -> tuple[Grade, Remedy]:
+def _list_reports(survey: Survey, nodes: Iterable[str] = ()) -> Iterator[EgressService]:
+    return (each for node in nodes or survey.documents for each in survey.documents[node].egress.services)
+
+
+def _has_replies(report: EgressService) -> bool:
+    return any(each.reply_age is not None for each in report.addresses)
+
+
+def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) -> Severity:
+    """A problem is an error if flows fail or have the wrong source."""
+    if kind in OF_OTHER_PODS:
+        has_senders = any(each.pods or each.waiting for each in _list_reports(survey) if each.service == key)
+        return "warning" if has_senders else "error"
+    if kind in _OF_RECEIVERS and all(vip.is_only_routed for vip, _ in survey.verdicts if key in vip.services):
+        # A speaker does not know to which nodes the routers send its replies.
+        reports = (each for each in _list_reports(survey, nodes) if each.service == key)
+        return (
+            "error" if any(each.unreplied for report in reports for each in report.addresses) else "warning"
+        )
+    return "error" if kind in _BREAKING else "warning"
+
+
+def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) -> tuple[Grade, Remedy]:
+    kind = problem.kind
+    if _ANNOTATION.fullmatch(problem.annotation):
+        namespace, _, name = key.partition("/")
+        words = "give these hosts a symmetric return path or, if they need not see the address, exempt them"
+        return "follows", Remedy(
+            words, kubectl(namespace, "annotate", "--overwrite", "service", name, problem.annotation)
+        )
+    if kind == "no_replies":
+        words = "see whether the SYNs leave, and whether a SYN-ACK returns"
+        return "possible", watch_packets(words, node, "tcp[13] & 2 != 0 or (ip6[6] = 6 and ip6[53] & 2 != 0)")
     if kind in _FIXES:
         return "seen", Remedy(_FIXES[kind], edit_service(key) if kind in ("pool", "two_services") else "")
     if kind == "no_path":
         words = (
             "see whether frames with a TTL below 16 leave and return; the nodes must be on one LAN whose "
-            "switches accept their frames with any source address"
+            "switches accept their frames with any source address, and a hypervisor's stateful firewall must "
+            "pass invalid packets (Proxmox: nf_conntrack_allow_invalid: 1)"
         )
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     if kind == "no_ports":
