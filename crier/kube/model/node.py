@@ -21,6 +21,8 @@ VIPs."""
 ALL_ADDRESSES: Final = "*"
 MAX_DRAINED: Final = 4096
 """Limit for the addresses in one annotation."""
+_CALICO_ADDRESSES: Final = ("projectcalico.org/IPv4Address", "projectcalico.org/IPv6Address")
+_MAX_ADDRESS_TEXT: Final = 45
 
 
 PRESSURES: Final = ("DiskPressure", "MemoryPressure", "PIDPressure")
@@ -78,6 +80,8 @@ class Node:
     `speaker/controlplane/cluster/missing_speakers.py`."""
     pod_ranges: tuple[str, ...] = ()
     """The networks from which its pods get their addresses, one for each family."""
+    pod_next_hops: tuple[str, ...] = ()
+    """The addresses by which Calico routes to its pods.  They are known even if the node has no speaker."""
 
     def drains(self, address: str) -> bool:
         """Return True if the node must hand over this VIP. `address` is the text of `str(ip_address())`."""
@@ -108,12 +112,18 @@ class Node:
             pressures=tuple(kind for kind in PRESSURES if conditions.get(kind) == "True"),
             taints=spec.taints or (),
             pod_ranges=spec.pod_ranges or (),
+            pod_next_hops=_read_next_hops(meta.annotations or {}),
             leaving=bool(spec.unschedulable) or meta.deletion_timestamp is not None or not is_ready,
         )
 
 
 def _addresses(status: _StatusWire, kind: str) -> tuple[str, ...]:
     return tuple(entry.address for entry in status.addresses or () if entry.type == kind)
+
+
+def _read_next_hops(annotations: Mapping[str, str]) -> tuple[str, ...]:
+    texts = filter(None, map(annotations.get, _CALICO_ADDRESSES))
+    return tuple(text.partition("/")[0][:_MAX_ADDRESS_TEXT] for text in texts)
 
 
 def parse_drain(text: str) -> tuple[frozenset[str], str]:

@@ -46,6 +46,8 @@ OTHER_HOSTS_ANNOTATION: Final = "crier.dev/other-hosts"
 """Annotation with the node's gateways and the API servers.  `other_hosts.py` describes the format."""
 EGRESS_PORTS_ANNOTATION: Final = "crier.dev/egress-ports"
 """Annotation with the node's source ports; see `egress_ports.py`.  It needs `--egress`."""
+LAN_ADDRESSES_ANNOTATION: Final = "crier.dev/lan-addresses"
+"""With `--egress`: the addresses that other nodes may use as next hop to this one, separated by commas."""
 MAX_ADDRESSES: Final = 100
 """Limit for the addresses in each annotation."""
 
@@ -68,6 +70,8 @@ class NodeFacts(PublishedFacts, Namespaced):
     """The nodes without a speaker that have used a VIP, by MAC address."""
     egress_ports: str | None = None
     """Value of `EGRESS_PORTS_ANNOTATION`; None if the speaker runs without `--egress`."""
+    lan_addresses: str = ""
+    """Value of `LAN_ADDRESSES_ANNOTATION`."""
     from_annotations: bool = False
     """True if the facts come from the ConfigurationState, which Kubernetes deletes together with the Pod."""
 
@@ -83,11 +87,12 @@ class NodeFacts(PublishedFacts, Namespaced):
             node=read_node(meta),
             **read_facts(annotations),
             former=_parse_former(annotations.get(FORMER_ADDRESSES_ANNOTATION, "")),
-            confirmed=_parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
+            confirmed=parse_addresses(annotations.get(CONFIRMED_ANNOTATION, "")),
             other_hosts=annotations.get(OTHER_HOSTS_ANNOTATION, ""),
             taken=parse_taken(annotations.get(TAKEN_ANNOTATION, ""), node_macs),
             node_macs=node_macs,
             egress_ports=annotations.get(EGRESS_PORTS_ANNOTATION),
+            lan_addresses=annotations.get(LAN_ADDRESSES_ANNOTATION, ""),
         )
 
 
@@ -126,7 +131,7 @@ def record_document(
     newest = sorted(former, key=lambda address: (-former[address], str(address)))[:MAX_ADDRESSES]
     lists = {
         FORMER_ADDRESSES_ANNOTATION: ",".join(f"{lost}={format_time(former[lost])}" for lost in newest),
-        CONFIRMED_ANNOTATION: ",".join(sorted(map(str, confirmed))[:MAX_ADDRESSES]),
+        CONFIRMED_ANNOTATION: format_addresses(confirmed),
         OTHER_HOSTS_ANNOTATION: other_hosts,
         TAKEN_ANNOTATION: format_taken(taken or {}),
         NODE_MACS_ANNOTATION: format_node_macs(node_macs or {}),
@@ -148,5 +153,9 @@ def _parse_former(text: str) -> dict[Address, float]:
     return former
 
 
-def _parse_addresses(text: str) -> frozenset[Address]:
+def format_addresses(addresses: Iterable[Address]) -> str:
+    return ",".join(sorted(map(str, addresses))[:MAX_ADDRESSES])
+
+
+def parse_addresses(text: str) -> frozenset[Address]:
     return frozenset(valid_addresses(text.split(",", MAX_ADDRESSES)[:MAX_ADDRESSES]))

@@ -28,8 +28,6 @@ _SO_SNDBUFFORCE: Final = 32
 class KernelTable:
     def __init__(self, name: str, family: int = NFPROTO_INET) -> None:
         self._requests = Requests(family, name)
-        self.creations = 0
-        """How often all of the table was written.  Before that, packets may have passed without it."""
         self._written: Table | None = None
         self._handle: bytes | None = None
         self._socket: socket.socket | None = None
@@ -52,7 +50,6 @@ class KernelTable:
         deletion = b"" if handle is None else self._requests.delete_table()
         self._commit((deletion, *self._requests.create(table)))
         self._written, self._handle = table, self._read_handle()
-        self.creations += 1
 
     def refill(self, name: str, elements: Iterable[Element]) -> None:
         """Fill one set again, also in the table of an earlier speaker.  Raises FileNotFoundError."""

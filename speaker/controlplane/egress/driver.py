@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 import random
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 import trio
 
@@ -31,13 +32,16 @@ from speaker.controlplane.egress import flows, report, rules
 from speaker.controlplane.egress.exhaustion import ExhaustedPorts
 from speaker.controlplane.egress.lease import ClaimsWriter
 from speaker.controlplane.egress.monitor import Monitor
+from speaker.controlplane.egress.networks import Networks, describe_lan_addresses, find_doubts
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.rules import Surroundings, Translation
+from speaker.controlplane.egress.rules import Translation
+from speaker.controlplane.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
 from speaker.controlplane.egress.sources import Sources, find_sources
-from speaker.controlplane.egress.translation import find_surroundings
+from speaker.controlplane.egress.stale_flows import StaleFlows, WrittenPlan
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
 from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import NodeAddresses
 from speaker.settings import Settings
 
 log = logs.get(__name__)
@@ -46,10 +50,27 @@ CHECK_INTERVAL: Final = 2.0
 """Seconds between two checks that no other program has deleted the table."""
 RENEW_INTERVAL: Final = 60.0
 """Seconds between two renewals of the table's lease."""
-COUNT_INTERVAL: Final = 5.0
-"""Shortest time in seconds between two counts of the flows, unless a change needs one."""
-COUNT_SHARE: Final = 0.02
-"""The largest part of a CPU that such counts take."""
+REVIEW_INTERVAL: Final = 5.0
+"""Longest time in seconds between two reviews of the problems."""
+
+T = TypeVar("T")
+
+
+class _TimedThread:
+    """Runs functions in a thread, and adds up their CPU time.  A busy machine does not stretch that."""
+
+    def __init__(self) -> None:
+        self.cpu_time = 0.0
+
+    async def run(self, work: Callable[[], T]) -> T:
+        def measure() -> T:
+            began_at = time.thread_time()
+            try:
+                return work()
+            finally:
+                self.cpu_time += time.thread_time() - began_at
+
+        return await trio.to_thread.run_sync(measure)
 
 
 class Egress:
@@ -70,16 +91,17 @@ class Egress:
         self._pods = self._labels.mirror(LocalPod.decode, keep_changes=True)
         self._table = KernelTable(Installation.of(settings).egress_table)
         self._monitor = Monitor(self._node, self._planner, dataplane, keeper, record)
-        self._due, self._count_due = Wakeup(), Wakeup()
+        self._due, self._scan_due = Wakeup(), Wakeup()
         self._sources: Sources | None = None
         """None before the first plan."""
         self._of_sources: tuple[object, ...] = (None, None)
         self._nodes: Mapping[str, Node] = {}
-        self._around = Surroundings()
-        self._of_around: tuple[object, ...] = ()
+        self._networks = Networks()
+        self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
+        self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
         self._built: tuple[Translation, Table] | None = None
-        self._is_written = False
-        """True while the kernel has the planner's newest result."""
+        self._written: WrittenPlan | None = None
+        """Set while the kernel has the planner's newest result."""
         self._has_claims = False
         self._kernel_error = ""
         self._renewed_at = -math.inf
@@ -102,8 +124,9 @@ class Egress:
         with closing(self._table):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(own_pods, api, resources.PODS, self._pods, self.wake)
-                nursery.start_soon(self._keep_counting)
+                nursery.start_soon(self._keep_scanning)
                 while True:
+                    await self._read_lan_addresses()
                     self._plan(lease)
                     await self._write_table()
                     self._steer()
@@ -125,7 +148,7 @@ class Egress:
             planner.set_pods(self._pods.objects.values())
         if planner.knows_pods:
             planner.update_ports(self._find_dead(), trio.current_time())
-            lease.publish(planner.describe_claims())
+            lease.publish(planner.describe_claims(), self._lan_addresses[1])
 
     def _steer(self) -> None:
         """Update the maps.  A new pod waits for the table, so that comes first."""
@@ -136,18 +159,18 @@ class Egress:
         working = self._dataplane.availability.working if self._dataplane.knows_members else None
         return self._planner.find_dead(self._nodes, working)
 
-    def _find_surroundings(self) -> Surroundings:
-        nodes, addresses = self._nodes, self._dataplane.addresses
-        if (nodes, addresses) != self._of_around and addresses is not None:
-            self._of_around = nodes, addresses
-            interfaces = (link.name for link in addresses.links)
-            self._around = find_surroundings(nodes.values(), interfaces, addresses.default_gateways)
-        return self._around
+    async def _read_lan_addresses(self) -> None:
+        if (own := self._dataplane.addresses) is not None and own != self._lan_addresses[0]:
+            self._lan_addresses = own, await trio.to_thread.run_sync(describe_lan_addresses, own)
 
     # ---------------------------------------------------------------------------------------------- the table
 
-    def _build_table(self) -> Table:
-        wanted = self._planner.plan_translation(self._find_surroundings())
+    def _plan_translation(self) -> Translation:
+        if self._planner.needs_table and (own := self._dataplane.addresses) is not None:
+            self._networks.update(self._nodes, self._watches.node_records.objects.values(), own)
+        return self._planner.plan_translation(self._networks.surroundings)
+
+    def _build_table(self, wanted: Translation) -> Table:
         if self._built is None or self._built[0] != wanted:
             self._built = wanted, rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
         return self._built[1]
@@ -160,11 +183,11 @@ class Egress:
                 await trio.to_thread.run_sync(self._table.refill, rules.LEASE, rules.LEASE_ELEMENTS)
 
     async def _write_table(self) -> None:
-        planner = self._planner
-        self._is_written = False
+        planner, wanted = self._planner, self._plan_translation()
+        self._written = None
         try:
             if planner.needs_table:
-                await trio.to_thread.run_sync(self._table.write, self._build_table())
+                await trio.to_thread.run_sync(self._table.write, self._build_table(wanted))
             if planner.needs_table or not planner.knows_pods:
                 await self._renew_lease()
             else:
@@ -174,40 +197,65 @@ class Egress:
                 log.warning("egress_table_not_written", error=problem)
             self._kernel_error = str(problem.strerror)
             return
-        self._kernel_error, self._is_written = "", planner.knows_pods
-        if any(each.needs_count for each in planner.own.values()):
-            self._count_due.set()
+        self._kernel_error = ""
+        self._written = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
+        if self._is_scan_due():
+            self._scan_due.set()
 
     # ---------------------------------------------------------------------------------------------- the flows
 
-    async def _keep_counting(self) -> None:
-        """Count the flows and review the problems, now and then.  Never returns."""
-        count_at = -math.inf
+    async def _keep_scanning(self) -> None:
+        """Scan conntrack and review the problems, now and then.  Never returns."""
+        review_at = trio.current_time() + REVIEW_INTERVAL
         while True:
-            await self._count_due.wait(trio.current_time() + COUNT_INTERVAL)
-            own, began_at = self._planner.own, trio.current_time()
-            is_due = began_at >= count_at or any(each.needs_count for each in own.values())
-            if own and is_due and self._is_written:
-                try:
-                    await self._count_flows()
-                except OSError as problem:
-                    log.warning("egress_flows_not_counted", error=problem)
-                count_at = began_at + (trio.current_time() - began_at) / COUNT_SHARE
-                self.wake()
-            await self._monitor.review(self._around, self._kernel_error, {}, ExhaustedPorts())
+            poll_interval = BURST_POLL_INTERVAL if self._planner.fewest_shared_ports else math.inf
+            await self._scan_due.wait(min(review_at, trio.current_time() + poll_interval))
+            if self._is_scan_due():
+                await self._scan()
+            elif trio.current_time() < review_at:
+                continue
+            review_at = trio.current_time() + REVIEW_INTERVAL
+            await self._review()
 
-    async def _count_flows(self) -> None:
+    def _is_scan_due(self) -> bool:
+        planner = self._planner
+        if not planner.own or self._written is None:
+            return False
+        if any(each.needs_count for each in planner.own.values()):
+            return True
+        return self._schedule.is_due(flows.count_entries(), planner.fewest_shared_ports, trio.current_time())
+
+    async def _scan(self) -> None:
+        entries, worker = flows.count_entries(), _TimedThread()
+        try:
+            await self._count_flows(worker)
+            if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
+                log.info("egress_stale_flows_deleted", count=deleted)
+        except OSError as problem:
+            log.warning("egress_flows_not_counted", error=problem)
+        self._schedule.note_scan(worker.cpu_time, entries, trio.current_time())
+        self.wake()
+
+    async def _count_flows(self, worker: _TimedThread) -> None:
         planner = self._planner
         counted = dict(planner.own)
         for each in counted.values():
             each.begin_count()
         scan = self._monitor.begin_scan()
-        usage = await trio.to_thread.run_sync(flows.scan, counted, planner.may_keep_flows, scan.sample.add)
+        failed_inserts = await worker.run(flows.count_failed_inserts)
+        usage = await worker.run(partial(flows.scan, counted, planner.may_keep_flows, scan.sample.add))
         for address, each in counted.items():
-            each.end_count(usage[address].ports)
-        self._monitor.end_scan(scan, self._around)
+            each.end_count(usage[address].ports, usage[address].most_to_one_destination)
+        ports = {address: each.total for address, each in planner.ports.items()}
+        self._exhausted.update(usage, ports, failed_inserts, trio.current_time())
+        self._monitor.end_scan(scan, self._networks.surroundings)
 
     # -------------------------------------------------------------------------------------------- the reports
+
+    async def _review(self) -> None:
+        pods, around = self._planner.pods, self._networks.surroundings
+        doubts = await trio.to_thread.run_sync(find_doubts, pods, around) if pods.of_services else {}
+        await self._monitor.review(around, self._kernel_error, doubts, self._exhausted)
 
     def _list_facts(self) -> report.Facts:
         return self._monitor.list_facts(has_table=not self._kernel_error)

@@ -6,13 +6,17 @@ The numbers are from linux/netfilter/nfnetlink_conntrack.h and nf_conntrack_comm
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from ipaddress import ip_address
+from itertools import islice
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from crier.kube.model.addresses import Address
@@ -32,6 +36,10 @@ IPS_SEEN_REPLY, IPS_ASSURED, IPS_SRC_NAT, IPS_DST_NAT = 1 << 1, 1 << 2, 1 << 4, 
 
 MAX_DESTINATIONS: Final = 1024
 """A scan counts the flows of at most so many destinations for each address.  It forgets the least busy."""
+_CACHED_PODS: Final = 1024
+_DELETIONS_IN_BATCH: Final = 64
+"""Their acknowledgements must fit into the socket's buffer."""
+_COUNT: Final = Path("/proc/sys/net/netfilter/nf_conntrack_count")
 _FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _NFGENMSG: Final = struct.Struct("B3x")
 _LENGTH: Final = struct.Struct("=H")
@@ -70,9 +78,12 @@ class Usage:
     """The flows from one address."""
 
     ports: set[int] = field(default_factory=set)
-    pods: set[Address] = field(default_factory=set)
     destinations: Counter[tuple[int, bytes, int]] = field(default_factory=Counter)
     """The number of flows by protocol, server and its port.  Each of them needs a source port of its own."""
+
+    @property
+    def most_to_one_destination(self) -> int:
+        return max(self.destinations.values(), default=0)
 
     def add(self, flow: Flow) -> None:
         self.ports.add(flow.port)
@@ -91,35 +102,99 @@ def scan(
     Delete those instead for whose pod and address `may_stay` returns False.
     """
     usage = {each.packed: Usage() for each in addresses}
-    staying: set[tuple[bytes, bytes]] = set()
-    with open_socket() as kernel:
-        for flow in _dump_snat(addresses):
-            if (flow.pod, flow.address) not in staying:
-                pod = ip_address(flow.pod)
-                if not may_stay(pod, ip_address(flow.address)):
-                    delete(kernel, flow)
-                    continue
-                staying.add((flow.pod, flow.address))
-                usage[flow.address].pods.add(pod)
+    unwanted = []
+
+    @lru_cache(maxsize=_CACHED_PODS)
+    def stays(pod: bytes, address: bytes) -> bool:
+        return may_stay(ip_address(pod), ip_address(address))
+
+    for flow in _dump_snat(addresses):
+        # A new pod may have got the IP address during the scan, so a cached refusal does not count.
+        if stays(flow.pod, flow.address) or may_stay(ip_address(flow.pod), ip_address(flow.address)):
             usage[flow.address].add(flow)
             observe(flow)
+        else:
+            unwanted.append(flow)
+        if len(unwanted) == _DELETIONS_IN_BATCH:
+            delete(unwanted)
+            unwanted.clear()
+    delete(unwanted)
     return {each: usage[each.packed] for each in addresses}
 
 
 def delete_all(addresses: Collection[Address]) -> None:
     """Delete the entries that are SNATed to these addresses."""
-    scan(addresses, may_stay=lambda _pod, _address: False)
+    delete(_dump_snat(addresses))
 
 
-def open_socket() -> socket.socket:
+def delete(entries: Iterable[Flow]) -> None:
+    """Delete these entries, but no newer ones with the same tuples."""
+    bodies = (_name_entry(each, each.original_tuple) + number(CTA_ID, each.id) for each in entries)
+    with _open() as kernel:
+        while batch := tuple(islice(bodies, _DELETIONS_IN_BATCH)):
+            kernel.send(b"".join(netlink.encode(IPCTNL_MSG_CT_DELETE, netlink.ACK, each) for each in batch))
+            for _ in batch:
+                _receive(kernel)
+
+
+def dump_udp(pods: Collection[Address]) -> Iterator[Flow]:
+    """Yield the UDP flows of these pods, with or without SNAT.  Those with DNAT may be missing."""
+    by_protocol = netlink.encode_attribute(
+        CTA_FILTER_ORIG_FLAGS, struct.pack("=I", CTA_FILTER_F_CTA_PROTO_NUM)
+    )
+    udp = nest(CTA_TUPLE_ORIG, nest(CTA_TUPLE_PROTO, number(CTA_PROTO_NUM, socket.IPPROTO_UDP, size=1)))
+    without_dnat = number(CTA_STATUS, 0) + number(CTA_STATUS_MASK, IPS_DST_NAT)
+    wanted, source = {each.packed for each in pods}, _NFGENMSG.size + 3 * _ATTRIBUTE_HEADER
+    for version, size in {(each.version, len(each.packed)) for each in pods}:
+        for body in dump(_FAMILIES[version], nest(CTA_FILTER, by_protocol) + udp + without_dnat):
+            flow = _decode(body, version) if body[source : source + size] in wanted else None
+            if flow and flow.protocol == socket.IPPROTO_UDP:
+                yield flow
+
+
+def find_port_holder(flow: Flow) -> Flow | None:
+    """Return the entry that would get a flow's replies if SNAT had kept the pod's source port."""
+    version = ip_address(flow.pod).version
+    addresses = (CTA_IP_SRC[version], flow.server), (CTA_IP_DST[version], flow.address)
+    reply = nest(CTA_TUPLE_IP, *(netlink.encode_attribute(*each) for each in addresses)) + nest(
+        CTA_TUPLE_PROTO,
+        number(CTA_PROTO_NUM, flow.protocol, size=1),
+        number(CTA_PROTO_SRC_PORT, flow.server_port, size=2),
+        number(CTA_PROTO_DST_PORT, flow.pod_port, size=2),
+    )
+    with _open() as kernel:
+        kernel.send(netlink.encode(IPCTNL_MSG_CT_GET, 0, _name_entry(flow, reply)))  # finds both directions
+        body = _receive(kernel)
+    return None if body is None else _decode(body, version)
+
+
+def count_entries() -> int:
+    """Return the size of conntrack, or 0 before its module is loaded.  This needs no thread."""
+    with suppress(OSError):
+        return int(_COUNT.read_bytes())
+    return 0
+
+
+def count_failed_inserts() -> int:
+    """Return the sum of `insert_failed` in `conntrack -S`."""
+    with _open() as kernel:
+        of_cpus = netlink.dump(kernel, IPCTNL_MSG_CT_GET_STATS_CPU, _NFGENMSG.pack(socket.AF_UNSPEC))
+    counters = (read_attributes(each.body[_NFGENMSG.size :]) for each in of_cpus)
+    return sum(int.from_bytes(each.get(CTA_STATS_INSERT_FAILED, b"")) for each in counters)
+
+
+def _open() -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER)
 
 
-def delete(kernel: socket.socket, flow: Flow) -> None:
-    """Delete this entry, but no newer one with the same tuple."""
-    body = _name_entry(flow, flow.original_tuple) + number(CTA_ID, flow.id)
-    with suppress(FileNotFoundError):  # it has just expired
-        netlink.confirm(kernel, netlink.encode(IPCTNL_MSG_CT_DELETE, netlink.ACK, body))
+def _receive(kernel: socket.socket) -> bytes | None:
+    """Return the entry in the next answer; None for an acknowledgement, or if there is no such entry."""
+    answer = next(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM)))
+    if answer.kind != netlink.ERROR:
+        return answer.body
+    if (error := netlink.read_error(answer)).errno not in (0, errno.ENOENT):
+        raise error
+    return None
 
 
 def _name_entry(flow: Flow, encoded_tuple: bytes) -> bytes:

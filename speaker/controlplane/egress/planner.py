@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 
 from crier.kube.model.addresses import Address
-from crier.kube.model.egress_ports import MAX_ADDRESSES, Claim, format_claims
+from crier.kube.model.egress_ports import MAX_ADDRESSES, Blocks, Claim, format_claims
 from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node import Node
 from speaker.controlplane.connections.contents import Steering
@@ -71,7 +71,7 @@ class EgressPlanner:
             self._senders_of, self.senders = self.pods, find_senders(self.pods, self.ports)
 
     def _add_ports(self, address: Address, own: OwnPorts) -> None:
-        ports = list_source_ports(own.for_new_flows, self.sources.ports[address])
+        ports = list_source_ports(own.for_new_flows, self.sources.ports[address], own.reserve)
         if ports.shared_out:
             self.ports[address] = ports
 
@@ -89,6 +89,14 @@ class EgressPlanner:
         if source is not None and address in source.addresses:
             return True
         return pod in self.pods.by_address and address in self.sources.with_mistakes
+
+    @property
+    def fewest_shared_ports(self) -> int | None:
+        """The smallest number of ports among the addresses from which other nodes send, too."""
+        return min((each.total for each in self.ports.values() if not each.kept), default=None)
+
+    def list_held(self) -> dict[Address, Blocks]:
+        return {address: each.claim.held for address, each in self.own.items()}
 
     def describe_claims(self) -> str:
         return format_claims({address: each.claim for address, each in self.own.items()})

@@ -7,6 +7,10 @@ It then *holds* the blocks that no other node has named, and asks again if they 
 A node holds the blocks that it gives to new flows, and those in which it still has flows.  A node that is
 alone holds the `REST` instead, so that its pods keep their source ports.  When a second node comes, the first
 one asks for the blocks of its flows, and then gives the `REST` up.
+
+Among several nodes, half of all blocks are divided evenly, and the rest goes to nodes in need.  A block
+with a long flow cannot change its node.  So most of a node's *share* is a *reserve* that only bursts use, and
+that it can usually give up at once when more nodes come.
 """
 
 from __future__ import annotations
@@ -34,7 +38,13 @@ FOR_NEWCOMERS: Final = between(63488, 65536)
 EPHEMERAL: Final = between(32768, 61184)
 """Linux takes source ports from here, so the holder of the `REST` probably has flows in them."""
 FIRST_COUNT: Final = 8
-"""The number of blocks with which a node begins."""
+"""The number of blocks that a node with few flows uses outside of bursts."""
+FREE_AFTER_RESERVE, FREE_AFTER_GROWTH = 96, 16
+"""A node leaves so many blocks to nodes that come later: when it takes a reserve, or more than its share."""
+PORTS_PER_FLOW: Final = 4
+"""The headroom that a node asks for.  The kernel tries only some ports, so it fails before all are in use."""
+SPREAD_TIME: Final = 0.2
+"""Seconds for which a busy node leaves new blocks unused, until the other nodes steer their replies to it."""
 REST_TIME: Final = 3.0
 """Seconds for which a node waits until another one gives the `REST` up.  That one's speaker may be away."""
 
@@ -67,7 +77,14 @@ class OwnPorts:
         self.claim = claim
         self.for_new_flows: Blocks = 0
         """Either some of the held blocks, or `REST`."""
+        self.reserve: Blocks = 0
+        """The part of `for_new_flows` that only bursts use."""
         self.used_ports = 0
+        self._demand = 0
+        """The number of blocks that the flows need."""
+        self._granted: Blocks = 0
+        self._spread_at = -math.inf
+        """When the other nodes know that the last question has `_granted` these blocks."""
         self._may_have_flows: Blocks = claim.held
         self._used_since_count: Blocks = 0
         self._rest_seen_at = math.inf
@@ -78,8 +95,11 @@ class OwnPorts:
         """Note that a count of the flows begins.  By now, the kernel must use only `for_new_flows`."""
         self._used_since_count = self.for_new_flows
 
-    def end_count(self, ports: AbstractSet[int]) -> None:
-        """Apply the ports that the count has found."""
+    def end_count(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
+        """Apply the ports that the count has found.  Only flows to the same destination compete for them."""
+        demand = math.ceil(PORTS_PER_FLOW * most_to_one_destination / PORTS_IN_BLOCK)
+        if not 0.5 * self._demand < demand < 1.25 * self._demand:  # each change costs a write of the Lease
+            self._demand = demand
         self.used_ports = len(ports)
         with_flows = _join(1 << block for block in {port // PORTS_IN_BLOCK for port in ports})
         self._may_have_flows = with_flows | self._used_since_count
@@ -92,8 +112,8 @@ class OwnPorts:
     # --------------------------------------------------------------------------------------------- decisions
 
     def next_deadline(self, now: float) -> float:
-        end_of_wait = self._rest_seen_at + REST_TIME
-        return end_of_wait if end_of_wait > now else math.inf
+        deadlines = self._rest_seen_at + REST_TIME, self._spread_at
+        return min((each for each in deadlines if each > now), default=math.inf)
 
     def update(
         self, published: Mapping[str, Claim], dead: AbstractSet[str], now: float, *, has_pods: bool
@@ -101,7 +121,7 @@ class OwnPorts:
         """`published`: the claims in the API, by node.  `dead`: the nodes whose claims are void."""
         others = self._read_others(published, dead)
         self._rest_seen_at = min(self._rest_seen_at, now) if others.taken & REST else math.inf
-        self._settle(published.get(self._node), others)
+        self._settle(published.get(self._node), others, now)
         if not has_pods:
             self._use(0)
             missing = self._release(self._find_unnamed(others))
@@ -125,15 +145,17 @@ class OwnPorts:
             _join(each.held | each.asked for node, each in others.items() if node in dead),
         )
 
-    def _settle(self, own: Claim | None, others: _Others) -> None:
+    def _settle(self, own: Claim | None, others: _Others, now: float) -> None:
         """Take the answer to the last question.  Drop what others have taken while this node seemed dead."""
         serial, held, asked = self.claim
         if asked and own is not None and (own.serial, own.asked) == (serial, asked):
+            if self._demand > FIRST_COUNT and self.for_new_flows & USABLE:
+                self._granted, self._spread_at = asked, now + SPREAD_TIME
             held, asked = held | asked & ~others.taken, 0
         self.claim = Claim(serial, held & ~others.newer, asked)
 
-    def _use(self, blocks: Blocks) -> None:
-        self.for_new_flows = blocks
+    def _use(self, blocks: Blocks, reserve: Blocks = 0) -> None:
+        self.for_new_flows, self.reserve = blocks, reserve
         self._used_since_count |= blocks
         self._may_have_flows |= blocks
 
@@ -148,13 +170,29 @@ class OwnPorts:
         """Choose the ports of one node among several.  Return the blocks to ask for."""
         held = self.claim.held & USABLE
         in_use = self.for_new_flows & held
-        needed = max(FIRST_COUNT, in_use.bit_count(), 2 * math.ceil(self.used_ports / PORTS_IN_BLOCK))
-        # Half of all blocks stay free, because a block with a long flow cannot change its node.
-        count = min(needed, max(1, USABLE.bit_count() // (2 * (others.living + 1))))
+        count = self._count_wanted(others)
         chosen = _take(in_use, count)
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
-        self._use(chosen or self.claim.held & REST)
+        self._may_have_flows |= chosen
+        ready = chosen & ~self._granted if now < self._spread_at else chosen
+        steady = max(FIRST_COUNT, self._demand)
+        reserve = ready ^ _take(ready, steady) if ready.bit_count() > 2 * steady else 0
+        self._use(ready or self.claim.held & REST, reserve)
         return self._choose_free(count - chosen.bit_count(), others, now)
+
+    def _count_wanted(self, others: _Others) -> int:
+        """Return the number of blocks for new flows.
+
+        A node stops taking blocks well before it must return some, so that claims do not oscillate.
+        """
+        held, available = (self.claim.held & USABLE).bit_count(), (USABLE & ~others.taken).bit_count()
+        share = max(1, USABLE.bit_count() // (2 * (others.living + 1)))
+        least = min(FIRST_COUNT, max(1, available // 4))
+        # The holder of the `REST` may have flows in any block.
+        with_reserve = 0 if others.taken & REST else available - FREE_AFTER_RESERVE
+        within_share = min(share, max(least, held, with_reserve, self._demand))
+        most = min(max(held, available - FREE_AFTER_GROWTH), available - FIRST_COUNT)
+        return max(within_share, min(self._demand, most))
 
     def _choose_free(self, count: int, others: _Others, now: float) -> Blocks:
         free = USABLE & ~others.taken & ~self.claim.held

@@ -39,12 +39,12 @@ def find_doubtful_networks(
     source: Source, around: Surroundings, exits: Mapping[Network, str]
 ) -> tuple[DoubtfulNetwork, ...]:
     """`exits`: the interface of each of `list_destinations` that pods reach with SNAT by a router."""
-    without_snat = (*source.request.exceptions, *around.inside)
     found = (each for address in source.addresses for each in _list_doubts(address, source, around, exits))
     return tuple(
         each
         for each in dict.fromkeys(found)
-        if not any(_contains(other, each.network) for other in without_snat)
+        if not around.contains(each.network)
+        and not any(_contains(other, each.network) for other in source.request.exceptions)
     )
 
 
@@ -55,7 +55,11 @@ def _list_doubts(
     vip_subnet = next(iter(on_link.values()), None)
     for destination in list_destinations(source.request, address.version):
         for subnet, name in around.subnets:
-            if subnet not in on_link.values() and subnet.overlaps(destination):
+            if (
+                subnet not in on_link.values()
+                and subnet.version == address.version
+                and subnet.overlaps(destination)
+            ):
                 common = max(subnet, destination, key=lambda each: each.prefixlen)
                 yield DoubtfulNetwork(
                     "other_subnet" if on_link else "routed_vip", common, name, address, vip_subnet

@@ -1,6 +1,6 @@
 """Says which sets and chains a node's table has.  Does no I/O.
 
-    outgoing ---> ipv4 ---> by the pod: [to-SERVICE] ---> [udp-SERVICE] ---> from-ADDRESS   translates
+    outgoing ---> ipv4 ---> by the pod: [to-SERVICE] -> [udp-SERVICE] -> from-ADDRESS -> [burst-from-ADDRESS]
                        \\--> an unknown source, while a pod is expected: wait-ipv4    drops for a while
 
 Only the first packet of a flow comes here.  `accept` leaves it to the network plugin, which comes next.
@@ -29,6 +29,7 @@ from crier.net.nftables.ruleset import (
     SetType,
     Table,
 )
+from crier.net.route_lookup import NextHop
 
 HOOK: Final = Hook("nat", NF_INET_POST_ROUTING, priority=90)
 """Network plugins masquerade at priority 100."""
@@ -51,6 +52,12 @@ class SourcePorts(NamedTuple):
     """A flow gets one of these, unless it keeps its own."""
     kept: tuple[range, ...] = ()
     """A flow keeps such a port if it is free."""
+    reserve: tuple[range, ...] = ()
+    """The part of `shared_out` that only the flows of a burst get."""
+
+    @property
+    def total(self) -> int:
+        return sum(map(len, self.shared_out))
 
 
 class Sender(NamedTuple):
@@ -87,6 +94,15 @@ class Surroundings(NamedTuple):
         bounds = _list_bounds(self.inside, destination.version)
         return destination not in self.next_hops and bisect(bounds, int(destination)) % 2 == 0
 
+    def contains(self, network: Network) -> bool:
+        """Return whether all of a network is `inside`."""
+        bounds = _list_bounds(self.inside, network.version)
+        first, last = (bisect(bounds, int(network[index])) for index in (0, -1))
+        return first == last and first % 2 == 1
+
+    def leads_outside(self, next_hop: NextHop) -> bool:
+        return next_hop.interface in self.interfaces and next_hop.gateway not in self.next_hops
+
 
 class Translation(NamedTuple):
     senders: Mapping[Address, Sender]
@@ -115,7 +131,7 @@ def build_table(wanted: Translation, lease_time: int) -> Table:
         chains[family.name] = _choose_pod(family, expects_pod=wanted.expects_pod)
         chains[f"wait-{family.name}"] = _wait(family)
     for address, ports in wanted.ports.items():
-        chains[_name_address(address)] = _translate(address, ports)
+        chains |= _list_snat_chains(address, ports)
     of_services = {(pod.version, sender.service): sender for pod, sender in wanted.senders.items()}
     for (version, _), sender in of_services.items():
         if sender.destinations or sender.exceptions:
@@ -246,21 +262,31 @@ def _keep_udp_ports(address: Address, ports: tuple[tuple[range, range], ...]) ->
 
 
 @lru_cache(maxsize=512)
-def _translate(address: Address, ports: SourcePorts) -> tuple[bytes, ...]:
-    rules = [
+def _list_snat_chains(address: Address, ports: SourcePorts) -> Mapping[str, tuple[bytes, ...]]:
+    name = _name_address(address)
+    keeping = (
         nft.meta_l4proto(protocol) + nft.sport_in(each) + nft.snat(address, each)
         for protocol in _WITH_PORTS
         for each in ports.kept
-    ]
-    for protocol in (*_WITH_PORTS, FAMILIES[address.version].icmp):
-        rules += (nft.meta_l4proto(protocol) + each for each in _share_out(address, ports.shared_out))
-    return tuple(rules)
+    )
+    if not ports.reserve:
+        return {name: (*keeping, *_share_out(address, ports.shared_out))}
+    steady = tuple(each for each in ports.shared_out if each not in ports.reserve)
+    # conntrack keeps a closed connection for two minutes, so these flows fill at most 3/8 of their ports.
+    rate = max(1, sum(map(len, steady)) // 8)
+    overflow = nft.limit_rate_over(per_minute=rate, burst=rate) + nft.goto(f"burst-{name}")
+    return {
+        name: (overflow, *_share_out(address, steady)),
+        f"burst-{name}": tuple(_share_out(address, ports.reserve)),
+    }
 
 
 def _share_out(address: Address, ranges: tuple[range, ...]) -> Iterator[bytes]:
-    """Yield a rule for each range, which gets a part of the flows that fits its size."""
+    """Yield rules that give each range a part of the flows that fits its size."""
+    protocols = [nft.meta_l4proto(each) for each in (*_WITH_PORTS, FAMILIES[address.version].icmp)]
     left = sum(map(len, ranges))
     for each in ranges:
         chance = nft.numgen_random(left, below=len(each)) if len(each) < left else b""
-        yield chance + nft.snat(address, each)
+        snat = nft.snat(address, each)
+        yield from (protocol + chance + snat for protocol in protocols)
         left -= len(each)

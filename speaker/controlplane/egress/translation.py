@@ -7,7 +7,7 @@ from functools import lru_cache
 from ipaddress import ip_network
 from typing import Final
 
-from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.addresses import Address, Network, valid_addresses
 from crier.kube.model.cluster_networks import find_pod_ranges
 from crier.kube.model.egress_ports import PORTS_IN_BLOCK, REST, Blocks, list_blocks
 from crier.kube.model.node import Node
@@ -17,21 +17,33 @@ from speaker.controlplane.egress.ports import FOR_NEWCOMERS, USABLE, between
 from speaker.controlplane.egress.rules import Sender, SourcePorts, Surroundings
 from speaker.controlplane.egress.sources import Source
 
-MAX_RANGES: Final = 16
+MAX_RANGES: Final = 64
 """Limit for each kind of port ranges of one address, because each range needs its own rules."""
 _PRIVILEGED: Final = between(0, 1024)
 
 
 def find_surroundings(
-    nodes: Iterable[Node], interfaces: Iterable[str], gateways: Iterable[str]
+    nodes: Iterable[Node],
+    interfaces: Iterable[str],
+    gateways: Iterable[str],
+    *,
+    lan_addresses: Iterable[Address] = (),
+    subnets: Iterable[tuple[Network, str]] = (),
 ) -> Surroundings:
-    """`gateways`: this node's default gateways.  They lead to the outside, even if they are nodes."""
-    nodes = tuple(nodes)
+    """`gateways`: this node's default gateways.  They lead to the outside, even if they are nodes.
+
+    `lan_addresses`: those that the speakers have published.  `subnets`: those of this node's interfaces.
+    """
+    nodes, lans = tuple(nodes), frozenset(interfaces)
     addresses = frozenset(
         valid_addresses(ip for node in nodes for ip in (*node.internal_ips, *node.external_ips))
     )
     inside = frozenset((*map(ip_network, addresses), *find_pod_ranges(nodes)))
-    return Surroundings(frozenset(interfaces), inside, addresses.difference(valid_addresses(gateways)))
+    of_plugin = valid_addresses(ip for node in nodes for ip in node.pod_next_hops)
+    next_hops = addresses.union(lan_addresses, of_plugin).difference(valid_addresses(gateways))
+    return Surroundings(
+        lans, inside, next_hops, tuple((subnet, name) for subnet, name in subnets if name in lans)
+    )
 
 
 def find_senders(pods: NodePods, ports: Mapping[Address, SourcePorts]) -> dict[Address, Sender]:
@@ -70,11 +82,16 @@ def _list_udp_ports(ports: frozenset[int], kept: tuple[range, ...]) -> tuple[tup
 
 
 @lru_cache(maxsize=512)
-def list_source_ports(blocks: Blocks, of_services: frozenset[ServicePort]) -> SourcePorts:
+def list_source_ports(
+    blocks: Blocks, of_services: frozenset[ServicePort], reserve: Blocks = 0
+) -> SourcePorts:
     """Return the ports in `OwnPorts.for_new_flows` that no Service has."""
     closed = sorted({port.port for port in of_services})
     if blocks != REST:
-        return SourcePorts(_choose_largest(_list_ranges(blocks, closed)))
+        steady, for_bursts = (
+            _choose_largest(_list_ranges(each, closed)) for each in (blocks & ~reserve, reserve)
+        )
+        return SourcePorts(steady + for_bursts, reserve=for_bursts if steady else ())
     usable = _choose_largest(_list_ranges(USABLE & ~FOR_NEWCOMERS, closed))
     kept = _choose_largest(_list_ranges(_PRIVILEGED, [0, *closed])) + usable
     return SourcePorts(usable, kept)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 import select
 import socket
 from contextlib import ExitStack, closing
@@ -11,11 +12,16 @@ from ipaddress import ip_address
 import pytest
 
 from crier.kube.model.node import Node
+from crier.kube.model.node_facts import NodeFacts
+from crier.net import netlink
 from crier.net.nftables.table import KernelTable
 from lab.host import netns, run_directory
 from speaker.controlplane.egress import flows, rules
+from speaker.controlplane.egress.exhaustion import ExhaustedPorts
+from speaker.controlplane.egress.networks import Networks, describe_lan_addresses, find_doubts
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.translation import find_surroundings
+from speaker.controlplane.egress.stale_flows import MAX_TRIES, StaleFlows, WrittenPlan
+from speaker.ipc.messages import InterfaceAddress, InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.egress.builders import VIP, VIPS, pod, service, settle, sources_of
 from tests.waiting import PATIENCE
 
@@ -25,13 +31,16 @@ NODES, SERVERS = ("10.20.30.101", "fc00:f853:ccd:e799::101"), ("10.20.30.1", "fc
 OTHER_NODES = ("10.20.30.102", "fc00:f853:ccd:e799::102")
 REMOTE_PODS, ROUTED_PODS = ("10.244.2.2", "fd00:244:2::2"), ("172.16.0.2", "fd00:172::2")
 """The first are in the range of the other node.  Only a route leads to the others, as with Calico."""
+SECOND_ADDRESSES, PODS_BEHIND_THEM = ("10.20.30.202", "fe80::202"), ("172.16.1.2", "fd00:172:1::2")
+"""The other node has the first ones, too, but its Node does not say so."""
+OWN = NodeAddresses((), links=(LanLink(0, "eth0", b""),))
 CLUSTER_IPS = ("10.96.0.10", "fd00:96::10")
 PLUGIN = f"""table inet plugin {{
     chain in {{ type nat hook prerouting priority dstnat
         ip daddr {CLUSTER_IPS[0]} dnat ip to {SERVERS[0]}
         ip6 daddr {CLUSTER_IPS[1]} dnat ip6 to {SERVERS[1]}; }}
     chain out {{ type nat hook postrouting priority srcnat; oifname eth0 masquerade; }}
-    chain cap {{ type filter hook forward priority 0; limit rate over 5000/second burst 2000 packets drop; }}
+    chain cap {{ type filter hook forward priority 0; limit rate over 500/second burst 50000 packets drop; }}
 }}"""
 TWO_NODES = {"b": ",".join(f"{vip}=1/ff00/0" for vip in VIPS)}
 both_versions = pytest.mark.parametrize("version", [0, 1], ids=["IPv4", "IPv6"])
@@ -60,15 +69,22 @@ def hosts():
             add_addresses(*place)
         for place in ((node, "eth0", NODES), (server, "eth0", SERVERS), (server, "eth0", OTHER_NODES)):
             add_addresses(*place)
-        for addresses in (REMOTE_PODS, ROUTED_PODS):
+        add_addresses(server, "eth0", SECOND_ADDRESSES)
+        for addresses in (REMOTE_PODS, ROUTED_PODS, PODS_BEHIND_THEM):
             add_addresses(server, "lo", addresses, (32, 128))
         for version in (0, 1):
             netns.ip(pods, f"route add default via {gateways[version]}")
             netns.ip(node, f"route add default via {SERVERS[version]}")
             netns.ip(node, f"route add {ROUTED_PODS[version]} via {OTHER_NODES[version]}")
+            netns.ip(node, f"route add {PODS_BEHIND_THEM[version]} via {SECOND_ADDRESSES[version]} dev eth0")
             netns.ip(server, f"route add {VIPS[version]} via {NODES[version]}")
         netns.nft(node, PLUGIN)
         yield names
+
+
+def flush_conntrack():
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, netlink.NETFILTER) as kernel:
+        netlink.confirm(kernel, netlink.encode(flows.IPCTNL_MSG_CT_DELETE, netlink.ACK, bytes(4)))
 
 
 class Stage:
@@ -77,20 +93,30 @@ class Stage:
         self.planner = EgressPlanner("a", random.Random(1))
         self.table = stack.enter_context(closing(KernelTable("crier-test-egress")))
         stack.callback(self.inside, self.table.remove)
-        stack.callback(self.inside, lambda: flows.delete_all([*map(ip_address, VIPS)]))
+        stack.callback(self.inside, flush_conntrack)
+        self.networks, self.stale = Networks(), StaleFlows()
         self.listener = self.open(self.server, "::")
         self.port = self.listener.getsockname()[1]
 
     def inside(self, work):
         return netns.inside(self.node, work)
 
-    def write(self, *pods, services=None, **others):
+    def write(self, *pods, services=None, published="", own=OWN, **others):
         pods = pods or (pod("mail", *PODS), pod("web", *OTHER_PODS, app="web"))
         settle(self.planner, sources_of(*services or [service()]), pods, **others)
         other = Node(name="b", internal_ips=OTHER_NODES, pod_ranges=("10.244.2.0/24", "fd00:244:2::/64"))
-        around = find_surroundings([Node(name="a", internal_ips=NODES), other], ["eth0"], SERVERS)
-        table = rules.build_table(self.planner.plan_translation(around), 3600)
-        self.inside(lambda: self.table.write(table))
+        nodes = {"a": Node(name="a", internal_ips=NODES), "b": other}
+        self.inside(lambda: self.networks.update(nodes, [NodeFacts(lan_addresses=published)], own))
+        self.plan = WrittenPlan(
+            self.planner.plan_translation(self.networks.surroundings), self.planner.list_held()
+        )
+        self.inside(lambda: self.table.write(rules.build_table(self.plan.translation, 3600)))
+
+    def sweep(self):
+        return self.inside(lambda: self.stale.sweep(lambda: self.plan))
+
+    def scan(self):
+        return self.inside(lambda: flows.scan(self.planner.own, self.planner.may_keep_flows))
 
     def nft(self, *words):
         return netns.run("nsenter", f"--net={netns.path(self.node)}", "nft", *words)
@@ -107,8 +133,11 @@ class Stage:
         return address.removeprefix("::ffff:"), port
 
     def send(self, source, target=None, port=0, host=None):
-        """Return the source that the server sees."""
-        self.open(host or self.pods, source, port).sendto(b"?", (target or SERVERS[":" in source], self.port))
+        """Return the source that the server sees on a new flow."""
+        return self.send_on(self.open(host or self.pods, source, port), target)
+
+    def send_on(self, sock, target=None):
+        sock.sendto(b"?", (target or SERVERS[sock.family == socket.AF_INET6], self.port))
         return self.receive()
 
     def is_held(self, sock):
@@ -156,10 +185,9 @@ def test_connections_and_pings_get_ports_of_the_node(stage, version):
     assert ping.recv(99)
 
     usage = stage.inside(lambda: flows.scan([vip]))[vip]
-    ranges = stage.planner.ports[vip].shared_out
+    ranges = set(stage.planner.ports[vip].shared_out) - set(stage.planner.ports[vip].reserve)
     assert {address for address, _ in seen} == {VIPS[version]}
     assert usage.ports >= {port for _, port in seen}
-    assert usage.pods == {ip_address(PODS[version])}
     assert all(any(port in each for each in ranges) for port in usage.ports)
     assert all(usage.ports.intersection(each) for each in ranges if len(each) > 300)
 
@@ -236,7 +264,11 @@ def test_nft_saves_and_loads_the_table(stage, others):
     assert stage.is_held(stage.open(stage.pods, OTHER_PODS[0]))
     saved = stage.nft("--stateless", "list", "ruleset")
     netns.nft(stage.node, f"flush ruleset\n{saved}")
-    assert stage.nft("--stateless", "list", "ruleset") == saved
+    loaded = stage.nft("--stateless", "list", "ruleset")
+    of_element = re.compile(
+        r" timeout \w+(?=,| })"
+    )  # Linux 6.1 reports it only if a rule has added the element
+    assert of_element.sub("", loaded) == of_element.sub("", saved)
     assert [stage.send(source)[0] for source in PODS] == list(VIPS)
 
 
@@ -254,7 +286,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(stage):
     socks = [stage.open(stage.pods, each[0]) for each in (PODS, OTHER_PODS)]
 
     def list_sources():
-        return [(each.sendto(b"?", (SERVERS[0], stage.port)), stage.receive())[1][0] for each in socks]
+        return [stage.send_on(each)[0] for each in socks]
 
     assert list_sources() == [VIPS[0]] * 2
     stage.inside(stage.table.remove)
@@ -271,3 +303,152 @@ def test_a_large_table_is_one_transaction(stage):
     assert stage.send(PODS[0])[0] == VIPS[0]
     stage.write()
     assert "10.245." not in stage.nft("list", "ruleset")
+
+
+# ------------------------------------------------------------------------------------------ several networks
+
+
+@both_versions
+def test_a_route_by_any_address_of_a_node_gets_no_snat(stage, version):
+    def publish():
+        link = LanLink(socket.if_nametoindex("eth0"), "eth0", b"")
+        return describe_lan_addresses(
+            NodeAddresses((InterfaceAddress(SECOND_ADDRESSES[0], "eth0"),), links=(link,))
+        )
+
+    stage.write()
+    early, target = stage.open(stage.pods, PODS[version]), PODS_BEHIND_THEM[version]
+    assert stage.send_on(early, target)[0] == VIPS[version]
+    stage.write(published=netns.inside(stage.server, publish))
+    assert stage.send(PODS[version], target)[0] == NODES[version]
+    assert stage.sweep() == 1
+    assert stage.send_on(early, target)[0] == NODES[version]
+
+
+def test_the_default_route_of_the_pods_decides_whether_replies_are_doubtful(stage):
+    def list_doubts():
+        (found,) = stage.inside(lambda: find_doubts(stage.planner.pods, stage.networks.surroundings)).values()
+        return [(str(each.network), each.interface) for each in found]
+
+    links = (*OWN.links, LanLink(0, "eth1", b""))
+    stage.write(own=NodeAddresses((), (InterfaceSubnet("10.20.30.0/24", "eth0"),), links))
+    assert list_doubts() == []
+    stage.stack.callback(netns.ip, stage.node, "link del eth1", "rule del table 7")
+    netns.ip(
+        stage.node,
+        "link add eth1 up type veth peer name unplugged",
+        "route add default via 10.50.0.1 dev eth1 onlink table 7",
+        f"rule add from {PODS[0]} table 7",
+    )
+    assert list_doubts() == [("0.0.0.0/0", "eth1")]
+
+
+# ----------------------------------------------------------------------------------------- stale UDP entries
+
+
+@both_versions
+def test_udp_flows_follow_the_plan_and_all_others_stay(stage, version):
+    listener = stage.open(stage.server, SERVERS[version], kind=socket.SOCK_STREAM)
+    listener.listen()
+    stage.open(stage.pods, PODS[version], kind=socket.SOCK_STREAM).connect(listener.getsockname())
+    stage.send(OTHER_PODS[version])
+    for inside in (OTHER_NODES, REMOTE_PODS, ROUTED_PODS, CLUSTER_IPS):
+        stage.send(PODS[version], inside[version])
+    tunnel = stage.open(stage.pods, PODS[version], 5182)
+    assert stage.send_on(tunnel)[0] == NODES[version]
+
+    for exception, source in ((None, VIPS), (SERVERS[version], NODES)):
+        stage.write(services=[service(but=exception)])
+        assert stage.sweep() == 1
+        assert stage.send_on(tunnel) == (source[version], 5182)
+        assert stage.sweep() == 0
+
+
+@both_versions
+def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(stage, version):
+    stage.write(**TWO_NODES)
+    sock = stage.open(stage.pods, PODS[version], 500)
+    assert stage.send_on(sock)[1] != 500
+    assert stage.sweep() == 0
+    stage.listener.sendto(b"stray", (VIPS[1] if version else f"::ffff:{VIP}", 500))
+    stage.write()
+    stage.sweep()
+    assert stage.send_on(sock) == (VIPS[version], 500)
+
+
+@both_versions
+def test_a_flow_gets_its_own_port_when_the_pod_that_had_it_has_gone(stage, version):
+    services, new = [service(ports=[("UDP", 5060)])], pod("new", *PODS)
+    stage.write(pod("old", *OTHER_PODS), new, services=services)
+    stage.send(OTHER_PODS[version], port=5060)
+    sock = stage.open(stage.pods, PODS[version], 5060)
+    assert stage.send_on(sock)[1] != 5060
+    assert stage.sweep() == 0
+    stage.write(new, services=services)
+    stage.scan()
+    assert stage.sweep() == 1
+    assert stage.send_on(sock) == (VIPS[version], 5060)
+
+
+def test_a_flow_leaves_a_port_that_another_node_has_taken(stage):
+    stage.write(**TWO_NODES)
+    sock = stage.open(stage.pods, PODS[0])
+    block = stage.send_on(sock)[1] // 256
+    stage.write(b=f"{VIP}=99/{1 << block:x}/0")
+    assert stage.sweep() == 1
+    assert stage.send_on(sock)[1] // 256 != block
+
+
+def test_a_flow_whose_source_other_rules_decide_is_not_deleted_for_ever(stage):
+    netns.nft(
+        stage.node, "table ip first { chain c { type nat hook postrouting priority 50; masquerade; }; }"
+    )
+    stage.stack.callback(netns.nft, stage.node, "delete table ip first")
+    stage.write()
+    sock, deletions = stage.open(stage.pods, PODS[0]), 0
+    for _ in range(MAX_TRIES + 2):
+        assert stage.send_on(sock)[0] == NODES[0]
+        deletions += stage.sweep()
+    assert deletions == MAX_TRIES
+
+
+# ------------------------------------------------------------------------------------------- port exhaustion
+
+
+def test_3000_short_connections_to_one_server_lose_no_syn_while_two_nodes_send(stage):
+    stage.write(**TWO_NODES)
+    listener = stage.open(stage.server, SERVERS[0], kind=socket.SOCK_STREAM)
+    listener.listen()
+
+    def connect(port):
+        with socket.socket() as sock:
+            sock.settimeout(PATIENCE)
+            sock.bind((PODS[0], port))
+            sock.connect(listener.getsockname())
+            accepted, source = listener.accept()
+        accepted.close()
+        return source
+
+    before = stage.inside(flows.count_failed_inserts)
+    sources = netns.inside(stage.pods, lambda: {connect(port) for port in range(10000, 13000)})
+    assert stage.inside(flows.count_failed_inserts) == before
+    assert {address for address, _ in sources} == {VIPS[0]}
+    assert len(sources) > 2900, "not every kernel reuses the port of a closed connection"
+
+
+def test_real_exhaustion_is_found(stage):
+    stage.write(b=f"{VIP}=1/{(1 << 255) - 1:x}/0")
+    exhausted, ports = ExhaustedPorts(), {VIP: stage.planner.ports[VIP].total}
+
+    def query(count):
+        for port in range(10000, 10000 + count):
+            with socket.socket(type=socket.SOCK_DGRAM) as sock:
+                sock.bind((PODS[0], port))
+                sock.sendto(b"?", (SERVERS[0], stage.port))
+
+    for count in (0, 300):
+        netns.inside(stage.pods, lambda count=count: query(count))
+        exhausted.update(stage.scan(), ports, stage.inside(flows.count_failed_inserts), now=0)
+    found = exhausted.recent[VIP]
+    assert (str(found.server), found.server_port, found.ports) == (SERVERS[0], stage.port, 256)
+    assert exhausted.drops[VIP] == 300 - found.flows

@@ -168,7 +168,7 @@ def test_status_and_metrics_name_pods_and_ports():
     (found,) = report.describe(facts).services
     assert (found.pods, found.waiting) == (("old",), ("new",))
     assert {each.name: list(each.samples()) for each in report.list_metrics(lambda: facts)} == {
-        "crier_egress_ports": [((VIPS[0],), 2048)],
+        "crier_egress_ports": [((VIPS[0],), 16128)],
         "crier_egress_ports_used": [((VIPS[0],), 7)],
         "crier_egress_port_exhaustion_drops_total": [],
         "crier_egress_pods": [((), 1)],

@@ -13,7 +13,7 @@ from crier.kube.model.egress_ports import REST, Claim, format_claims, list_block
 from speaker.connections.keys import address_key
 from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.ports import REST_TIME
+from speaker.controlplane.egress.ports import REST_TIME, SPREAD_TIME
 from tests.speaker.egress.builders import VIP, pod, records, service, sources_of
 
 SOURCES = sources_of(service(addresses=[str(VIP)]))
@@ -50,7 +50,7 @@ class Node:
     def count(self):
         if own := self.planner.own.get(VIP):
             own.begin_count()
-            own.end_count(self.flows)
+            own.end_count(self.flows, len(self.flows))
             self.decide()
 
     def set_pod(self, has_pod):
@@ -200,13 +200,51 @@ def test_a_restart_changes_no_port_and_writes_nothing():
     assert len(cluster.history) == writes
 
 
-def test_a_busy_node_gets_more_ports():
-    cluster = with_pods(2)
+def keep_busy(cluster, node, count):
+    """Give a node so many flows to one destination, as far as it gets ports for them."""
+    for _ in range(8):
+        node.flows = set(sorted(node.ports)[:count])
+        cluster.now += SPREAD_TIME
+        cluster.rest()
+
+
+@pytest.mark.parametrize(("count", "ports"), [(2, 16128), (3, 10752), (10, 3072)])
+def test_an_idle_node_has_ports_for_a_burst(count, ports):
+    assert {len(node.ports) for node in with_pods(count).nodes} == {ports}
+
+
+@pytest.mark.parametrize("count", [2, 3, 10])
+def test_a_busy_node_gets_the_free_ports_and_returns_them(count):
+    cluster = with_pods(count)
+    busy, *others = cluster.nodes
+    share = len(busy.ports)
+    keep_busy(cluster, busy, 20000)
+    assert len(busy.ports) >= share + 28000
+    assert all(len(node.ports) == share and busy.ports.isdisjoint(node.ports) for node in others)
+    keep_busy(cluster, busy, 10)
+    assert busy.planner.own[VIP].claim.held.bit_count() * 256 == share
+
+
+def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
+    cluster = with_pods(10)
     busy = cluster.nodes[0]
-    busy.flows = set(sorted(busy.ports)[:1500])
+    busy.flows = busy.ports
     cluster.rest()
-    assert len(busy.ports) >= 3000
-    assert busy.ports.isdisjoint(cluster.nodes[1].ports)
+    assert busy.ports == busy.flows
+    cluster.now = busy.planner.next_deadline(cluster.now)
+    busy.decide()
+    assert busy.ports > busy.flows
+
+
+def test_late_nodes_get_ports_although_bursts_have_left_flows_in_all_reserves():
+    cluster = Cluster(22)
+    for number, node in enumerate(cluster.nodes):
+        node.set_pod(True)
+        cluster.rest(cluster.nodes[: number + 1])
+        assert node.ports
+        for each in cluster.nodes[: number + 1] if number else ():
+            each.flows |= {port for port in each.ports if port % 256 == 0}
+    cluster.check_flows()
 
 
 def test_the_last_pod_leaves_no_claim():

@@ -1,0 +1,33 @@
+"""Decides when conntrack is scanned.  Does no I/O."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+MIN_INTERVAL, MAX_INTERVAL = 5.0, 30.0
+"""Seconds from the end of a regular scan to the next one."""
+CPU_SHARE: Final = 0.02
+"""Between these limits, the scans take this part of a CPU."""
+BURST_CPU_SHARE: Final = 0.1
+BURST_POLL_INTERVAL: Final = 0.25
+"""Seconds between two reads of conntrack's size, on a node that can claim more ports."""
+BURST_PART: Final = 1 / 8
+"""It is a burst if conntrack has grown by this part of the node's ports since the last scan."""
+
+
+class ScanSchedule:
+    def __init__(self) -> None:
+        self._due_at = -math.inf
+        self._rested_at = -math.inf
+        self._entries = 0
+
+    def note_scan(self, cpu_time: float, entries: int, now: float) -> None:
+        """`entries`: the size of conntrack before the scan."""
+        self._due_at = now + min(max(MIN_INTERVAL, cpu_time / CPU_SHARE), MAX_INTERVAL)
+        self._rested_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
+
+    def is_due(self, entries: int, fewest_ports: int | None, now: float) -> bool:
+        """`fewest_ports`: see `EgressPlanner.fewest_shared_ports`."""
+        is_burst = fewest_ports is not None and entries - self._entries >= BURST_PART * fewest_ports
+        return now >= self._due_at or (is_burst and now >= self._rested_at)
