@@ -110,13 +110,13 @@ def check_requested(addresses: tuple[Address, ...]) -> None:
 def sharing_key(service: Service) -> SharingKey:
     """Return the key that two Services must have in common to share an address.
 
-    With externalTrafficPolicy Local, only nodes with a selected pod answer for the address.  So all Services
-    that share it must select the same pods, and the key contains the namespace and the pod selector.
+    With externalTrafficPolicy Local, only nodes with a selected pod answer for the address, so the selectors
+    must be equal.  The rule is exactly MetalLB's, or a migration would take addresses away.  It also admits
+    Services whose pods differ: those of two namespaces, and one without a selector beside one with the policy
+    Cluster.  Speakers then prefer a node that has pods of all.
     """
-    backend = ""
-    if service.is_local:
-        selector = ",".join(f"{name}={service.selector[name]}" for name in sorted(service.selector))
-        backend = f"{service.namespace}/{selector}"
+    selector = service.selector if service.is_local else {}
+    backend = ",".join(f"{name}={selector[name]}" for name in sorted(selector))
     return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend)
 
 

@@ -33,7 +33,7 @@ class SharingKey:
     sharing: str = ""
     """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
     backend: str = ""
-    """The namespace and the pod selector if externalTrafficPolicy is Local, else ""."""
+    """The pod selector if externalTrafficPolicy is Local, else ""."""
     namespace: str = ""
     """The Service's namespace if the pool forbids sharing across namespaces, else ""."""
 

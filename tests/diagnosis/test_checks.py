@@ -452,6 +452,12 @@ def test_a_vip_that_namespaces_share() -> None:
     assert check.text == f"Services of several namespaces share {WEB}: default/a, tenant/b"
 
 
+def test_a_local_service_without_a_pod_on_the_node_of_its_shared_vip() -> None:
+    state = cluster({"a": (WEB,), "b": (WEB,)}, local={"a": "iris1", "b": "iris2"}, owners={WEB: "iris1"})
+    text = only(examine(state), "sharing").text
+    assert text.startswith("default/b has the policy Local, but no pod on iris1")
+
+
 def test_refused_real_time_priority() -> None:
     assert "iris1" in only(examine(with_host(cluster(), "iris1", realtime_refused=True)), "realtime").text
 

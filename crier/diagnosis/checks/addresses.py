@@ -13,10 +13,12 @@ from crier.diagnosis.sentences import read_remedy
 from crier.diagnosis.spread import uneven_vips
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
+from crier.election.candidates import find_only_nodes
 from crier.kube.model.addresses import valid_addresses
 from crier.kube.model.annotations import ALLOW_SHARED_IP, PREFIX
 from crier.kube.model.cluster_networks import find_pod_ranges
 from crier.kube.model.common_mistakes import shared_across_namespaces
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import SHARE_ACROSS_NAMESPACES
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
@@ -162,6 +164,25 @@ def sharing(survey: Survey) -> Iterator[Finding]:
     for address, keys in shared_across_namespaces(survey.cluster.services.values()).items():
         text = f"Services of several namespaces share {address}: {some(keys)}"
         yield Finding("hint", text, remedy, named("Service", *keys), grade="follows")
+    yield from _find_sharers_without_pod(survey)
+
+
+def _find_sharers_without_pod(survey: Survey) -> Iterator[Finding]:
+    """Find Local Services whose shared address is on a node that has only the pods of another Service."""
+    shared = [vip for vip in survey.vips if len(vip.services) > 1 and vip.owner and not vip.shares]
+    slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
+    for each in survey.cluster.slices:
+        slices.get(each.service_key, []).append(each)
+    for vip in shared:
+        for key in vip.services:
+            nodes = find_only_nodes(survey.cluster.services[key], slices[key])
+            if nodes and vip.owner not in nodes:
+                text = f"{key} has the policy Local, but no pod on {vip.owner}, which has {vip.address}"
+                words = (
+                    f"run pods of {some(vip.services)} on the same nodes, or give it an address of its own"
+                )
+                remedy, subjects = Remedy(words, edit_service(key)), named("Service", key)
+                yield Finding("error", text, remedy, subjects, grade="follows", explains=Symptom.UNREACHABLE)
 
 
 @check("other-load-balancer")

@@ -212,7 +212,7 @@ class L2Planner:
             self._vips.replace(key, before.vips if before else (), planned.vips if planned else ())
             if planned is not None:
                 services[key] = planned
-        self._vips.finish()
+        self._vips.finish(lambda key: services[key].service.created)
         selected = (self._selections[ads].within(zones) for ads, zones in self._groups)
         groups = tuple(
             NodeGroup(each.tiers, each.interfaces, each.restriction, each.lan) for each in selected

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import chain
 
 import msgspec
@@ -32,14 +32,14 @@ class VipTable:
             self._by_service.setdefault(vip.address, {})[service] = vip
             self._changed.add(vip.address)
 
-    def finish(self) -> None:
-        """Update `vips` after some calls of `replace`."""
+    def finish(self, find_created: Callable[[str], str]) -> None:
+        """Update `vips` after some calls of `replace`.  `find_created` returns a Service's `created`."""
         if not self._changed:
             return
         is_sorted = self._merged.keys() >= self._changed
         for address in self._changed:
             if by_service := self._by_service[address]:
-                self._merged[address] = _merge(by_service)
+                self._merged[address] = _prefer_common_nodes(_merge(by_service), find_created)
             else:
                 del self._by_service[address]
                 self._merged.pop(address, None)
@@ -57,3 +57,25 @@ def _merge(by_service: Mapping[str, GroupedVip]) -> tuple[GroupedVip, ...]:
     for service, vip in sorted(by_service.items()):
         services.setdefault(msgspec.structs.replace(vip, services=()), []).append(service)
     return tuple(msgspec.structs.replace(vip, services=tuple(names)) for vip, names in services.items())
+
+
+def _prefer_common_nodes(
+    entries: tuple[GroupedVip, ...], find_created: Callable[[str], str]
+) -> tuple[GroupedVip, ...]:
+    """Order the entries of Local Services whose pods differ.  The first one with a live candidate counts.
+
+    The first entry has the nodes that serve most Services, and older Services go first.  So a new Service
+    cannot draw the address away from the pods of an older one.
+    """
+    if all(each.only_on == entries[0].only_on for each in entries):
+        return entries
+    by_age = sorted(entries, key=lambda each: min(map(find_created, each.services)))
+    local = [each for each in by_age if each.only_on]
+    if not local:
+        return entries
+    narrowed, common = local[0], set(local[0].only_on or ())
+    for entry in local[1:]:
+        if both := common.intersection(entry.only_on or ()):
+            narrowed, common = entry, both
+    by_age.remove(narrowed)
+    return msgspec.structs.replace(narrowed, only_on=tuple(sorted(common))), *by_age

@@ -19,7 +19,7 @@ from crier.kube.model.taken_addresses import MAX_NODE_MACS
 from crier.net.host_query import ask_host
 
 MAX_ASKED: Final = 2
-"""Number of MAC addresses that are asked within `ASK_INTERVAL` and are no node's.  Anybody can forge more."""
+"""Number of MAC addresses that are asked within `ASK_INTERVAL` and are no node's.  A host can forge more."""
 ASK_INTERVAL: Final = 10.0
 MAX_NODES: Final = 128
 MAX_INTERFACES: Final = 8

@@ -43,11 +43,11 @@ def local(name: str, *ports: int, selector: dict[str, str]) -> Service:
         (local("a", 80, selector={"x": "1", "y": "2"}), local("b", 443, selector={"y": "2", "x": "1"}), True),
         (local("a", 80, selector={"x": "1"}), local("b", 443, selector={"x": "2"}), False),
         (sharer("a", 80), local("b", 443, selector={"x": "1"}), False),
-        (sharer("a", 80), local("b", 443, selector={}), False),
         (local("a", 80, selector={}), local("b", 443, selector={}), True),
-        # The selectors are equal, but each namespace has other pods.
-        (local("a", 80, selector={"x": "1"}), local("other/b", 443, selector={"x": "1"}), False),
-        (local("a", 80, selector={}), local("other/b", 443, selector={}), False),
+        # Their pods differ, but MetalLB lets them share.
+        (sharer("a", 80), local("b", 443, selector={}), True),
+        (local("a", 80, selector={"x": "1"}), local("other/b", 443, selector={"x": "1"}), True),
+        (local("a", 80, selector={}), local("other/b", 443, selector={}), True),
         (sharer("a", 80, 81), sharer("b", 81, 82), False),
     ],
 )

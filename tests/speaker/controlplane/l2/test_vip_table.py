@@ -1,0 +1,26 @@
+"""Local Services that share an address, but have their pods on different nodes."""
+
+import pytest
+
+from speaker.controlplane.l2.vip_table import VipTable
+from speaker.ipc.messages import GroupedVip
+
+
+@pytest.mark.parametrize(
+    ("oldest_first", "entries"),
+    [
+        (("ab", "bc"), ["b", "ab"]),
+        (("ab", "c"), ["ab", "c"]),
+        (("abc", "d", "cd"), ["c", "abc", "d"]),
+        ((None, "c"), ["c", None]),
+        (("ab", "ab"), ["ab"]),
+    ],
+)
+def test_common_nodes_come_first_and_then_those_of_the_oldest_service(oldest_first, entries):
+    table, created = VipTable(), {}
+    for age, nodes in enumerate(oldest_first):
+        key = f"tenant-{9 - age}/web"
+        created[key] = str(age)
+        table.replace(key, (), (GroupedVip("192.0.2.1", (key,), 0, "192.0.2.1", "", nodes and tuple(nodes)),))
+    table.finish(created.get)
+    assert [each.only_on and "".join(each.only_on) for each in table.vips] == entries
