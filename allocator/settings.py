@@ -10,6 +10,7 @@ from crier.ops.settings import flags
 from crier.ops.settings.common import CommonSettings
 
 PROGRAM: Final = "crier-controller"
+_WEBHOOK: Final = "--webhook-mode=enabled|onlywebhook"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +41,7 @@ class Settings(CommonSettings):
     speaker_daemonset: str = flags.text(
         "--speaker-daemonset",
         default="speaker",
+        needs="--pod-failover",
         help="DaemonSet of the speakers; --pod-failover needs reports from most of them",
     )
     max_nodes_down: int = flags.integer(
@@ -47,6 +49,7 @@ class Settings(CommonSettings):
         default=3,
         minimum=0,
         maximum=256,
+        needs="--pod-failover",
         help="do nothing for --pod-failover while more nodes, or more than a third of all nodes, are down",
     )
     webhook_mode: str = flags.choice(
@@ -56,28 +59,38 @@ class Settings(CommonSettings):
         help="validate configuration at admission; onlywebhook: do nothing else",
     )
     webhook_port: int = flags.integer(
-        "--webhook-port", default=9443, minimum=0, maximum=65535, help="TCP port of the webhook"
+        "--webhook-port",
+        default=9443,
+        minimum=0,
+        maximum=65535,
+        needs=_WEBHOOK,
+        help="TCP port of the webhook",
     )
     webhook_secret: str = flags.text(
         "--webhook-secret",
         default="metallb-webhook-cert",
+        needs=_WEBHOOK,
         help="Secret with the webhook's certificate, which the controller creates and renews",
     )
     webhook_service: str = flags.text(
         "--cert-service-name",
         default="metallb-webhook-service",
+        needs=_WEBHOOK,
         help="Service through which the API server calls the webhook",
     )
     disable_cert_rotation: bool = flags.switch(
-        "--disable-cert-rotation", help="read the webhook's certificate from --cert-dir"
+        "--disable-cert-rotation", needs=_WEBHOOK, help="read the webhook's certificate from --cert-dir"
     )
     cert_dir: str = flags.text(
         "--cert-dir",
         default="/tmp/k8s-webhook-server/serving-certs",  # noqa: S108 - MetalLB's default
+        needs="--disable-cert-rotation",
         help="directory with tls.crt and tls.key of the webhook; needs --disable-cert-rotation",
     )
     webhook_http2: bool = flags.switch(
-        "--webhook-http2", help="accepted for MetalLB's manifests, and ignored: the webhook uses HTTP/1.1"
+        "--webhook-http2",
+        needs=flags.NEVER,
+        help="accepted for MetalLB's manifests, and ignored: the webhook uses HTTP/1.1",
     )
 
     @property

@@ -93,16 +93,23 @@ class Settings(CommonSettings):
     )
 
     ml_bind_addr: IPv4Address | IPv6Address | None = flags.address(
-        "--ml-bindaddr", env="METALLB_ML_BIND_ADDR", help="address that gossip listens on; empty: no gossip"
+        "--ml-bindaddr",
+        env="METALLB_ML_BIND_ADDR",
+        needs="--ml-labels",
+        help="address that gossip listens on; empty: no gossip",
     )
     ml_bind_port: int = flags.port(
         "--ml-bindport",
         env="METALLB_ML_BIND_PORT",
         default=DEFAULT_GOSSIP_PORT,
+        needs="--ml-bindaddr",
         help="TCP and UDP port of gossip",
     )
     ml_labels: str = flags.text(
-        "--ml-labels", env="METALLB_ML_LABELS", help="label selector of the speakers' Pods; empty: no gossip"
+        "--ml-labels",
+        env="METALLB_ML_LABELS",
+        needs="--ml-bindaddr",
+        help="label selector of the speakers' Pods; empty: no gossip",
     )
     ml_secret_key_path: Path | None = flags.setting(
         "--ml-secret-key-path",
@@ -111,17 +118,21 @@ class Settings(CommonSettings):
         metavar="PATH",
         help="directory with the gossip key in the file `secretkey`; empty: gossip is not encrypted",
     )
-    ml_wan_config: bool = flags.switch("--ml-wan-config", help="use gossip timings for a wide area network")
+    ml_wan_config: bool = flags.switch(
+        "--ml-wan-config", needs="--ml-bindaddr", help="use gossip timings for a wide area network"
+    )
     ml_config_file: Path = flags.path(
         "--ml-config-file",
         env="CRIER_ML_CONFIG_FILE",
         default="/etc/metallb/memberlist/config.json",
+        needs="--ml-bindaddr",
         help="gossip timings in MetalLB's format; the file is optional",
     )
     ml_watch: bool = flags.switch(
         "--ml-watch",
         env="CRIER_ML_WATCH",
         default=True,
+        needs="--ml-bindaddr",
         help="detect a dead node in about 0.1 s with watchers, instead of seconds with SWIM alone",
     )
 
@@ -170,6 +181,7 @@ class Settings(CommonSettings):
         default="100ms",
         minimum="20ms",
         maximum="10s",
+        needs="--ml-watch",
         help="target for the time from a node's failure until others take its VIPs; a shorter time than the"
         " default applies only while all speakers keep connections",
     )
@@ -199,6 +211,7 @@ class Settings(CommonSettings):
         default=5,
         minimum=0,
         maximum=3600,
+        needs="--keep-connections",
         help="seconds for which open connections wait for a silent node, before they are reset",
     )
     balance: bool = flags.switch(
@@ -214,6 +227,7 @@ class Settings(CommonSettings):
     egress_pools: str = flags.text(
         "--egress-pools",
         env="CRIER_EGRESS_POOLS",
+        needs="--egress",
         help="the IPAddressPools from whose addresses pods may send, separated by commas; empty: all",
     )
     answer_pings: bool = flags.switch(
@@ -238,6 +252,7 @@ class Settings(CommonSettings):
         "--bpf-hook",
         BpfHook.AUTO,
         env="CRIER_BPF_HOOK",
+        needs="--keep-connections",
         help="how the BPF program is attached: with tcx if the kernel has it, or always with classic tc",
     )
     remove_bpf: bool = flags.switch(
@@ -253,10 +268,14 @@ class Settings(CommonSettings):
         help="BGP implementation: the speaker itself, FRR in the same pod, or FRR-K8s",
     )
     frrk8s_namespace: str = flags.text(
-        "--frrk8s-namespace", env="FRRK8S_NAMESPACE", help="namespace of FRR-K8s; empty: --namespace"
+        "--frrk8s-namespace",
+        env="FRRK8S_NAMESPACE",
+        needs="--bgp-type=frr-k8s",
+        help="namespace of FRR-K8s; empty: --namespace",
     )
     frrk8s_secret_passthrough: bool = flags.switch(
         "--frrk8s-secret-passthrough",
+        needs="--bgp-type=frr-k8s",
         help="FRR-K8s reads the passwords of BGP peers itself, from Secrets in its own namespace",
     )
     bgp_debounce_ms: int = flags.integer(
@@ -265,30 +284,35 @@ class Settings(CommonSettings):
         default=3000,
         minimum=1,
         maximum=3_600_000,
+        needs="--bgp-type=frr",
         help="milliseconds between a change and the reload of FRR",
     )
     frr_config_file: Path = flags.path(
         "--frr-config-file",
         env="FRR_CONFIG_FILE",
         default="/etc/frr_reloader/frr.conf",
+        needs="--bgp-type=frr",
         help="configuration file that the speaker writes for FRR",
     )
     frr_reloader_pid_file: Path = flags.path(
         "--frr-reloader-pid-file",
         env="FRR_RELOADER_PID_FILE",
         default="/etc/frr_reloader/reloader.pid",
+        needs="--bgp-type=frr",
         help="file with the process ID of FRR's reloader, which is signalled after a change",
     )
     frr_run_dir: Path = flags.path(
         "--frr-run-dir",
         env="CRIER_FRR_RUN_DIR",
         default="/var/run/frr",
+        needs="--bgp-type=frr",
         help="directory with the vty sockets of FRR's daemons",
     )
     frr_logging_level: str = flags.choice(
         "--frr-logging-level",
         FRR_LOG_LEVELS,
         env="FRR_LOGGING_LEVEL",
+        needs="--bgp-type=frr",
         help="log level of FRR's daemons; empty: the one closest to --log-level",
     )
 
@@ -351,9 +375,14 @@ class Settings(CommonSettings):
         return None if self.ml_secret_key_path is None else self.ml_secret_key_path / "secretkey"
 
 
+def parse_as_given(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
+    """Read the settings without the values that `parse` derives from others."""
+    return flags.parse(Settings, PROGRAM, argv, environ)
+
+
 def parse(argv: Sequence[str], environ: Mapping[str, str]) -> Settings:
     """Read the speaker's settings.  See `flags.parse`."""
-    settings = flags.parse(Settings, PROGRAM, argv, environ)
+    settings = parse_as_given(argv, environ)
     if settings.remove_bpf:
         settings = replace(settings, keep_connections=False, balance=False, egress=False)
     return replace(settings, frrk8s_namespace=settings.frrk8s_namespace or settings.namespace)

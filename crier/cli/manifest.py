@@ -14,8 +14,7 @@ from bgp_lite.host.health_checks import CommandCheck
 from crier.cli._command import Exit, Parser, complete
 from crier.cli._output import Output
 from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
-from crier.ops.settings.without_effect import find_mistakes
-from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, parse
+from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
 
 SUMMARY: Final = "print a static pod or a systemd unit that gives a machine's service an address (VIP)"
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
@@ -86,9 +85,7 @@ def _find_mistakes(flags: Sequence[str], settings: Settings, vips: Sequence[VipS
     given = flag_names(flags)
     if "check" in given and settings.check is None:
         yield "--check is empty, so a machine keeps the address although its service fails"
-    if "check-interval" in given and not any(vip.check for vip in vips):
-        yield "--check-interval has no effect without --check"
-    yield from find_mistakes(settings, {})
+    yield from find_without_effect(settings, vips)
 
 
 def _check_paths(settings: Settings, program: str) -> None:

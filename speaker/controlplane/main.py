@@ -576,7 +576,7 @@ def main() -> None:
     capabilities.drop(Capability.PERFMON)  # outside a pod, root gets it back with each new program
     settings = speaker_settings.parse_or_exit()
     logs.configure(settings.log_level, blocking=False)
-    warn_of_mistakes(settings, os.environ)
+    warn_of_mistakes(speaker_settings.parse_as_given(sys.argv[1:], os.environ), os.environ)
     if settings.dataplane_fd is None:
         sys.stderr.write(
             "speaker.controlplane: CRIER_DATAPLANE_FD: not set; crier-speaker starts this program\n"

@@ -32,7 +32,7 @@ from speaker.standalone import kernel, key
 from speaker.standalone.control import Standalone
 from speaker.standalone.election import name_machine
 from speaker.standalone.kernel import Address
-from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, parse
+from speaker.standalone.settings import Settings, VipSettings, find_without_effect, parse
 
 log = logs.get(__name__)
 
@@ -181,7 +181,7 @@ def main(arguments: Sequence[str]) -> None:
             PROGRAM, SettingsError(f"--interface: there is no interface {settings.interface}")
         )
     logs.configure(settings.log_level, blocking=False)
-    if why := explain_empty_check(vips):
+    for why in find_without_effect(settings, vips):
         log.warning("setting_without_effect", why=why)
     keyring = Keyring([key.derive(secret)]) if secret else Keyring()
     if secret and not key.begins_with_secret(secret):

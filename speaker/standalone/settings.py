@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import io
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final
@@ -15,6 +15,7 @@ from bgp_lite.host.health_checks import Check, CommandCheck, parse_check
 from crier.ops import logs
 from crier.ops.settings import flags
 from crier.ops.settings.flags import SettingsError
+from crier.ops.settings.without_effect import find_mistakes
 from speaker.settings import PROGRAM
 from speaker.standalone.kernel import Address
 
@@ -110,6 +111,7 @@ class Settings:
         default=1000,
         minimum=100,
         maximum=60_000,
+        needs="--check",
         help="milliseconds between two checks; a check may take three times as long",
     )
     failover_time: float = flags.duration(
@@ -217,6 +219,14 @@ def explain_empty_check(vips: Sequence[VipSettings]) -> str:
     if addresses := ", ".join(str(vip.address) for vip in vips if vip.has_empty_check):
         return f"--vips-file: the check of {addresses} is empty; write one, or remove the key"
     return ""
+
+
+def find_without_effect(settings: Settings, vips: Sequence[VipSettings]) -> Iterator[str]:
+    """Yield a warning for each setting that does not do what its user wants."""
+    if why := explain_empty_check(vips):
+        yield why
+    any_check = next((vip.check for vip in vips if vip.check), None)  # --vips-file can have the checks
+    yield from find_mistakes(replace(settings, check=any_check), {})
 
 
 def _asks_itself(vip: VipSettings) -> bool:

@@ -69,6 +69,19 @@ OF_OTHERS: Final = {
     "eip.openelb.kubesphere.io/v1alpha2": ADDRESS_POOL,
 }
 """The requests to other load balancers for bare metal, each with the name of the same request to Crier."""
+_OF_OTHER_LOAD_BALANCER: Final = re.compile(
+    r"""([^/]*\.)?(
+        kube-vip\.io | purelb\.io | loxilb\.io | projectcalico\.org | lbipam\.cilium\.io
+        | (openelb|porter)\.kubesphere\.io | svccontroller\.k3s\.cattle\.io | cis\.f5\.com | ako\.vmware\.com
+        | service\.beta\.kubernetes\.io | cloud\.google\.com | networking\.gke\.io | oraclecloud\.com
+        | kubernetes\.(civo|digitalocean)\.com | cloudprovider\.harvesterhci\.io
+    )/
+    | ([^/]*[.-])?(load-?balancer|lb)[.-][^/]*/
+    | (io\.cilium|(service\.(alpha\.)?)?kubernetes\.io)/(.*-)?(load-?balancer|e?lb)\b""",
+    re.VERBOSE | re.IGNORECASE,
+)
+"""Matches the annotations of other load balancers: under their prefixes, under any prefix that says "load
+balancer", and with these words under the prefixes that also have annotations which still work."""
 _FOR_FIELDS: Final = {
     "loadBalancerSourceRanges": re.compile(
         r"source-ranges$|allowed-ip-ranges$|allow-rules$|firewall-acl$|(load-?balancer|lb)-internal$"
@@ -106,9 +119,13 @@ def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[str, str]:
 
 def is_misspelled(name: str) -> bool:
     """Return True if an annotation is meant for Crier or another load balancer, but has no effect."""
-    if name in OF_OTHERS or find_field(name):
+    if is_for_other_load_balancer(name) or find_field(name):
         return True
     return name not in _KEPT and _OURS.match(name.lower()) is not None
+
+
+def is_for_other_load_balancer(name: str) -> bool:
+    return _OF_OTHER_LOAD_BALANCER.match(name) is not None and not _OURS.match(name.lower())
 
 
 def find_field(name: str) -> str:

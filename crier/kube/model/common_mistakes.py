@@ -79,6 +79,9 @@ def _explain_unknown(key: str) -> str:
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
     name = re.split("[/.]", key)[-1].lower()
+    if names.is_for_other_load_balancer(key):
+        hint = f'; Crier has "{names.BY_LOWER_CASE[name]}"' if name in names.BY_LOWER_CASE else ""
+        return f'annotation "{key}" is for another load balancer and has no effect{hint}'
     similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1)
     hint = f': did you mean "{names.BY_LOWER_CASE[similar[0]]}"?' if similar else ""
     return f'annotation "{key}" is unknown and has no effect{hint}'

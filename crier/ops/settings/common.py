@@ -88,7 +88,9 @@ class CommonSettings:
         help="take the pods of a dead node out of all Services at once; set it for speakers and controllers",
     )
     pprof_bind_address: str = flags.text(
-        "--pprof-bind-address", help="accepted for MetalLB's manifests, and ignored: Python has no pprof"
+        "--pprof-bind-address",
+        needs=flags.NEVER,
+        help="accepted for MetalLB's manifests, and ignored: Python has no pprof",
     )
     tls_min_version: str = flags.choice(
         "--tls-min-version",
@@ -99,15 +101,18 @@ class CommonSettings:
         "--tls-cipher-suites",
         _listed,
         metavar="NAME,...",
+        needs="--tls-min-version=VersionTLS12",
         help="cipher suites of the metrics and the webhook, by their names in Go; TLS 1.3 has no choice",
     )
     tls_curve_preferences: tuple[int, ...] = flags.setting(
         "--tls-curve-preferences",
         _groups,
         metavar="NUMBER,...",
+        needs=flags.NEVER,
         help="accepted for MetalLB's manifests, and ignored: OpenSSL selects the curves",
     )
     metrics_cert_dir: str = flags.text(
         "--metrics-cert-dir",
+        needs="--port",
         help="directory with tls.crt and tls.key for the metrics; empty: a self-signed certificate",
     )

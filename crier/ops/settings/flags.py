@@ -38,6 +38,9 @@ MAX_VALUE: Final = 4096
 USAGE_STATUS: Final = 2
 """Exit status of a program with an invalid setting."""
 
+NEVER: Final = "never"
+"""`Flag.needs` of a flag that is accepted for MetalLB's manifests, and ignored."""
+
 T = TypeVar("T")
 Choice = TypeVar("Choice", bound=StrEnum)
 
@@ -68,6 +71,8 @@ class Flag:
     """Further names on the command line."""
     adds_up: bool = False
     """True if the setting is a list, to which each use of the flag adds elements."""
+    needs: str = ""
+    """The flag without which this one has no effect: `--name`, `--name=VALUE|VALUE`, or `NEVER`."""
 
     @property
     def is_switch(self) -> bool:
@@ -93,18 +98,21 @@ def setting(
     required: bool = False,
     metavar: str = "TEXT",
     adds_up: bool = False,
+    needs: str = "",
 ) -> T:
     """Declare a setting. `parse` converts its text to its value, or raises ValueError.
 
     With `adds_up`, the texts of several flags are joined with commas.
     """
-    flag = Flag(name, env, default, parse, help, metavar, required, other_names, adds_up)
+    flag = Flag(name, env, default, parse, help, metavar, required, other_names, adds_up, needs)
     field: T = dataclasses.field(metadata={"flag": flag})
     return field
 
 
-def text(name: str, *, help: str, env: str = "", default: str = "", required: bool = False) -> str:
-    return setting(name, str, help=help, env=env, default=default, required=required)
+def text(
+    name: str, *, help: str, env: str = "", default: str = "", required: bool = False, needs: str = ""
+) -> str:
+    return setting(name, str, help=help, env=env, default=default, required=required, needs=needs)
 
 
 def integer(
@@ -115,6 +123,7 @@ def integer(
     default: int,
     minimum: int,
     maximum: int,
+    needs: str = "",
 ) -> int:
     def parse(text: str) -> int:
         if not (text.removeprefix("-").isascii() and text.removeprefix("-").isdigit()):
@@ -124,31 +133,41 @@ def integer(
         return number
 
     metavar = f"{minimum}..{maximum}"
-    return setting(name, parse, *other_names, help=help, env=env, default=str(default), metavar=metavar)
+    return setting(
+        name, parse, *other_names, help=help, env=env, default=str(default), metavar=metavar, needs=needs
+    )
 
 
-def duration(name: str, *, help: str, env: str = "", default: str, minimum: str, maximum: str) -> float:
+def duration(
+    name: str, *, help: str, env: str = "", default: str, minimum: str, maximum: str, needs: str = ""
+) -> float:
     """Declare a time with a unit, such as `20ms`.  Its value is in seconds."""
     parse = functools.partial(parse_seconds, minimum=minimum, maximum=maximum)
-    return setting(name, parse, help=help, env=env, default=default, metavar=f"{minimum}..{maximum}")
+    return setting(
+        name, parse, help=help, env=env, default=default, metavar=f"{minimum}..{maximum}", needs=needs
+    )
 
 
-def port(name: str, *, help: str, env: str = "", default: int, optional: bool = False) -> int:
+def port(
+    name: str, *, help: str, env: str = "", default: int, optional: bool = False, needs: str = ""
+) -> int:
     """Declare a setting for a TCP or UDP port. 0 is valid only if it is the default or `optional` is True."""
     minimum = 0 if optional else min(default, 1)
-    return integer(name, help=help, env=env, default=default, minimum=minimum, maximum=65535)
+    return integer(name, help=help, env=env, default=default, minimum=minimum, maximum=65535, needs=needs)
 
 
-def choice(name: str, choices: Sequence[str], *, help: str, env: str = "", default: str = "") -> str:
+def choice(
+    name: str, choices: Sequence[str], *, help: str, env: str = "", default: str = "", needs: str = ""
+) -> str:
     def parse(text: str) -> str:
         if text not in choices and text != default:
             raise ValueError(f"{text!r} is not one of {', '.join(map(repr, choices))}")
         return text
 
-    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(choices))
+    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(choices), needs=needs)
 
 
-def enumeration(name: str, default: Choice, *, help: str, env: str = "") -> Choice:
+def enumeration(name: str, default: Choice, *, help: str, env: str = "", needs: str = "") -> Choice:
     """Declare a setting whose value is a member of the same enumeration as `default`."""
     members = type(default)
 
@@ -157,11 +176,13 @@ def enumeration(name: str, default: Choice, *, help: str, env: str = "") -> Choi
             raise ValueError(f"{text!r} is not one of {', '.join(repr(str(member)) for member in members)}")
         return members(text)
 
-    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(members))
+    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(members), needs=needs)
 
 
-def switch(name: str, *, help: str, env: str = "", default: bool = False) -> bool:
-    return setting(name, boolean, help=help, env=env, default=str(default).lower(), metavar="BOOL")
+def switch(name: str, *, help: str, env: str = "", default: bool = False, needs: str = "") -> bool:
+    return setting(
+        name, boolean, help=help, env=env, default=str(default).lower(), metavar="BOOL", needs=needs
+    )
 
 
 def boolean(text: str) -> bool:
@@ -173,18 +194,18 @@ def boolean(text: str) -> bool:
     raise ValueError(f"{text!r} is neither true nor false")
 
 
-def address(name: str, *, help: str, env: str = "") -> IPv4Address | IPv6Address | None:
+def address(name: str, *, help: str, env: str = "", needs: str = "") -> IPv4Address | IPv6Address | None:
     def parse(text: str) -> IPv4Address | IPv6Address | None:
         try:
             return ip_address(text) if text else None
         except ValueError:
             raise ValueError(f"{text!r} is not an IP address") from None
 
-    return setting(name, parse, help=help, env=env, metavar="ADDRESS")
+    return setting(name, parse, help=help, env=env, metavar="ADDRESS", needs=needs)
 
 
-def path(name: str, *, help: str, env: str = "", default: str) -> Path:
-    return setting(name, Path, help=help, env=env, default=default, metavar="PATH")
+def path(name: str, *, help: str, env: str = "", default: str, needs: str = "") -> Path:
+    return setting(name, Path, help=help, env=env, default=default, metavar="PATH", needs=needs)
 
 
 # ----------------------------------------------------------------------------------- reading settings

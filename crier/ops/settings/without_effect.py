@@ -8,17 +8,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from crier.ops import logs
-from crier.ops.settings.flags import Flag, declared
+from crier.ops.settings.flags import NEVER, Flag, declared
 from crier.ops.text import find_variable, printable
 
 log = logs.get(__name__)
 
-NEEDS: Final = {
-    "--connection-wait": "--keep-connections",
-    "--max-nodes-down": "--pod-failover",
-    "--ml-wan-config": "--ml-bindaddr",
-}
-"""Flags that have an effect only if another one is set."""
 _OUR_VARIABLE: Final = re.compile(r"(METAL+I?B|CRIER)_(.{1,60})", re.IGNORECASE)
 _SIMILAR: Final = 0.92
 """Least similarity of a wrong name.  Kubernetes sets variables such as METALLB_WEBHOOK_SERVICE_PORT, too."""
@@ -32,16 +26,30 @@ def warn_of_mistakes(settings: Any, environ: Mapping[str, str]) -> None:
 def find_mistakes(settings: Any, environ: Mapping[str, str]) -> Iterator[str]:
     """Yield a sentence for each mistake.  `settings`: the result of `flags.parse`."""
     values = {flag: getattr(settings, field) for field, flag in declared(type(settings)).items()}
-    by_name = {flag.name: value for flag, value in values.items()}
     for flag, value in values.items():
-        needed = NEEDS.get(flag.name, "")
-        if needed in by_name and not by_name[needed] and value != flag.parse(flag.default):
-            yield f"{flag.title} has no effect without {needed}"
+        if (unmet := _find_unmet_need(flag, values)) and value != flag.parse(flag.default):
+            yield f"{flag.title} has no effect {'in Crier' if unmet == NEVER else f'without {unmet}'}"
         if variable := find_variable(str(value)):
             yield f"{flag.title} contains {variable}, which nothing has replaced by its value"
     for name in sorted(environ.keys() - {flag.env for flag in values}):
         if meant := _find_meant(name, [*values]):
             yield f"the variable {printable(name)} has no effect: write {meant}"
+
+
+def _find_unmet_need(flag: Flag, values: Mapping[Flag, object]) -> str:
+    """Return what the flag lacks to have an effect, directly or through the flag that it needs; or ""."""
+    by_name = {each.name: each for each in values}
+    seen: set[Flag] = set()
+    while flag.needs and flag not in seen:  # two flags may need each other
+        if flag.needs == NEVER:
+            return NEVER
+        seen.add(flag)
+        name, _, choices = flag.needs.partition("=")
+        value = values[by_name[name]]
+        if not (value in choices.split("|") if choices else value):
+            return flag.needs
+        flag = by_name[name]
+    return ""
 
 
 def _find_meant(variable: str, flags: list[Flag]) -> str:
