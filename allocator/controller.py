@@ -327,13 +327,12 @@ class Controller:
         self._pools_seen = seen
         pools, problems = self._valid_pools.read(objects)
         self.problems = (*errors, *problems)
-        if pools or self.allocator.configured or not self.problems:
+        self.allocator.use_pools(pools, set(map(find_object, self.problems)), now)
+        if self.allocator.configured:
             log.info("config_accepted", pools=[pool.name for pool in pools])
-            self.allocator.configure(pools, now)
         if self.problems:
             self.errors += 1
             log.error("config_rejected", problems=self.problems)
-            self.allocator.reject(sorted(set(map(find_object, self.problems))))
         return True
 
     def _read_advertisements(self) -> None:

@@ -9,11 +9,13 @@ import ast
 import inspect
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, is_dataclass
+from enum import StrEnum
 from itertools import pairwise
 from types import NoneType, UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
 from crier.cli import check, doctor, drain, rebalance, simulate, undrain, verify, why
+from crier.cli._preflight.command import Preflight
 from crier.cli.pools import TakenLine
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.overview import Overview
@@ -77,6 +79,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Rebalance": ("rebalance", rebalance.Rebalanced),
     "SupportBundle": ("support-bundle", SupportBundle),
     "Check": ("check", Checked),
+    "Preflight": ("check --cluster", Preflight),
 }
 """The subcommand and the class for each `kind`."""
 
@@ -158,6 +161,8 @@ def describe(hint: object, parts: list[type]) -> str:
         if hint not in parts:
             parts.append(hint)
         return f"[{title(hint)}](#{title(hint).lower()})"
+    if isinstance(hint, type) and issubclass(hint, StrEnum):
+        return ", ".join(f"`{each}`" for each in hint)
     return SCALARS[hint]
 
 

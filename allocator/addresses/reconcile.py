@@ -191,6 +191,13 @@ class Allocator:
 
     # ---------------------------------------------------------------------- input
 
+    def use_pools(self, pools: Collection[Pool], faulty_pools: Collection[str], now: float) -> None:
+        """Use the valid pools.  As long as all pools have been faulty, no Service changes."""
+        if pools or self.configured or not faulty_pools:
+            self.configure(pools, now)
+        if faulty_pools:
+            self.reject(sorted(faulty_pools))
+
     def configure(self, pools: Collection[Pool], now: float) -> None:
         """Replace the pools.  The caller must reconcile all Services next."""
         self._former.now = now

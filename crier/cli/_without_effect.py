@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import difflib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from crier.cli._documents import Entries, Fields
 from crier.kube.model.annotations import ALLOW_SHARED_IP, SET_BY_USERS
 from crier.kube.model.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, is_old_configuration
+from crier.kube.resources import Resource
 from crier.ops.text import find_variable, printable
 
 _NO_SERVICES: Final = ("DaemonSet", "Deployment", "IPAddressPool", "Ingress", "Pod", "StatefulSet")
@@ -21,6 +22,7 @@ _FIELDS: Final = (
     "loadBalancerSourceRanges",
 )
 """The fields of a Service's spec that concern a load balancer."""
+_SIMILAR: Final = 0.8
 
 
 class Remark(NamedTuple):
@@ -40,6 +42,25 @@ def find_old_configuration(document: Fields) -> Iterator[Remark]:
     data = part(document, "data")
     if document.get("kind") == "ConfigMap" and is_old_configuration(str(data.get("config"))):
         yield Remark(data.lines["config"], f"data.config: {OLD_CONFIG_MAP}", OLD_CONFIG_MAP_FIX)
+
+
+def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Iterator[Remark]:
+    """Find an object that is skipped, although its `kind` and `apiVersion` are nearly those of a checked one.
+
+    Other API groups have kinds of the same names, such as Knative's Service and Calico's BGPPeer.
+    """
+    texts = ((key, value) for key, value in document.items() if isinstance(value, str))
+    given = {key.lower(): (value[:100], document.lines[key]) for key, value in texts}
+    (kind, line), (version, _) = given.get("kind", ("", 0)), given.get("apiversion", ("", 0))
+    kinds = {resource.kind.lower(): resource for resource in checked}
+    group = version.partition("/")[0].lower()
+    for similar in difflib.get_close_matches(kind.lower(), kinds, n=1, cutoff=_SIMILAR):
+        meant = kinds[similar]
+        if "." not in group or difflib.get_close_matches(group, [meant.group], cutoff=_SIMILAR):
+            cause = (
+                f"{printable(f'{version} {kind}'.strip())} is not checked: its kind or apiVersion is wrong"
+            )
+            yield Remark(line, cause, f"write apiVersion: {meant.api_version} and kind: {meant.kind}")
 
 
 def find_stray_annotations(document: Fields) -> Iterator[Remark]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import difflib
 import gc
 import re
@@ -23,12 +24,14 @@ from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
 from allocator.status.document import OTHER_POOL
 from allocator.webhook import conversion
 from allocator.webhook.admission import DECODERS
-from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, add_basic_flags, complete
+from crier.cli._command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, complete, run_verb, verb_parser
 from crier.cli._documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
 from crier.cli._egress_check import Senders, Workload, read_workload
 from crier.cli._output import MAX_TEXT, Output
+from crier.cli._preflight.command import check_cluster
 from crier.cli._without_effect import (
     Remark,
+    find_misspelled_type,
     find_old_configuration,
     find_service_mistakes,
     find_stray_annotations,
@@ -50,7 +53,7 @@ from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
 from crier.ops.text import find_variable, printable
 
-SUMMARY = "find mistakes in manifests before you apply them"
+SUMMARY = "find mistakes in manifests; with --cluster, before a migration"
 _DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
 _OURS: Final = {resource.kind: resource for resource in DECODERS if resource.group == api.METALLB}
 _CORE: Final = {resource.kind: resource for resource in (api.SERVICES, api.NAMESPACES, api.NODES)}
@@ -177,6 +180,8 @@ class Checker:
             self._decode(source, _CORE[kind], "default")
         elif workload := read_workload(kind, source.document):
             self._workloads.append((source, workload))
+        else:
+            self._warn(source, find_misspelled_type(source.document, (*_CORE.values(), *_OURS.values())))
 
     def _add_secret(self, document: Fields) -> None:
         # Only the keys count, because tools such as SOPS encrypt the values.
@@ -463,13 +468,27 @@ def _read_all(checker: Checker, names: list[str]) -> None:
 
 
 def main(argv: list[str]) -> int:
-    flags = Parser(prog="crier check", description=SUMMARY, allow_abbrev=False)
-    flags.add_argument("files", nargs="+", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
-    add_basic_flags(flags)
-    flags.add_argument("--lb-class", default="", metavar="NAME", help="the controller's --lb-class")
+    flags = verb_parser("check", SUMMARY)
+    flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
+    flags.add_argument(
+        "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"
+    )
+    flags.add_argument(
+        "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
+    )
     complete(flags)
     options = flags.parse_intermixed_args(argv)
-    checker = Checker(options.namespace, options.lb_class)
+    if options.cluster == bool(options.files):
+        flags.error("give either FILE|DIR|- or --cluster")
+    if options.cluster:
+        return run_verb(options, flags.prog, check_cluster)
+    if options.kubeconfig or options.context:
+        flags.error("--kubeconfig and --context have no effect without --cluster")
+    return _check_files(flags, options)
+
+
+def _check_files(flags: Parser, options: argparse.Namespace) -> int:
+    checker = Checker(options.namespace, options.lb_class or "")
     gc.disable()  # it would search the objects again and again, and find nothing to free
     try:
         _read_all(checker, options.files)

@@ -212,7 +212,7 @@ class ProgramPod:
         meta = wire.named(pod.metadata, namespaced=True)
         spec = pod.spec or _PodSpecWire()
         status = pod.status or _PodStatusWire()
-        component = _component(meta.labels or {}, spec.variables)
+        component = find_component(meta.labels or {}, spec.variables)
         return cls(
             name=meta.name,
             component=component,
@@ -229,7 +229,7 @@ class ProgramPod:
         )
 
 
-def _component(labels: Mapping[str, str], variables: Iterable[str]) -> str:
+def find_component(labels: Mapping[str, str], variables: Iterable[str]) -> str:
     if labels.get("app") == "metallb":
         return labels.get("component", "")
     # the chart's labels depend on the release name, and other charts also have controllers

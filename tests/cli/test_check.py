@@ -12,6 +12,7 @@ import yaml
 
 from crier.cli.check import Checker, Finding
 from crier.cli.main import main
+from crier.kube.model.annotations import OF_OTHERS
 
 ROOT = Path(__file__).parents[2]
 
@@ -200,6 +201,43 @@ def test_input_without_effect_gets_a_warning(text: str, line: int, words: str) -
     assert (finding.severity, finding.line) == ("warning", line)
     assert words in f"{finding.cause} {finding.fix}"
     assert "hunter2" not in repr(finding)
+
+
+@pytest.mark.parametrize(
+    ("key", "is_foreign"),
+    [
+        ("kube-vip.io/egress", True),
+        ("lbipam.cilium.io/sharing-cross-namespace", True),
+        ("service.beta.kubernetes.io/aws-load-balancer-proxy-protocol", True),
+        ("load-balancer.hetzner.cloud/location", True),
+        ("loadbalancer.example.org/anything", True),
+        ("kubernetes.io/elb.class", True),
+        *((key, True) for key in OF_OTHERS),
+        ("service.kubernetes.io/topology-mode", False),
+        ("service.cilium.io/global", False),
+        ("external-dns.alpha.kubernetes.io/hostname", False),
+        ("traefik.ingress.kubernetes.io/service.nativelb", False),
+    ],
+)
+def test_each_annotation_of_another_load_balancer_gets_a_warning(key: str, is_foreign: bool) -> None:
+    found = check(service("a", meta=f"annotations: {{{key}: x}}"))
+    assert [f'"{key}" is for another load balancer' in each.cause for each in found] == [True] * is_foreign
+
+
+@pytest.mark.parametrize(
+    ("version", "kind", "meant"),
+    [
+        ("v1", "Servcie", ["Service"]),
+        ("v1", "service", ["Service"]),
+        ("apps/v1", "Service", ["Service"]),
+        ("metlalb.io/v1beta1", "IPAddressPool", ["IPAddressPool"]),
+        ("v1", "ServiceAccount", []),
+        ("serving.knative.dev/v1", "Service", []),
+        ("projectcalico.org/v3", "BGPPeer", []),
+    ],
+)
+def test_a_misspelled_kind_is_not_skipped_silently(version: str, kind: str, meant: list[str]) -> None:
+    assert [each.fix.split()[-1] for each in check(ours(kind, "", version=version))] == meant
 
 
 def test_each_form_of_a_file_gives_the_same_finding() -> None:
