@@ -18,7 +18,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from enum import Enum, auto
 from ipaddress import ip_address, ip_network
-from itertools import islice
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
@@ -181,8 +180,10 @@ class Evidence:
             if number in sample.watched and now < watch.since + WATCH_TIME
         }
         candidates = (flow for chosen in sample.candidates.values() for flow in chosen.values())
-        for flow in islice(sorted(candidates, key=is_replied), MAX_WATCHED - len(self._watches)):
-            self._watches[flow.id] = _Watch(flow, now)
+        for flow in candidates:
+            # Connections that work must leave room for those that do not.
+            if len(self._watches) < (MAX_WATCHED // 4 if is_replied(flow) else MAX_WATCHED):
+                self._watches[flow.id] = _Watch(flow, now)
 
     def forget(
         self, vips: Iterable[Address], is_snated: Callable[[Address, Address], bool], now: float

@@ -56,6 +56,11 @@ class Monitor:
         self._verdicts: dict[Address, Verdict] = {}
         self._exhausted = ExhaustedPorts()
 
+    def reset_if_idle(self) -> None:
+        """A node without source ports has no SNATed flow.  So all flows of the next scan will be new."""
+        if self._planner.knows_pods and not self._planner.own:
+            self._evidence = Evidence(inherits_flows=False)
+
     def begin_scan(self) -> Scan:
         """Give each flow to `Scan.sample`, and then call `end_scan`.  Raises OSError."""
         arrivals, untracked = {}, {}
@@ -98,8 +103,7 @@ class Monitor:
             {each.network for each in doubts if each.kind != "other_interface"}
         ):
             alive += valid_addresses(await trio.to_thread.run_sync(neighbours))
-        if planner.knows_pods and not planner.own:
-            self._evidence = Evidence(inherits_flows=False)
+        self.reset_if_idle()
         self._evidence.forget(
             planner.own, lambda pod, to: is_snated(planner.senders.get(pod), around, to), time.monotonic()
         )
