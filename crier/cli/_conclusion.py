@@ -67,8 +67,8 @@ def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) ->
 
 def _limit_to_own_subnet(way: Way, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
     """Add that the tests say nothing about routed clients, if their replies take another path."""
-    asymmetry = way.find_asymmetry()
-    if not asymmetry or any(each.open_ports and each.place.gateway for each in own):
+    asymmetry = way.find_asymmetry([each.place.source for each in own if each.open_ports])
+    if not asymmetry:
         return success
     text = f"{success.text} Not tested: {ROUTED_CLIENTS}, whose return path is asymmetric ({asymmetry})."
     return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 from typing import Final
@@ -25,7 +25,7 @@ from crier.election.candidates import L2Objection, ServiceDecision
 from crier.election.own_addresses import find_own_addresses
 from crier.election.reasons import NotAnnounceable
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import Connection, ServicePlacement
+from crier.inspect.speaker_documents import Connection, KernelRoute, ServicePlacement
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.network_policy import is_within
@@ -106,19 +106,22 @@ class Way:
         ports = (each for each in tried if not each.node and each.protocol == "TCP")
         return pods == {True, False} or any(not each.error for each in ports)
 
-    def find_asymmetry(self) -> str:
-        """Say where replies to clients behind a router leave by another interface than the VIP's; or ""."""
+    def find_asymmetry(self, tested_from: Collection[str]) -> str:
+        """Say where the default route is not on the interface at which a VIP's packets arrive; or "".
+
+        `tested_from`: the clients that have connected.  One behind a router has tested such a return path.
+        """
         hosts = self.cluster.hosts
-        for node, address in product(sorted(self.serving & hosts.keys()), self.addresses):
-            routes = hosts[node].routes
-            everything = "::/0" if ":" in address else "0.0.0.0/0"
-            default = {each.interface for each in routes if each.network == everything}
-            own = {
-                each.interface for each in routes if not each.gateway and is_within(address, [each.network])
-            }
-            if own and default and own.isdisjoint(default):
-                inward, outward = some(sorted(own)), some(sorted(default))
-                return f"{node} has {address} on {inward}, but its default route on {outward}"
+        routers = [peer.spec.peer_address or "" for peer in self.cluster.peers]
+        for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
+            routes, everything = hosts[node].routes, "::/0" if ":" in vip.address else "0.0.0.0/0"
+            outward = {each.interface for each in routes if each.network == everything} - {""}
+            inward = _find_interfaces(routes, routers if vip.is_only_routed else [vip.address])
+            is_tested = any(not _find_interfaces(routes, [client]) for client in tested_from)
+            if inward and outward and inward.isdisjoint(outward) and not is_tested:
+                return (
+                    f"{node} gets {vip.address} on {min(inward)}, but its default route is on {min(outward)}"
+                )
         return ""
 
     def _find_owner(self) -> str:
@@ -401,6 +404,12 @@ class Way:
             if excuse := find_excuse(self.cluster, limits, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {excuse}"
                 yield step("port", "skipped", f"{failed[0].address}: {text}")
+
+
+def _find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> set[str]:
+    """Return the interfaces to which one of these hosts is directly connected."""
+    direct = (route for route in routes if not route.gateway)
+    return {route.interface for route in direct if any(is_within(host, [route.network]) for host in hosts)}
 
 
 def _describe_served(tried: Sequence[Connection]) -> str:

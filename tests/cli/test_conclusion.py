@@ -5,14 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace as change
 
 from crier.cli._address_query import Answer
 from crier.cli._client_way import OwnTest
 from crier.cli._own_place import Place
 from crier.cli.why import explain
 from crier.inspect.lan_document import LanConnection
-from crier.inspect.speaker_documents import Connection, ServicePlacement, WhyDocument
+from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement, WhyDocument
 from tests.cli.builders import cluster
+from tests.diagnosis.builders import with_host
 
 VIP = "10.20.30.1"
 HEALTHY = cluster(placed={"web": "iris1"})
@@ -118,3 +120,30 @@ def test_speakers_may_exclude_a_node_without_a_speaker_before_gossip_does() -> N
     state = replace(HEALTHY, speakers=tuple(each for each in HEALTHY.speakers if each.node != "iris3"))
     state = with_why(state, "iris1", services={WEB.key: ServicePlacement((VIP,), ("iris1", "iris2"))})
     assert "election" not in {step.step for step in explain(state, WEB).steps}
+
+
+@pytest.mark.parametrize("answers_for_nodes", [True, False])
+def test_the_router_of_a_private_vlan_is_no_conflict(answers_for_nodes: bool) -> None:
+    router = "02:00:00:00:00:99"
+    routes = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.30.254", router)
+    other_node = PortCheck("iris2", mac=router if answers_for_nodes else "")
+    state = with_host(HEALTHY, "iris1", routes=routes, gossip=(other_node,))
+    claimed = tuple(change(vip, claimed_by=router) for vip in state.documents["iris1"].vips)
+    state = with_why(state, "iris1", vips=claimed)
+    found = explain(state, WEB, {}, from_here(3, answer=Answer(VIP, (router,), nodes=("",))))
+    assert found.conclusion.startswith(
+        "It works from this machine" if answers_for_nodes else "It does not work"
+    )
+
+
+@pytest.mark.parametrize(
+    ("default", "subnet", "is_limited"),
+    [("eth1", "10.20.30.0/23", True), ("eth0", "10.20.30.0/23", False), ("eth1", "10.20.30.0/24", False)],
+)
+def test_only_a_routed_client_tests_an_asymmetric_return_path(
+    default: str, subnet: str, is_limited: bool
+) -> None:
+    routes = KernelRoute(subnet, "eth0"), KernelRoute("0.0.0.0/0", default, "10.9.9.1")
+    found = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
+    assert found.healthy
+    assert ("Not tested: clients behind a router" in found.conclusion) == is_limited
