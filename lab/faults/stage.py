@@ -230,10 +230,11 @@ class Stage:
 
     # -- the client
 
-    def serves(self, service: str) -> bool:
+    def serves(self, service: str, namespace: str = "") -> bool:
         """Return whether a client gets all answers to `REQUESTS` new connections to a Service.
 
         The client forgets the Service's MAC addresses first, as a new client does not know them.
+        `namespace`: that of another client than the one on the LAN.
         """
         addresses = self.addresses(service)
         ports = self.object(f"service/{service}").get("spec", {}).get("ports") or []
@@ -246,7 +247,7 @@ class Stage:
         if not addresses or not ports:
             return False
         self.run("client", "ip neigh flush dev eth0")
-        return netns.inside(self.lan.client.netns, ask)
+        return netns.inside(namespace or self.lan.client.netns, ask)
 
 
 def _get(address: str, port: int) -> bool:

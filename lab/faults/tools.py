@@ -15,7 +15,10 @@ from typing import IO, Final
 
 from crier.cli.main import main
 from crier.cli.why import NO_CLIENT_TEST
+from lab.errors import LabError
 from lab.faults.fault import Fault
+from lab.host import netns
+from lab.rest import Object
 
 PATIENCE: Final = 60.0
 WORKS: Final = ("It works from", "It works up to", "It works as far")
@@ -94,6 +97,22 @@ class Tools:
                 texts.append(f"$ crier {' '.join(words)}\n{''.join(shown)}")
         return "\n".join(texts)
 
+    def why(self, service: str, namespace: str, *flags: str) -> Object:
+        """Return the JSON document of `crier why` on a host of the lab.  Raises LabError."""
+        with tempfile.TemporaryDirectory() as directory:
+            output, words = Path(directory, "why"), ["why", service, "--json", "--timeout=30", *flags]
+            process = self._processes.Process(
+                target=_run_verb, args=(words, str(self._kubeconfig), str(output), namespace)
+            )
+            process.start()
+            process.join()  # the command has its own timeout
+            try:
+                return dict(json.loads(output.with_suffix(".out").read_bytes()))
+            except ValueError:
+                raise LabError(
+                    f"crier why: {output.with_suffix('.err').read_text(encoding='utf-8')}"
+                ) from None
+
     def run(self, service: str, verbs: Sequence[str] = VERBS) -> Report:
         """Run the tools at the same time, `why` for one Service."""
         with tempfile.TemporaryDirectory() as directory:
@@ -119,16 +138,19 @@ class Tools:
         return Report(tuple(statements))
 
 
-def _run_verb(words: list[str], kubeconfig: str, output: str) -> None:
+def _run_verb(words: list[str], kubeconfig: str, output: str, namespace: str = "") -> None:
     """Run `crier` in this process, and write its output to two files."""
     os.environ["KUBECONFIG"] = kubeconfig
-    os.environ[NO_CLIENT_TEST] = "1"  # this process is outside the lab's network
+    os.environ[NO_CLIENT_TEST] = "" if namespace else "1"  # no packet may leave the lab
 
     def open_file(end: str) -> IO[str]:
         return Path(output + end).open("w", encoding="utf-8")
 
     with open_file(".out") as out, open_file(".err") as err, redirect_stdout(out), redirect_stderr(err):
-        main(words)
+        if namespace:
+            netns.inside(namespace, lambda: main(words))
+        else:
+            main(words)
 
 
 def _read(tool: str, output: str, errors: str) -> Iterator[Statement]:

@@ -8,6 +8,7 @@
     checker.py   finds the broken promises in a history, with health.py and flows.py
     limits.py    the exceptions that docs/connections.md allows
     report.py    prints a violation
+    topology.py  draws LANs, routes and firewalls, for the search for false verdicts in lab/faults
 
 Drawing and checking are pure.  The same seed gives the same network and events, but real programs never have
 the same timing twice.  So the checker reads only measured times.  `tests/long/nemesis.py` is the command.

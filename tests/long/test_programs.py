@@ -48,6 +48,7 @@ def run(*arguments: str) -> int:
         "faults",
         "faults --routed",
         "nemesis --seeds 5",
+        "verdicts --seeds 50",
     ],
 )
 def test_crier_survives(command: str) -> None:

@@ -1,0 +1,66 @@
+"""Draws the topology of a seed, for the search for false verdicts (`lab/faults/search.py`)."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import dataclass, fields
+from typing import Literal, NamedTuple
+
+
+class Platform(NamedTuple):
+    """What cannot change while a cluster runs.  Topologies with the same platform share one."""
+
+    bgp: bool = False
+    plugin: Literal["netfilter", "ebpf", "ebpf-dropping"] = "netfilter"
+    """What serves the VIPs.  The last one drops packets for their other ports, as Cilium does."""
+    stateful_switch: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Topology:
+    """LAN 1 has the router, the client, the API and, in layer 2, the VIPs.  Each LAN has a server."""
+
+    platform: Platform
+    lans: int = 1
+    routed_lans: tuple[int, ...] = (1,)
+    """The LANs on which the router has an interface."""
+    default_lan: int = 1
+    """The LAN of the nodes' default route."""
+    pod_lan: int = 1
+    """The LAN of the routes to a pod range that is in no Node's `podCIDRs`."""
+    stateful_router: bool = False
+    router_rp_filter: int = 0
+    node_rp_filter: int = 0
+    exempt_lans: tuple[int, ...] = ()
+    """The LANs in `crier.dev/egress-except`."""
+    workload: Literal["calls", "calls-and-dead-ends", "quiet", "no-pods"] = "calls"
+    """The dead ends are a server that is down, and UDP that nobody answers."""
+
+    def __str__(self) -> str:
+        values = self.platform._asdict() | {each.name: getattr(self, each.name) for each in fields(self)[1:]}
+        return " ".join(f"{name}={value}" for name, value in values.items() if value)
+
+
+def draw_topology(seed: int) -> Topology:
+    rng = random.Random(f"topology {seed}")
+    platform = Platform(bgp=rng.random() < 0.35)
+    if rng.random() < 0.1:
+        platform = platform._replace(stateful_switch=True)
+    else:
+        platform = platform._replace(
+            plugin=rng.choice(("netfilter",) * 4 + ("ebpf",) * 2 + ("ebpf-dropping",))
+        )
+    lans = range(1, rng.randint(1, 3) + 1)
+    routed = tuple(lan for lan in lans if lan == 1 or rng.random() < 0.6)
+    return Topology(
+        platform=platform,
+        lans=len(lans),
+        routed_lans=routed,
+        default_lan=rng.choice(routed),
+        pod_lan=rng.choice(lans),
+        stateful_router=rng.random() < 0.4,
+        router_rp_filter=rng.choice((0, 0, 1)),
+        node_rp_filter=rng.choice((0, 1, 2)),
+        exempt_lans=tuple(lan for lan in lans if rng.random() < 0.25),
+        workload=rng.choice(("calls", "calls-and-dead-ends") * 5 + ("quiet", "no-pods")),
+    )
