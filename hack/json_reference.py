@@ -162,7 +162,7 @@ def describe(hint: object, parts: list[type]) -> str:
             parts.append(hint)
         return f"[{title(hint)}](#{title(hint).lower()})"
     if isinstance(hint, type) and issubclass(hint, StrEnum):
-        return ", ".join(f"`{each}`" for each in hint)
+        return ", ".join(f'`"{each}"`' for each in hint)
     return SCALARS[hint]
 
 

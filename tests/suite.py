@@ -31,6 +31,7 @@ REAL_PROGRAMS: Final = frozenset(
 WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "timeout", "chrt", "env"])
 """Programs that start another one, which their arguments name."""
 TOGETHER: Final = {
+    "tests/differential/": "differential",
     "tests/routed/": "routed",
     "tests/cli/test_docs.py": "cli",
     "tests/cli/test_like_kubectl.py": "cli",
