@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 import trio
 
 from crier.inspect.speaker_documents import EGRESS_DOUBTS
-from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, NODE_ANNOTATION
+from crier.kube.model.annotations import EGRESS_ANNOTATION, NODE_ANNOTATION, OF_EGRESS
 from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory
 from lab.outside.calls import Call, ask
@@ -131,7 +131,7 @@ class Senders:
         for pod in list(self.pods.all.values()):
             self.pods.remove(pod)
         for service in self.vips:
-            names = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, NODE_ANNOTATION)
+            names = (*OF_EGRESS, NODE_ANNOTATION)
             self.cluster.kubelet.annotate(service, dict.fromkeys(names))
         self.wait_for_no_rules()
 

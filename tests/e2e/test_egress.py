@@ -9,16 +9,18 @@ import trio
 
 from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION
 from lab.host import netns
-from lab.outside.calls import ask
+from lab.outside.calls import Call, ask
 from lab.outside.network import NARROW_MTU, NARROW_SERVER, SERVER, start_server
 from lab.outside.server import SERVING
 from tests.e2e.senders import MAIL, NODES, SIP, SIP_PORT, open_senders
+from tests.migration import releases
 from tests.waiting import PATIENCE, eventually, wait_until
 
 pytestmark = pytest.mark.system
 
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
 CUT = 2.0
+FIRST_WITH_EGRESS = "4121519"
 
 
 @pytest.fixture(scope="module")
@@ -37,6 +39,13 @@ def lab(shared_lab):
 def addresses_of(lab, node):
     host = lab.lan.nodes[node]
     return [str(host.ipv4), str(host.ipv6)]
+
+
+def serve(lab, name, namespace, addresses):
+    server = start_server(lab.cluster.processes, name, namespace, addresses)
+    lab.cleanup.callback(server.popen.wait, PATIENCE)
+    lab.cleanup.callback(server.kill_tree)
+    wait_until(lambda: server.has_logged(SERVING))
 
 
 def test_tcp_udp_and_pings_of_pods_on_all_nodes_have_the_address(lab):
@@ -174,10 +183,7 @@ def test_pods_nodes_and_cluster_ips_see_the_pod_and_other_pods_leave_as_before(l
     places = {near.netns: near.addresses, far.netns: far.addresses}
     places |= {lab.lan.nodes[node].netns: addresses_of(lab, node) for node in NODES[:2]}
     for number, (namespace, addresses) in enumerate(places.items()):
-        server = start_server(lab.cluster.processes, f"inside-{number}", namespace, addresses)
-        lab.cleanup.callback(server.popen.wait, PATIENCE)
-        lab.cleanup.callback(server.kill_tree)
-        wait_until(lambda server=server: server.has_logged(SERVING))
+        serve(lab, f"inside-{number}", namespace, addresses)
     node, hook = lab.lan.nodes[pod.node].netns, "type nat hook prerouting priority dstnat"
     rules = (
         f"{family} daddr {cluster_ip} dnat {family} to {address}"
@@ -210,6 +216,59 @@ def test_one_node_keeps_source_ports_and_its_flows_survive_when_another_joins(la
     pods += lab.start_pods(["node-3"], "sip")
     lab.check(lab.open_calls(pods, 10))
     assert lab.check(calls) == first
+
+
+def test_a_udp_flow_from_before_the_annotation_gets_the_address_and_tcp_stays(lab):
+    pod = lab.pods.start("early", "node-1", "mail")
+    tcp, udp = (lab.open_calls([pod], protocols=[each]) for each in ("TCP", "UDP"))
+    first = ask(tcp + udp, PATIENCE)
+    assert {answer.address for answer in first.values()} == set(addresses_of(lab, pod.node))
+    lab.switch_on()
+    for attempt in eventually():
+        with attempt:
+            lab.check(udp)
+    assert ask(tcp, PATIENCE) == {call: first[call] for call in tcp}
+
+
+def test_a_pod_behind_another_address_of_its_node_sees_the_pod(lab):
+    (pod,), far = lab.start_pods(["node-1"]), lab.pods.start("far", "node-2", "other")
+    address, next_hop = "10.244.77.9", "172.30.0.77"  # in no podCIDR, and in no Node
+    netns.ip(far.netns, f"address add {address}/32 dev eth0")
+    for node, command in (
+        (far.node, f"address add {next_hop}/32 dev eth0"),
+        (far.node, f"route add {address} dev {far.interface}"),
+        (pod.node, f"route add {address} via {next_hop}"),
+    ):
+        netns.ip(lab.lan.nodes[node].netns, command)
+        lab.cleanup.callback(netns.ip, lab.lan.nodes[node].netns, command.replace(" add ", " del "))
+    serve(lab, "far", far.netns, [address])
+    for attempt in eventually():
+        with attempt:
+            (answer,) = ask([lab.call(pod, address)], 1).values()
+            assert answer.address == pod.addresses[0]
+
+
+def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
+    old, new = releases.programs(FIRST_WITH_EGRESS, tmp_path), lab.cluster.programs
+    lab.cleanup.callback(setattr, lab.cluster, "programs", new)
+    lab.cluster.programs = old
+    for node in NODES:
+        lab.restart_speaker(node)
+    lab.settle()
+    pods = lab.start_pods()
+    answers = lab.check(lab.open_calls(pods, 3))
+
+    for programs in (new, old, new):
+        lab.cluster.programs = programs
+        for pod in pods:
+            lab.restart_speaker(pod.node)
+            lab.settle()
+            lab.wait_for(pod, "pods")
+            assert lab.check(list(answers)) == answers
+            for _ in range(300):  # after a burst, the next flows get ports of the reserve
+                with Call(pod, SERVER[0], "UDP") as call:
+                    call.send()
+            answers |= lab.check(lab.open_calls([pod], 3))
 
 
 def test_nothing_stays_without_the_annotation_or_the_flag(lab):

@@ -23,7 +23,7 @@ from speaker.controlplane.egress.translation import find_surroundings
 from speaker.ipc.messages import NodeAddresses
 
 _BEHIND_DEFAULT_ROUTE: Final = {4: ip_address("192.88.99.1"), 6: ip_address("2000::1")}
-"""Public addresses that nobody uses (RFC 7526).  They are only looked up in the routing table."""
+"""Unused public addresses (RFC 7526 retired the first).  Only their routes are looked up."""
 
 
 class Networks:

@@ -28,7 +28,7 @@ MAX_TRIES: Final = 3
 
 
 class WrittenPlan(NamedTuple):
-    """What the kernel's table does now."""
+    """The plan that the kernel's table has now."""
 
     translation: Translation
     held: Mapping[Address, Blocks]
