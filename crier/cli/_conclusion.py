@@ -60,9 +60,9 @@ def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) ->
     if outbound:
         return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
     if way.is_idle:
-        return Conclusion(IDLE, untested=("egress", "its ports"))
+        return Conclusion(IDLE, untested=(EGRESS, "its ports"))
     doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
-    return doubt or _limit_to_own_subnet(way, _describe_success(way, inbound, own), own)
+    return doubt or _limit_to_own_subnet(way, _describe_success(way, steps, own), own)
 
 
 def _limit_to_own_subnet(way: Way, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
@@ -146,6 +146,8 @@ def _find_doubt(way: Way, steps: Sequence[Finding], *, from_here: bool) -> Concl
 
 def _describe_success(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion:
     untested = [REQUESTS]
+    if any((step.check, step.severity) == (EGRESS, "skipped") for step in steps):
+        untested.append(EGRESS)
     if ranges := some(way.service.source_ranges):
         untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
     if any(each.open_ports for each in own):

@@ -104,7 +104,7 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
 
 
 def _describe_udp_ports(service: Service) -> Iterator[Finding]:
-    """With `Cluster`, the masqueraded flow of a peer that sends first has the tuple that the pod needs."""
+    """Warn that with `Cluster`, the masqueraded flow of a peer that sends first takes the pod's tuple."""
     ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
     if ports and service.external_traffic_policy != "Local":
         text = (

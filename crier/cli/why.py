@@ -163,9 +163,9 @@ def explain(
     if tests is not None and not way.is_idle:
         for vip in way.vips:
             steps += ClientWay(cluster, service, vip).judge(tests, own_tests.get(vip.address))
-    conclusion = conclude(way, steps, own)
     senders = find_senders(cluster, service)
     steps += describe_senders(cluster, service, senders)
+    conclusion = conclude(way, steps, own)
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,

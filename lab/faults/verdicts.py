@@ -14,7 +14,7 @@ EGRESS_FAILS: Final = "Its egress fails"
 
 
 class Outcome(NamedTuple):
-    """What a new connection of a pod has got."""
+    """The result of a pod's new connection."""
 
     node: str
     server: str
@@ -28,12 +28,13 @@ class Outcome(NamedTuple):
 
 
 def check_inbound(why: Object, *, local_works: bool, routed_works: bool) -> Iterator[str]:
-    """`why` has run on the client of the LAN.  The other client is behind the router."""
+    """Check a `why` that has run on the client of the LAN.  The other client is behind the router."""
     conclusion = why["conclusion"]
     if conclusion.startswith(WORKS):
         if not local_works:
             yield f"the client gets no answer, but: {conclusion}"
-        if not routed_works and "clients behind a router" not in why["untested"]:
+        is_limited = "clients behind a router" in why["untested"] or "maybe not for all" in conclusion
+        if not routed_works and not is_limited:
             yield f"a client behind the router gets no answer, but: {conclusion}"
     elif conclusion.startswith(FAILS) and local_works:
         yield f"the client is served, but: {conclusion}"

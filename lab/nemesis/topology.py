@@ -8,11 +8,11 @@ from typing import Literal, NamedTuple
 
 
 class Platform(NamedTuple):
-    """What cannot change while a cluster runs.  Topologies with the same platform share one."""
+    """The settings that a running cluster cannot change.  Topologies with the same platform share one."""
 
     bgp: bool = False
     plugin: Literal["netfilter", "ebpf", "ebpf-dropping"] = "netfilter"
-    """What serves the VIPs.  The last one drops packets for their other ports, as Cilium does."""
+    """The last one drops packets for a VIP's other ports, as Cilium does."""
     stateful_switch: bool = False
 
 
@@ -34,7 +34,7 @@ class Topology:
     exempt_lans: tuple[int, ...] = ()
     """The LANs in `crier.dev/egress-except`."""
     workload: Literal["calls", "calls-and-dead-ends", "quiet", "no-pods"] = "calls"
-    """The dead ends are a server that is down, and UDP that nobody answers."""
+    """The dead ends are a server that is down, and one-way UDP."""
 
     def __str__(self) -> str:
         values = self.platform._asdict() | {each.name: getattr(self, each.name) for each in fields(self)[1:]}

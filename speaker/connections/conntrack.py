@@ -64,7 +64,7 @@ def find_flows(vips: Collection[bytes]) -> Iterator[Tracked]:
 def is_tracked(sent: FlowKey) -> bool:
     """Return whether conntrack knows a packet that has left from `client` to `vip`.  Raises OSError.
 
-    Whatever NAT has done to the packet, its reverse is one of the two tuples of its entry.
+    With or without NAT, the reverse of the packet is one of the two tuples of its entry.
     """
     is_ipv4, attribute = sent.client.startswith(IPV4_PREFIX), netlink.encode_attribute
     family, size, source, target = (

@@ -234,6 +234,7 @@ def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: st
     assert (works.state, unknown.state, why(state).healthy) == ("ok", "skipped", True)
     assert unknown.text.startswith("not tested: 1 pod on iris3")
     assert unknown.text.endswith(words)
+    assert "egress" in why(state).untested
     nowhere = with_egress(lambda node: sends(node, addresses=(address,)))
     assert [check.state for check in examine(nowhere) if check.name == "egress"] == ["skipped"]
 

@@ -199,7 +199,7 @@ def _has_replies(report: EgressService) -> bool:
 
 
 def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) -> Severity:
-    """A problem is an error if flows fail or have the wrong source."""
+    """Return "error" if flows fail or have the wrong source."""
     if kind in OF_OTHER_PODS:
         has_senders = any(each.pods or each.waiting for each in _list_reports(survey) if each.service == key)
         return "warning" if has_senders else "error"

@@ -66,7 +66,7 @@ class Fault(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What is known about the replies to one VIP on this node."""
+    """The evidence about the replies to one VIP on this node."""
 
     replied_at: float | None = None
     replying: tuple[Network, ...] = ()
@@ -211,8 +211,8 @@ class Evidence:
         """`subnets`: the directly connected ones.  `alive`: the hosts that answer this node's ARP or NDP."""
         known = {*subnets, *(each.network for each in doubts if each.network.prefixlen)}
         on_link = [each.network for each in doubts if each.kind != "other_interface"]
-        suspects = {host for host in alive if any(host in each for each in on_link)}
         history = self._histories[vip.packed]
+        suspects = {host for host in alive if any(host in each for each in on_link)}
         successes = history.replies | history.traffic
         networks = {
             each.server: _find_network(each.server, known) for each in (*successes, *history.failures)

@@ -57,7 +57,7 @@ class Monitor:
         self._exhausted = ExhaustedPorts()
 
     def reset_if_idle(self) -> None:
-        """A node without source ports has no SNATed flow.  So all flows of the next scan will be new."""
+        """Start afresh if the node has no source ports.  Then all flows of the next scan will be new."""
         if self._planner.knows_pods and not self._planner.own:
             self._evidence = Evidence(inherits_flows=False)
 
@@ -89,7 +89,9 @@ class Monitor:
     ) -> None:
         """Update the problems, and record an Event for each new one.  `doubts`: by Service."""
         self._exhausted = exhausted
-        await self._judge(around, {each for found in doubts.values() for each in found})
+        await self._judge(
+            around, {each for found in doubts.values() for each in found} - self._problems.disproved
+        )
         pods = self._planner.pods
         state = self._read_state(kernel_error, doubts) if pods.of_services else NodeState(self._node)
         for key, problem in self._problems.update(pods, state, trio.current_time()):

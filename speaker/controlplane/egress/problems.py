@@ -138,12 +138,12 @@ class LastingProblems:
     def __init__(self) -> None:
         self.of_services: dict[str, tuple[EgressProblem, ...]] = {}
         self._since: dict[tuple[str, str], float] = {}
-        self._disproved: set[DoubtfulNetwork] = set()
+        self.disproved: set[DoubtfulNetwork] = set()
 
     def update(self, pods: NodePods, state: NodeState, now: float) -> list[tuple[str, EgressProblem]]:
         """Return the new problems, each with its Service."""
         self._update_disproved(state)
-        state = state._replace(disproved=self._disproved)
+        state = state._replace(disproved=self.disproved)
         found = [
             (key, each) for key, of_one in pods.of_services.items() for each in find_problems(of_one, state)
         ]
@@ -166,10 +166,10 @@ class LastingProblems:
 
     def _update_disproved(self, state: NodeState) -> None:
         doubts = {each for of_service in state.doubts.values() for each in of_service}
-        self._disproved &= doubts
+        self.disproved &= doubts
         for vip, verdict in state.verdicts.items():
             of_vip = [each for each in doubts if each.address == vip]
-            self._disproved.update(
+            self.disproved.update(
                 filter(None, (find_doubt(each, of_vip) for each in verdict.with_handshakes))
             )
 

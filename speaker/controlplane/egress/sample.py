@@ -33,7 +33,7 @@ class Destination(NamedTuple):
 
 
 def is_replied(flow: Flow) -> bool:
-    """For TCP, the handshake must be complete.  That shows that the reply has reached the pod."""
+    """Demand a complete handshake of TCP, because that shows that the reply has reached the pod."""
     return bool(flow.status & (IPS_ASSURED if flow.protocol == IPPROTO_TCP else IPS_SEEN_REPLY))
 
 
@@ -70,7 +70,7 @@ class Sample:
             self.connections[flow.address] += 1
         if flow.id in self._watched:
             self.watched[flow.id] = flow
-        # An old TCP entry without a reply has given up.  A UDP flow may go on sending for ever.
+        # An old TCP entry without a reply has given up.  A UDP flow may still be sending.
         elif is_established or (not has_reply and (is_new or flow.protocol == IPPROTO_UDP)):
             self._propose(flow)
 
