@@ -147,6 +147,7 @@ class Egress:
             planner.sources = sources
             planner.set_pods(self._pods.objects.values())
         if planner.knows_pods:
+            self._monitor.reset_if_idle()
             planner.update_ports(self._find_dead(), trio.current_time())
             lease.publish(planner.describe_claims(), self._lan_addresses[1])
 
@@ -184,7 +185,9 @@ class Egress:
 
     async def _write_table(self) -> None:
         planner, wanted = self._planner, self._plan_translation()
-        self._written = None
+        plan = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
+        if plan != self._written:
+            self._written = None
         try:
             if planner.needs_table:
                 await trio.to_thread.run_sync(self._table.write, self._build_table(wanted))
@@ -196,9 +199,9 @@ class Egress:
             if str(problem.strerror) != self._kernel_error:
                 log.warning("egress_table_not_written", error=problem)
             self._kernel_error = str(problem.strerror)
+            self._written = None
             return
-        self._kernel_error = ""
-        self._written = WrittenPlan(wanted, planner.list_held()) if planner.knows_pods else None
+        self._kernel_error, self._written = "", plan
         if self._is_scan_due():
             self._scan_due.set()
 
@@ -229,12 +232,16 @@ class Egress:
         entries, worker = flows.count_entries(), _TimedThread()
         try:
             await self._count_flows(worker)
-            if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
-                log.info("egress_stale_flows_deleted", count=deleted)
+            self.wake()  # more ports must not wait for the sweep
+            if self._schedule.take_sweep(trio.current_time()):
+                await self._sweep(worker)
         except OSError as problem:
             log.warning("egress_flows_not_counted", error=problem)
         self._schedule.note_scan(worker.cpu_time, entries, trio.current_time())
-        self.wake()
+
+    async def _sweep(self, worker: _TimedThread) -> None:
+        if deleted := await worker.run(partial(self._stale.sweep, lambda: self._written)):
+            log.info("egress_stale_flows_deleted", count=deleted)
 
     async def _count_flows(self, worker: _TimedThread) -> None:
         planner = self._planner

@@ -43,7 +43,9 @@ FREE_AFTER_RESERVE, FREE_AFTER_GROWTH = 96, 16
 """A node leaves so many blocks to nodes that come later: when it takes a reserve, or more than its share."""
 PORTS_PER_FLOW: Final = 4
 """The headroom that a node asks for.  The kernel tries only some ports, so it fails before all are in use."""
-SPREAD_TIME: Final = 0.2
+COUNTS_AHEAD: Final = 2
+"""A node expects its flows to grow for so many more counts as they have since the last one."""
+SPREAD_TIME: Final = 0.5
 """Seconds for which a busy node leaves new blocks unused, until the other nodes steer their replies to it."""
 REST_TIME: Final = 3.0
 """Seconds for which a node waits until another one gives the `REST` up.  That one's speaker may be away."""
@@ -80,6 +82,7 @@ class OwnPorts:
         self.reserve: Blocks = 0
         """The part of `for_new_flows` that only bursts use."""
         self.used_ports = 0
+        self._flows_before: int | None = None
         self._demand = 0
         """The number of blocks that the flows need."""
         self._granted: Blocks = 0
@@ -97,7 +100,9 @@ class OwnPorts:
 
     def end_count(self, ports: AbstractSet[int], most_to_one_destination: int = 0) -> None:
         """Apply the ports that the count has found.  Only flows to the same destination compete for them."""
-        demand = math.ceil(PORTS_PER_FLOW * most_to_one_destination / PORTS_IN_BLOCK)
+        flows, before = most_to_one_destination, self._flows_before
+        growth, self._flows_before = 0 if before is None else max(0, flows - before), flows
+        demand = math.ceil(PORTS_PER_FLOW * (flows + COUNTS_AHEAD * growth) / PORTS_IN_BLOCK)
         if not 0.5 * self._demand < demand < 1.25 * self._demand:  # each change costs a write of the Lease
             self._demand = demand
         self.used_ports = len(ports)

@@ -20,12 +20,20 @@ class ScanSchedule:
     def __init__(self) -> None:
         self._due_at = -math.inf
         self._rested_at = -math.inf
+        self._swept_at = -math.inf
         self._entries = 0
 
     def note_scan(self, cpu_time: float, entries: int, now: float) -> None:
         """`entries`: the size of conntrack before the scan."""
         self._due_at = now + min(max(MIN_INTERVAL, cpu_time / CPU_SHARE), MAX_INTERVAL)
         self._rested_at, self._entries = now + cpu_time / BURST_CPU_SHARE, entries
+
+    def take_sweep(self, now: float) -> bool:
+        """Return whether this scan looks for stale entries, too.  Early scans rarely do, to stay cheap."""
+        if now < min(self._due_at, self._swept_at + MAX_INTERVAL / 2):
+            return False
+        self._swept_at = now
+        return True
 
     def is_due(self, entries: int, fewest_ports: int | None, now: float) -> bool:
         """`fewest_ports`: see `EgressPlanner.fewest_shared_ports`."""

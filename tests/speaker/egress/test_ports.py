@@ -236,6 +236,13 @@ def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
     assert busy.ports > busy.flows
 
 
+def test_a_node_asks_ahead_while_its_flows_grow():
+    busy = with_pods(3).nodes[0]
+    busy.flows = set(sorted(busy.ports)[:2000])
+    busy.count()
+    assert busy.planner.own[VIP].claim.asked
+
+
 def test_late_nodes_get_ports_although_bursts_have_left_flows_in_all_reserves():
     cluster = Cluster(22)
     for number, node in enumerate(cluster.nodes):

@@ -35,6 +35,14 @@ def test_a_burst_causes_an_early_scan_on_a_node_that_can_claim_more_ports():
     assert not schedule.is_due(9000, None, now=0.25)
 
 
+def test_early_scans_skip_the_sweep_but_cannot_starve_it():
+    schedule, sweeps = ScanSchedule(), []
+    for now in (*range(20), 24):
+        sweeps += [now] * schedule.take_sweep(now)
+        schedule.note_scan(0.01, 0, now)
+    assert sweeps == [0, 15, 24]
+
+
 def test_the_busiest_destination_is_found_among_many_with_bounded_memory():
     usage = count(number if number % 10 else 0 for number in range(20000))
     assert usage.most_to_one_destination == 2000
