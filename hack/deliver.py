@@ -25,7 +25,13 @@ from rootfs import MACHINES
 
 LOCAL_NAME: Final = "localhost/crier"
 """Name of an image that is loaded.  A node that lacks the image asks no public registry for it."""
-IMPORT: Final = ("ctr", "--namespace", "k8s.io", "images", "import", "-")
+BUNDLED_CTRS: Final = (
+    "k3s ctr",
+    "/var/lib/rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock",
+    "microk8s ctr",
+)
+"""The `ctr` of each distribution with a containerd of its own.  Plain `ctr` may reach Docker's there."""
+IMPORT: Final = ("--namespace", "k8s.io", "images", "import", "-")
 USAGE: Final = """say how the nodes get the image:
     make image IMAGE=registry.example.org/crier    pushes it with Docker
     make image LOAD="docker exec -i"               loads it into the nodes of kind or k3d
@@ -53,7 +59,8 @@ def main(argv: list[str]) -> int:
         archive = build(made, architectures.pop(), Path(scratch))
         if options.load:
             for node in nodes:
-                load(archive, [*shlex.split(options.load), node, *IMPORT])
+                on_node = [*shlex.split(options.load), node]
+                load(archive, [*on_node, *find_ctr(on_node), *IMPORT])
         else:
             load(archive, ["docker", "load"])
             run("docker", "push", made.reference)
@@ -88,6 +95,21 @@ def is_debian_12() -> bool:
     version = Path("/etc/debian_version")
     has_tools = sys.version_info[:2] == (3, 11) and all(map(importlib.util.find_spec, ("pip", "setuptools")))
     return has_tools and version.exists() and version.read_text(encoding="utf-8").startswith("12.")
+
+
+def find_ctr(on_node: list[str]) -> list[str]:
+    """Return the command that reaches the kubelet's containerd on a node.
+
+    The script goes to the shell's input, because ssh splits arguments again and `docker exec` does not.
+    """
+    script = "PATH=$PATH:/usr/local/bin:/snap/bin\n" + "".join(
+        f"path=$(command -v {program}) && $path {arguments} version </dev/null >/dev/null 2>&1 "
+        f'&& echo "ctr: $path {arguments}"\n'
+        for program, arguments in (ctr.split(maxsplit=1) for ctr in BUNDLED_CTRS)
+    )
+    done = subprocess.run([*on_node, "sh"], input=script, stdout=subprocess.PIPE, text=True, check=False)
+    found = (line.split()[1:] for line in done.stdout.splitlines() if line.startswith("ctr: "))
+    return next(found, ["ctr"])
 
 
 def load(archive: Path, command: list[str]) -> None:

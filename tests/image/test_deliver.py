@@ -27,6 +27,7 @@ def calls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the file in which `ssh` and `docker` write their arguments and their input."""
     nodes = [{"metadata": {"name": name}, "status": {"nodeInfo": {"architecture": "arm64"}}} for name in "ab"]
     record = f'echo "${{0##*/}} $* <$([ "$1" = push ] || cat)" >>{tmp_path}/calls; [ ! -e {tmp_path}/down ]'
+    record = f'case "$*" in *" sh") sed "s|/var/lib/|{tmp_path}/|" | sh; exit;; esac; {record}'
     kubectl = (
         f'[ "$1" = get ] || exec {shutil.which("kubectl")} "$@"; echo \'{json.dumps({"items": nodes})}\''
     )
@@ -103,3 +104,15 @@ def test_no_manifest_names_an_image_that_did_not_arrive(line: str, said: str, tm
 
 def test_the_chart_of_a_checkout_asks_for_an_image(tmp_path: Path) -> None:
     assert "run `make image`" in helm.template({}, tmp_path, chart=helm.CHART).stderr
+
+
+@pytest.mark.parametrize("runs", [True, False])
+@pytest.mark.parametrize(
+    "ctr", ["k3s ctr", "microk8s ctr", "rancher/rke2/bin/ctr --address /run/k3s/containerd/containerd.sock"]
+)
+def test_the_ctr_of_a_running_distribution_loads_the_image(ctr, runs, calls, tmp_path):
+    program = tmp_path / ctr.split()[0]
+    program.parent.mkdir(parents=True, exist_ok=True)
+    program.write_text(f"#!/bin/sh\nexit {int(not runs)}\n")
+    program.chmod(0o755)
+    assert " ".join(deliver.find_ctr(["ssh", "a"])) == (f"{tmp_path}/{ctr}" if runs else "ctr")
