@@ -1,15 +1,16 @@
 """Runs the controller again after it has lost the leadership, without a restart of the process.
 
 A *term* begins when the controller becomes a candidate in the leader election, and ends when it loses the
-leadership.  Each term reads all objects from the API again, as a new process would.  The webhooks, which
-every replica serves, continue between two terms.
+leadership or a rival appears (`allocator/leader/rivals.py`).  Each term reads all objects from the API again,
+as a new process would.  The probes and the webhooks, which every replica serves, continue between two terms:
+a rolling update ends the rival only when this pod is ready.
 """
 
 from __future__ import annotations
 
 import gc
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 import trio
 
@@ -17,6 +18,7 @@ from allocator.controller import Controller
 from allocator.events import COMPONENT
 from allocator.leader.driver import LeaderElector
 from allocator.leader.fence import Fence, FencedTransport
+from allocator.leader.rival_watch import RivalWatch
 from allocator.pod_failover.driver import PodFailover
 from allocator.secrets.bgp_password_role import keep_bgp_password_role
 from allocator.settings import Settings
@@ -39,7 +41,7 @@ log = logs.get(__name__)
 class Term:
     """One term of the controller, as defined at the top of this module.
 
-    Without leader election, the controller leads from the start.
+    Without leader election, the controller leads as soon as the term runs.
     """
 
     def __init__(
@@ -69,20 +71,22 @@ class Term:
         more = failover.metrics() if failover else ()
         self._metrics = registry(self.controller, self.is_leading, more)
         self._allocation = trio.CancelScope()
+        self._has_begun = False
 
     def is_leading(self) -> bool:
-        return self.elector is None or self.elector.candidate.may_write(self._now())
+        return self.elector.candidate.may_write(self._now()) if self.elector else self._has_begun
 
     def show_metrics(self) -> Response:
         return Response(200, self._metrics.render(), CONTENT_TYPE)
 
-    def show_status(self) -> Response:
+    def show_status(self, rivals: Sequence[str] = ()) -> Response:
         elector, failover = self.elector, self._failover
         return Response.json(
             {
                 "version": __version__,
                 "leading": self.is_leading(),
                 "leader": elector.candidate.holder if elector else self._settings.pod_name,
+                "waiting_for": rivals,
                 "down_nodes": failover.document() if failover else {},
                 "pod_failover": failover.problem if failover else "",
                 "pod_failover_enabled": self._settings.pod_failover,
@@ -93,6 +97,7 @@ class Term:
 
     async def run(self) -> None:
         """Wait until this controller is the leader, then allocate addresses until it loses the leadership."""
+        self._has_begun = True
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._allocate)
             if self.elector is not None:
@@ -154,21 +159,40 @@ class Terms:
         # take it at once.
         identity = f"{settings.pod_name}_{uuid.uuid4().hex[:12]}"
         self._begin: Callable[[], Term] = lambda: Term(api, settings, identity, now=now, failover=failover)
+        self._rivals = RivalWatch(api, settings)
         self._stopping = False
         self._pod_name = settings.pod_name
         self.current = self._begin()
 
     async def run(self) -> None:
         """Run until cancelled.  After `stop` no new term begins."""
-        while not self._stopping:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self._rivals.run)
+            await self._rivals.wait_until_alone()
+            while not self._stopping:
+                await self._run_term()
+                self.current = self._begin()
+                await self._rivals.wait_until_alone()
+            nursery.cancel_scope.cancel()
+
+    async def _run_term(self) -> None:
+        """Run the current term until it loses the leadership, or a rival appears."""
+        async with trio.open_nursery() as nursery:
+
+            async def yield_to_rival() -> None:
+                await self._rivals.wait_for_rival()
+                await self.current.stop()
+                nursery.cancel_scope.cancel()
+
+            nursery.start_soon(yield_to_rival)
             await self.current.run()
-            self.current = self._begin()
+            nursery.cancel_scope.cancel()
 
     def show_metrics(self) -> Response:
         return self.current.show_metrics()
 
     def show_status(self) -> Response:
-        return self.current.show_status()
+        return self.current.show_status(self._rivals.running)
 
     def is_leading(self) -> bool:
         return self.current.is_leading()

@@ -545,6 +545,8 @@ class ControllerDocument(msgspec.Struct, frozen=True):
     """None if the controller is of an earlier version."""
     pod_failover_inactive: str = ""
     """The reason why the cluster is too small or too old for `--pod-failover`."""
+    waiting_for: tuple[str, ...] = ()
+    """The pods of controllers that share no Lease with this one, such as MetalLB's.  It pauses for them."""
 
 
 T = TypeVar("T")

@@ -1,8 +1,9 @@
-"""Tests of allocator/term.py: the process continues when it loses its Lease."""
+"""Tests of allocator/term.py: the process continues when it loses its Lease, or pauses for a rival."""
 
 from __future__ import annotations
 
 import gc
+import json
 import logging
 import weakref
 from collections.abc import AsyncIterator, Callable
@@ -12,11 +13,12 @@ import pytest
 import trio
 
 from allocator.leader.driver import LEASE_NAME
+from allocator.leader.rivals import EXIT_TIME
 from allocator.settings import parse
 from allocator.term import Term, Terms
 from crier.kube.client import Api
 from crier.kube.model.lease import Lease
-from crier.kube.resources import LEASES
+from crier.kube.resources import LEASES, PODS
 from crier.kube.transport import Transport
 from crier.ops.clock import uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
@@ -33,11 +35,13 @@ class Clock:
 
 
 @asynccontextmanager
-async def open_terms(cluster: Cluster, now: Callable[[], float] = uptime) -> AsyncIterator[Terms]:
+async def open_terms(
+    cluster: Cluster, now: Callable[[], float] = uptime, *, elect: bool = True
+) -> AsyncIterator[Terms]:
     environ = {"METALLB_NAMESPACE": SYSTEM, "METALLB_POD_NAME": "controller-0"}
     api = Api(Transport(cluster.access))
     cluster.apis.append(api)
-    terms = Terms(api, parse(["--leader-elect"], environ), now=now)
+    terms = Terms(api, parse([f"--leader-elect={elect}"], environ), now=now)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(terms.run)
         yield terms
@@ -100,3 +104,32 @@ def test_only_a_controller_that_allocates_is_a_candidate(mode: str) -> None:
     settings = parse(["--leader-elect", f"--webhook-mode={mode}"], environ)
     term = Term(Api.at("http://127.0.0.1:1"), settings, "controller-0")
     assert (term.elector is None) == (mode == "onlywebhook")
+
+
+@pytest.mark.parametrize(("elect", "prefix"), [(True, "app.kubernetes.io/"), (False, "")])
+@on_virtual_clock
+async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, monkeypatch):
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)
+    pod = {
+        "metadata": {"name": "metallb", "labels": {"app": "metallb", f"{prefix}component": "controller"}},
+        "spec": {"containers": [{"name": "controller", "image": "metallb"}]},
+    }
+
+    async def check_pause(service):
+        await cluster.add_service(service)
+        await trio.sleep(30)
+        status = json.loads(terms.show_status().body)
+        assert (status["leading"], status["waiting_for"]) == (False, ["metallb"])
+        await cluster.api.delete(PODS, "metallb", namespace=SYSTEM)
+        await trio.sleep(EXIT_TIME / 2)
+        assert cluster.ips(service) == []
+        await until(lambda: cluster.ips(service))
+
+    async with open_cluster() as cluster:
+        await cluster.add_pool("one", "192.0.2.0/30")
+        await cluster.api.create(PODS, pod, namespace=SYSTEM)
+        async with open_terms(cluster, elect=elect) as terms:
+            await check_pause("migration")
+            await cluster.api.create(PODS, pod, namespace=SYSTEM)
+            await until(lambda: not terms.is_leading())
+            await check_pause("way-back")

@@ -50,6 +50,13 @@ def _explain_no_leader(survey: Survey) -> Finding:
             kubectl(survey.namespace, "describe", "deployments,replicasets"),
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
+    if rivals := sorted({pod for each in controllers if each.document for pod in each.document.waiting_for}):
+        remedy = Remedy(
+            "let the rollout finish, or remove the other controller; several of Crier's need --leader-elect",
+            kubectl(survey.namespace, "describe", "pod", rivals[0]),
+        )
+        text = f"the controller pauses until another one has ended: {', '.join(rivals)}"
+        return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
     look = Remedy("read its log", kubectl(survey.namespace, "logs", first.pod.name))
     no_api = "a network policy keeps it from the API server"

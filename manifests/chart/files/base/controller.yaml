@@ -73,17 +73,15 @@ rules:
     resources: [deployments]
     resourceNames: [controller]
     verbs: [get]
+  # The controller pauses while the pod of MetalLB's controller exists.  The status page lists the pods, too.
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get]
+    verbs: [get, list, watch]
   # The annotation crier.dev/node of a Service follows the node that announces it.
   - apiGroups: [metallb.io]
     resources: [servicel2statuses]
     verbs: [list, watch]
-  # For the status page: the pods, the speakers' statuses, and a token to read their documents.
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
+  # For the status page: the speakers' statuses, and a token to read their documents.
   - apiGroups: [metallb.io]
     resources: [servicebgpstatuses]
     verbs: [list]

@@ -1,0 +1,83 @@
+"""Watches the controller pods of this namespace for rivals (`allocator/leader/rivals.py`)."""
+
+from __future__ import annotations
+
+import itertools
+from functools import partial
+from typing import Final
+
+import trio
+
+from allocator.leader.rivals import ControllerPod, Rivals
+from allocator.settings import Settings
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Forbidden
+from crier.kube.resources import PODS
+from crier.kube.watch import Mirror, watch
+from crier.ops import logs
+from crier.ops.pacing import Wakeup, backoff
+
+log = logs.get(__name__)
+
+SELECTORS: Final = ("component=controller", "app.kubernetes.io/component=controller")
+"""The labels of the manifests and of the charts, MetalLB's and ours."""
+
+
+class RivalWatch:
+    """Lets one task wait until a rival appears, or until the last one has ended."""
+
+    def __init__(self, api: Api, settings: Settings) -> None:
+        self._api = api
+        self._namespace = settings.namespace
+        self._rivals = Rivals(settings)
+        self._mirrors = {selector: Mirror(ControllerPod.decode) for selector in SELECTORS}
+        self._changed = Wakeup()
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Watch until cancelled.  `nursery.start` returns when the rivals are known, or cannot be."""
+        async with trio.open_nursery() as nursery:
+            if await self._may_list_pods():
+                for selector, mirror in self._mirrors.items():
+                    selected = partial(watch, namespace=self._namespace, label_selector=selector)
+                    await nursery.start(selected, self._api, PODS, mirror, self._update)
+            task_status.started()
+
+    @property
+    def running(self) -> list[str]:
+        """Names of the rivals' pods."""
+        return self._rivals.running(trio.current_time())
+
+    async def wait_for_rival(self) -> None:
+        while not self.running:
+            await self._changed.wait()
+
+    async def wait_until_alone(self) -> None:
+        reported: list[str] = []
+        while running := self._rivals.running(now := trio.current_time()):
+            if running != reported:
+                reason = (
+                    "they do not share a Lease with this controller, so it allocates nothing until they end"
+                )
+                log.warning("waiting_for_other_controllers", pods=running, reason=reason)
+                reported = running
+            await self._changed.wait(self._rivals.next_deadline(now))
+
+    def _update(self) -> None:
+        pods = (pod for mirror in self._mirrors.values() for pod in mirror.objects.values())
+        self._rivals.update(pods, trio.current_time())
+        self._changed.set()
+
+    async def _may_list_pods(self) -> bool:
+        """Ask until the API answers.  Hand-written roles may lack this permission, and must still work."""
+        failures = itertools.count(1)
+        while True:
+            try:
+                await self._api.fetch(f"{PODS.path(self._namespace)}?limit=1", headers={})
+            except Forbidden as problem:
+                log.warning("other_controllers_not_watched", error=str(problem))
+                return False
+            except ApiError as problem:
+                log.warning("pods_not_listed", error=str(problem))
+                await trio.sleep(backoff(next(failures)))
+            else:
+                return True
