@@ -2,7 +2,7 @@
 # Installs Debian packages and the virtual environment in .venv. Prints one line for each thing that it cannot install,
 # and fails. A second run takes milliseconds. `hack/setup.sh demo`, `test`, `generate` and `release` install only
 # what that command needs; without an argument it installs what the system tests and the measurements need,
-# and `long` adds the emulator of arm64.
+# and `long` adds the emulator of arm64 and an old Kubernetes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -19,6 +19,12 @@ extras=lab,dev
 
 die() { echo "setup: $*" >&2; exit 1; }
 have() { [[ $1 = /* && -e $1 ]] || PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null; }
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/crier
+# download DIRECTORY PROGRAM PACKAGE...: installs packages of conda-forge into the cache, unless the program is there
+download() {
+    [ -x "$cache/$1/bin/$2" ] || { have micromamba &&
+        micromamba create --quiet --yes --prefix "$cache/$1" --override-channels --channel conda-forge "${@:3}"; }
+}
 
 case $purpose in
 test | generate) TOOLS+=([git]=git) ;;
@@ -29,6 +35,8 @@ all | long) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr
              [fish]=fish [qemu-system-x86_64]=qemu-system-x86) ;;
 *) die "$purpose: demo, test, long, generate or release expected" ;;
 esac
+[ "$purpose" != long ] || download kubernetes-1.29 kube-apiserver kubernetes-server=1.29 ||
+    echo "setup: no download of Kubernetes 1.29 with micromamba, so its tests will fail" >&2
 [ "$purpose" != long ] || purpose=all TOOLS+=([qemu-system-aarch64]=qemu-system-arm)
 [[ $purpose =~ test|generate ]] || for tool in "${!LOOK[@]}"; do TOOLS[$tool]=${LOOK[$tool]}; done
 [[ ! $purpose =~ all|generate ]] || for tool in "${!COMPILER[@]}"; do TOOLS[$tool]=${COMPILER[$tool]}; done
@@ -37,12 +45,11 @@ if [ "$purpose" = all ]; then
     have go || have /usr/local/go/bin/go ||
         echo "setup: there is no Go, so the tests with MetalLB and Go's memberlist will fail: install Go 1.25 or newer" >&2
     # The tests compile kube-apiserver and Helm if they find none. That takes ten minutes, a download seconds.
-    programs=${XDG_CACHE_HOME:-$HOME/.cache}/crier/programs
-    if [ ! -x "$programs/bin/helm" ] && ! { have helm && have "${KUBEBUILDER_ASSETS:+$KUBEBUILDER_ASSETS/}kube-apiserver"; }; then
-        have micromamba && micromamba create --quiet --yes --prefix "$programs" --override-channels \
-            --channel conda-forge kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
-            echo "setup: no download of kube-apiserver and Helm with micromamba; the tests compile them once" >&2
-    fi
+    { have helm && have "${KUBEBUILDER_ASSETS:+$KUBEBUILDER_ASSETS/}kube-apiserver"; } ||
+        download programs helm kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
+        echo "setup: no download of kube-apiserver and Helm with micromamba; the tests compile them once" >&2
+    download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||
+        echo "setup: no download of Helm 4 and kustomize with micromamba, so their tests will fail" >&2
 fi
 
 # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an

@@ -29,6 +29,10 @@ CONFIGURATION: Final = (
     "ipAddressPools", "l2Advertisements", "bgpAdvertisements", "bgpPeers", "bfdProfiles", "communities",
 )  # fmt: skip
 """Values with objects by their names.  In lower case, each is the plural of its kind."""
+CRD_COPIES: Final = "charts/crds/crds/if-this-fails-add--skip-crds"
+"""Helm 4 applies these files over existing CRDs before any template can object, and stops at the first file
+that fails.  The API server refuses the CRD of BGPPeers over that of a running MetalLB, so it comes first and
+alone.  The path is the only text of ours in Helm's error message."""
 USUAL_RELEASE: Final = {
     "meta.helm.sh/release-name": "metallb",
     "meta.helm.sh/release-namespace": "metallb-system",
@@ -68,6 +72,24 @@ THRESHOLD: Final = {
 }
 POOL_NAME: Final = {"type": "string", "pattern": "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"}
 """An empty name in `speaker.egress.pools` would allow all pools."""
+VARIABLE: Final = {
+    "type": "object",
+    "additionalProperties": False,
+    "required": ["name"],
+    "not": {"required": ["value", "valueFrom"]},
+    "properties": {
+        "name": {"type": "string", "minLength": 1},
+        "value": {"type": ["string", "number", "boolean"]},
+        "valueFrom": {"type": "object"},
+    },
+}
+ITEMS: Final = {
+    "thresholds": THRESHOLD,
+    "pools": POOL_NAME,
+    "extraArgs": {"type": "string"},
+    "extraEnv": VARIABLE,
+}
+"""The schema of the items of each list that has one."""
 IGNORED: Final = {"global": {"type": "object"}, "enabled": {"type": "boolean"}, "USER-SUPPLIED VALUES": {}}
 """Values that Helm adds if another chart includes this one, perhaps with the condition `crier.enabled`, and
 the heading that `helm get values` prints."""
@@ -102,7 +124,8 @@ def main() -> int:
     files = {
         "values.schema.json": compact(described) + "\n",
         "files/defaults.json": compact(dict(sections(values))) + "\n",
-        "charts/crds/crds/configuration.yaml": "".join(copy_crds()),
+        f"{CRD_COPIES}/1-bgppeers.yaml": "".join(copy_crds(["bgpPeers"])),
+        f"{CRD_COPIES}/2-others.yaml": "".join(copy_crds(sorted({*CONFIGURATION} - {"bgpPeers"}))),
     }
     for name, text in files.items():
         path = CHART / name
@@ -119,14 +142,15 @@ def read_crd(value: str) -> bytes:
     return (CHART / "files" / "crds" / f"metallb.io_{value.lower()}.yaml").read_bytes()
 
 
-def copy_crds() -> Iterator[str]:
-    """Yield the lines of a file with the CRDs of the configuration, marked for Helm."""
+def copy_crds(values: list[str]) -> Iterator[str]:
+    """Yield the lines of a file with the CRDs of some values in `CONFIGURATION`, marked for Helm."""
     yield "# Written by hack/values_schema.py from files/crds.\n"
-    for text in map(read_crd, CONFIGURATION):
+    for text in map(read_crd, values):
         crd = yaml.safe_load(text)
         crd["metadata"]["labels"] = {"app.kubernetes.io/managed-by": "Helm"}
         crd["metadata"]["annotations"] = USUAL_RELEASE | {
             "helm.sh/resource-policy": "keep",
+            "config.kubernetes.io/local-config": "true",  # kustomize drops this copy, and keeps the template
             "crier.dev/checksum": hashlib.sha256(text).hexdigest(),
         }
         yield f"---\n{json.dumps(crd)}\n"
@@ -137,8 +161,9 @@ def describe_objects(value: str) -> dict[str, Any]:
     versions = yaml.safe_load(read_crd(value))["spec"]["versions"]
     stored = next(version for version in versions if version["storage"])
     fields = stored["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]
-    known = {name: {} for name in fields} | {"labels": {"type": "object"}, "annotations": {"type": "object"}}
-    one = {"type": "object", "additionalProperties": False, "properties": known}
+    removable = {"type": ["object", "null"]}
+    known = {name: {} for name in fields} | {"labels": removable, "annotations": removable}
+    one = {**removable, "additionalProperties": False, "properties": known}
     return {"type": "object", "additionalProperties": one}
 
 
@@ -161,10 +186,10 @@ def compact(value: Any, indent: str = "") -> str:
 
 
 def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
-    if name == "thresholds":
-        return {"type": "array", "items": THRESHOLD}
-    if path == "speaker.egress.pools":
-        return {"type": "array", "items": POOL_NAME}
+    if name in ITEMS:
+        return {"type": "array", "items": ITEMS[name]}
+    if name == "strategy":
+        return {"type": "object", "properties": {"type": {"enum": ["RollingUpdate", "Recreate"]}}}
     if path in CONFIGURATION:
         return describe_objects(name)
     if name in CHOICES:

@@ -29,6 +29,7 @@ pytest.register_assert_rewrite(
     "tests.diagnosis.findings",
     "tests.e2e.probed_cluster",
     "tests.e2e.senders",
+    "tests.installers.site",
     "tests.manifests.metrics",
     "tests.memberlist.simulated_cluster",
     "tests.migration.steps",
@@ -46,7 +47,8 @@ settings.load_profile("seeded")
 os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
 FIRST: Final = tuple(
-    f"tests/{folder}/" for folder in ("routed", "migration", "kernels", "e2e", "interop", "bgp_lite")
+    f"tests/{folder}/"
+    for folder in ("routed", "installers", "migration", "kernels", "e2e", "interop", "bgp_lite")
 )
 """The folders with the longest system tests.  They start first, so that the workers end together."""
 

@@ -15,7 +15,10 @@ _FIXES: Final = {
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
     "it needs Linux": "update the node's kernel",
     "(verifier: ": "report this message as a fault of Crier; docs/connections.md lists the tested kernels",
-    REFUSAL: "use Linux 5.12 or newer, and a seccomp profile that allows bpf()",
+    REFUSAL: (
+        "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
+        "(docs/networks.md)"
+    ),
     "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/connections.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
@@ -41,6 +44,9 @@ def explain_keeping(problem: str, node: str, section: str, *, is_silent: bool) -
     if "not been tested yet" in problem:
         return "seen", Remedy("ask again in a few seconds")
     if is_silent or "no test frame returns" in problem:
-        words = f"see whether frames with a TTL below 16 leave and return (docs/operating.md, {section})"
+        words = (
+            "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/networks.md): "
+            f"see whether frames with a TTL below 16 leave and return (docs/operating.md, {section})"
+        )
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     return "seen", Remedy(f"docs/operating.md, section {section}, says what a node needs")

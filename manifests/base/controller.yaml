@@ -8,10 +8,12 @@ metadata:
 spec:
   replicas: 1
   revisionHistoryLimit: 3
-  # The old controller must end first, because it may be MetalLB's, which does not use the Lease. components/ha runs two.
+  # Spelled out, because server-side apply cannot change to Recreate, as in a rollback, while these fields are defaults.
   strategy:
-    type: Recreate
-    rollingUpdate: null
+    type: RollingUpdate
+    rollingUpdate:
+      maxUnavailable: 0
+      maxSurge: 1
   selector:
     matchLabels:
       app: metallb

@@ -123,6 +123,9 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
+            # SELinux denies bpf() to the default type, container_t. Nodes without SELinux ignore this.
+            seLinuxOptions:
+              type: spc_t
             capabilities:
               drop: [ALL]
               # NET_RAW: sockets for ARP, NDP and pings. SYS_NICE: real-time priority on a busy node.

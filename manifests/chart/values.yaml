@@ -8,7 +8,7 @@ fullnameOverride: ""
 loadBalancerClass: ""
 
 # The configuration: for each kind, the name of an object and its spec (docs/configuration.md). `labels` and
-# `annotations` beside the fields of the spec go into its metadata.
+# `annotations` beside the fields of the spec go into its metadata. null removes an object of an earlier values file.
 #   ipAddressPools: {lan: {addresses: [192.0.2.200-192.0.2.250]}}
 #   l2Advertisements: {lan: {}}
 ipAddressPools: {}
@@ -114,9 +114,8 @@ controller:
     tag: ""
     pullPolicy: null
   revisionHistoryLimit: 10
-  # Recreate, because this may replace MetalLB's controller, which does not use the Lease
   strategy:
-    type: Recreate
+    type: RollingUpdate
   serviceAccount:
     create: true
     name: ""
@@ -162,6 +161,10 @@ controller:
     periodSeconds: 5
     successThreshold: 1
     timeoutSeconds: 5
+  # more flags (docs/configuration.md); they come last, so they override the chart's
+  extraArgs: []
+  # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
+  extraEnv: []
   extraContainers: []
 
 speaker:
@@ -192,8 +195,8 @@ speaker:
   keepConnections: true
   # seconds for which open TCP connections wait for a silent node, 0 to 3600
   connectionWait: 5
-  # false drops the capabilities NET_ADMIN, BPF and PERFMON and both hostPath volumes, if a policy forbids them; then open
-  # connections end when a VIP moves
+  # false drops the capabilities NET_ADMIN, BPF and PERFMON, the SELinux type spc_t and both hostPath volumes, if a policy
+  # forbids them; then open connections end when a VIP moves
   netAdmin: true
   # mount the node's /sys/fs/bpf, where a speaker leaves its flow maps for the next one; false if nodes lack that directory
   mountBPFFS: true
@@ -258,6 +261,10 @@ speaker:
   # this chart does not install FRR's daemons; for those use manifests/components/frr instead
   frr:
     enabled: false
+  # more flags (docs/configuration.md); they come last, so they override the chart's
+  extraArgs: []
+  # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
+  extraEnv: []
   extraContainers: []
 
 # if a node dies, take its pods out of all Services in two seconds instead of 45; needs Kubernetes 1.30

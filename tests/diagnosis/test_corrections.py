@@ -7,6 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
+from crier.diagnosis.keeping import explain_keeping
 from crier.diagnosis.overview import overview
 from crier.diagnosis.sentences import read_remedy
 from crier.inspect.cluster import ClusterState, Controller
@@ -66,7 +67,9 @@ def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> No
 def test_why_services_wait_for_an_address() -> None:
     silent = Controller(pod("c", "controller"), error="no answer")
     idle = Controller(pod("c", "controller"), ControllerDocument(synced=True))
+    paused = Controller(pod("c", "controller"), ControllerDocument(waiting_for=("old",)))
     for controllers, words, command in (
+        ((paused,), "pauses until another one has ended: old", "describe pod old"),
         ((), "there is no controller pod", "describe deployments"),
         ((silent,), "the controller did not answer: no answer", "logs controller-c"),
         ((idle,), "no controller is the leader", "logs controller-c"),
@@ -94,3 +97,15 @@ def test_why_services_wait_for_an_address() -> None:
 )  # fmt: skip
 def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
     assert read_remedy(remedy) == (words, command)
+
+
+@pytest.mark.parametrize(
+    ("problem", "cause"),
+    [
+        ("Linux 5.14.0 refuses the BPF program: Permission denied", "SELinux"),
+        ("no test frame returns from node-2", "Proxmox"),
+    ],
+)
+def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
+    _, remedy = explain_keeping(problem, "node-1", "keeping", is_silent=False)
+    assert cause in str(remedy)

@@ -4,7 +4,7 @@ The line before each block of shell commands says how to run it, or why it is no
 
     <!-- run: kube -->          with KUBECONFIG for the administrator of a real API server
     <!-- run: cluster -->       only on a cluster with kubelets (tests/cluster)
-    <!-- run: migration -->     on an API server with a release of MetalLB's chart (tests/migration)
+    <!-- run: migration -->     on an API server that a test has prepared (tests/installers)
     <!-- run: here -->          on this machine, without a cluster
     <!-- not run: why -->
 """
@@ -106,6 +106,11 @@ class Shell:
             "kubectl": Path(shutil.which("kubectl") or "/usr/bin/kubectl"),
         }.items():
             (self._tools / name).symlink_to(program)
+
+    def use(self, program: Path) -> None:
+        """Let the scripts find this program by its name."""
+        (self._tools / program.name).unlink(missing_ok=True)
+        (self._tools / program.name).symlink_to(program)
 
     def __call__(self, script: str, kubeconfig: Path | None) -> str:
         """Run a script, and return its output."""

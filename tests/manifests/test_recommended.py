@@ -47,14 +47,6 @@ def test_the_readme_installs_pod_failover(dist: Path) -> None:
     assert names(documents) == names(kustomize("pod-failover")) - {("PodDisruptionBudget", "controller")}
 
 
-def test_the_migration_installs_the_base(dist: Path) -> None:
-    """MetalLB's controller must end before Crier's begins."""
-    documents = applied_by((helm.CHART.parents[1] / "docs/migrating.md").read_text(), dist)
-    assert names(documents) == names(kustomize())
-    spec = find(documents, "Deployment", "controller")["spec"]
-    assert (spec["replicas"], spec["strategy"]["type"]) == (1, "Recreate")
-
-
 def test_no_controller_waits_for_a_node_that_cannot_take_it(dist: Path) -> None:
     """Of two nodes, one usually has the taint of the control plane."""
     pod = find(read(dist / "crier.yaml"), "Deployment", "controller")["spec"]["template"]["spec"]

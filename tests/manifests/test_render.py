@@ -152,6 +152,13 @@ def test_the_api_server_accepts_all_resources(
     assert len(output.splitlines()) == len(known), output
 
 
+def test_each_namespaced_object_names_its_namespace(documents):
+    """Neither `helm template` nor kustomize's `helmCharts` adds one."""
+    for document in documents:
+        if not document["kind"].startswith(("Cluster", "CustomResource", "Validating", "Namespace")):
+            assert document["metadata"].get("namespace") == "metallb-system", document
+
+
 def host_paths(spec: Document) -> dict[str, tuple[str, str]]:
     """Return path and type of each hostPath volume of a pod, by the path in its container."""
     sources = {each["name"]: each["hostPath"] for each in spec.get("volumes", ()) if "hostPath" in each}
@@ -178,6 +185,8 @@ def test_containers_are_confined(documents: tuple[Document, ...]) -> None:
             assert security["readOnlyRootFilesystem"] is True
             assert security["capabilities"]["drop"] == ["ALL"]
             assert not security.get("privileged")
+            loads_bpf = "BPF" in security["capabilities"].get("add", ())
+            assert security.get("seLinuxOptions") == ({"type": "spc_t"} if loads_bpf else None)
             if component == "controller":
                 assert "add" not in security["capabilities"]
                 assert spec["securityContext"]["runAsNonRoot"] is True
@@ -384,6 +393,26 @@ def test_values_without_quotes_are_text_in_labels_and_selectors(tmp_path: Path) 
     assert text in [each.get("labels") for group in rules["spec"]["groups"] for each in group["rules"]]
 
 
+def test_null_removes_an_object_or_a_field(tmp_path):
+    lan = {"addresses": ["192.0.2.0/28"]}
+    pools = {"dmz": None, "lan": lan | {"autoAssign": None, "labels": None}}
+    documents = helm.render({"ipAddressPools": pools}, tmp_path)
+    assert [each["spec"] for each in documents if each["kind"] == "IPAddressPool"] == [lan]
+
+
+def test_extra_flags_and_variables_override_the_charts(tmp_path):
+    variables = [{"name": "METALLB_POD_NAME", "value": "mine"}, {"name": "NUMBER", "value": 1000000}]
+    extra = {"extraArgs": ["--log-level=debug"], "extraEnv": variables}
+    specs = pods(helm.render({"controller": extra, "speaker": extra}, tmp_path))
+    for component, settings in (("controller", controller_settings), ("speaker", speaker_settings)):
+        (container,) = specs[component]["containers"]
+        environment = read_environment(container)
+        parsed = settings.parse(container["args"], environment)
+        assert (parsed.log_level, parsed.pod_name) == ("debug", "mine")
+        assert {"name": "NUMBER", "value": "1000000"} in container["env"]
+        assert len(container["env"]) == len(environment)
+
+
 def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
     tls = {"ca": {"configMap": {"name": "ca", "key": "ca.crt"}}}
     documents = helm.render(
@@ -423,13 +452,15 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ({"frrk8s": {"secretPassthrough": True}}, "frrk8s.secretPassthrough: has an effect only with"),
         ({"controller": {"webhookMode": "enabled"}}, "controller.webhookMode: this chart has no webhooks"),
         ({"controller": {"webhookMode": "on"}}, "at '/controller/webhookMode': value must be one of"),
-        ({"controller": {"strategy": {"type": "RollingUpdate"}}}, "controller.strategy.type: one controller"),
+        ({"controller": {"strategy": {"type": "Rolling"}}}, "at '/controller/strategy/type'"),
+        ({"speaker": {"extraEnv": [{"value": "a"}]}}, "missing property 'name'"),
+        ({"l2Advertisements": {"lan": {"ipAddresspools": ["lan"]}}}, "ipAddresspools"),
         ({"speaker": {"image": {"repository": "a/metallb/speaker"}}}, "speaker.image.repository: a/metallb/"),
         ({"controller": {"image": {"tag": "v0.15.2"}}}, "controller.image.tag: v0.15.2 is a version of"),
         ({"prometheus": {"metricsPort": "9120"}}, "at '/prometheus/metricsPort': got string, want integer"),
         ({"prometheus": {"metricsPort": 0}}, "at '/prometheus/metricsPort': minimum: got 0, want 1"),
         (
-            {"controller": {"replicas": 2}},
+            {"controller": {"replicas": 2, "strategy": {"type": "Recreate"}}},
             "controller.replicas: several controllers need controller.strategy",
         ),
         ({"prometheus": {"serviceAccount": "x"}}, "prometheus.namespace: set the namespace"),
@@ -497,6 +528,7 @@ def test_the_values_for_connections(
     assert (parsed.keep_connections, parsed.connection_wait, parsed.balance) == settings
     added = speaker["securityContext"]["capabilities"]["add"]
     assert added == ["NET_RAW", "SYS_NICE", *(FOR_KEEPING if has_net_admin else ())]
+    assert ("seLinuxOptions" in speaker["securityContext"]) == has_net_admin
 
 
 def read_egress(documents: tuple[Document, ...]) -> tuple[bool, str, list[str]]:

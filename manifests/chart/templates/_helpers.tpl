@@ -53,6 +53,16 @@ Every template includes this first.
 {{- end }}
 {{- end }}
 
+{{/* The values that hold objects by their names, each with its kind. */}}
+{{- define "crier.configurationKinds" -}}
+ipAddressPools: IPAddressPool
+l2Advertisements: L2Advertisement
+bgpAdvertisements: BGPAdvertisement
+bgpPeers: BGPPeer
+bfdProfiles: BFDProfile
+communities: Community
+{{- end }}
+
 {{- define "crier.name" -}}
 {{- default "metallb" .Values.nameOverride | trunc 63 | trimSuffix "-" }}
 {{- end }}
@@ -131,6 +141,21 @@ imagePullPolicy: {{ . }}
 {{- if index .root.Values.tls (printf "%sMetricsTLSSecret" .component) }}
 - --metrics-cert-dir=/etc/metrics
 {{- end }}
+{{- end }}
+
+{{/* The chart's variables, then extraEnv. The last one of a name wins, because server-side apply refuses duplicates. */}}
+{{- define "crier.env" -}}
+{{- $own := include (printf "crier.%sEnv" .component) .root | fromYamlArray }}
+{{- $names := list }}
+{{- $byName := dict }}
+{{- range concat $own (index .root.Values .component).extraEnv }}
+{{- if hasKey . "value" }}{{ $_ := set . "value" (include "crier.text" .value) }}{{ end }}
+{{- $names = append $names .name }}
+{{- $_ := set $byName .name . }}
+{{- end }}
+{{- $variables := list }}
+{{- range uniq $names }}{{ $variables = append $variables (get $byName .) }}{{ end }}
+{{- toYaml $variables }}
 {{- end }}
 
 {{/* (dict "probe" .Values.speaker.livenessProbe "path" "/healthz" "host" "127.0.0.1") */}}

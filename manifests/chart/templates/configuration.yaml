@@ -1,8 +1,10 @@
 {{- include "crier.defaults" . }}
-{{- $kinds := dict "ipAddressPools" "IPAddressPool" "l2Advertisements" "L2Advertisement" "bgpAdvertisements" "BGPAdvertisement" "bgpPeers" "BGPPeer" "bfdProfiles" "BFDProfile" "communities" "Community" }}
-{{- range $value, $kind := $kinds }}
-{{- range $name, $fields := index $.Values $value }}
-{{- $spec := omit $fields "labels" "annotations" | deepCopy }}
+{{- range $value, $kind := include "crier.configurationKinds" . | fromYaml }}
+{{- range $name, $given := index $.Values $value }}
+{{- if kindIs "map" $given }}
+{{- $fields := deepCopy $given }}
+{{- include "crier.dropNulls" $fields }}
+{{- $spec := omit $fields "labels" "annotations" }}
 {{- include "crier.textSelectors" $spec }}
 ---
 apiVersion: metallb.io/{{ ternary "v1beta2" "v1beta1" (eq $kind "BGPPeer") }}
@@ -18,5 +20,15 @@ metadata:
   {{- end }}
 spec:
   {{- toYaml $spec | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* null is Helm's way to delete a key, but Helm itself deletes only the keys that the chart's defaults have. */}}
+{{- define "crier.dropNulls" }}
+{{- range $name, $value := . }}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $ $name }}
+{{- else if kindIs "map" $value }}{{ include "crier.dropNulls" $value }}
+{{- end }}
 {{- end }}
 {{- end }}

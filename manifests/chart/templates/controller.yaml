@@ -7,6 +7,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ include "crier.fullname" . }}-controller
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
     app.kubernetes.io/component: controller
@@ -14,11 +15,7 @@ spec:
   replicas: {{ $replicas }}
   revisionHistoryLimit: {{ $values.revisionHistoryLimit }}
   strategy:
-    {{- if and .Values.podFailover.enabled (eq $values.strategy.type "Recreate") }}
-    type: RollingUpdate
-    {{- else }}
-    {{- toYaml $values.strategy | nindent 4 }}
-    {{- end }}
+    {{- include "crier.controllerStrategy" . | nindent 4 }}
   selector:
     matchLabels:
       {{- include "crier.selectorLabels" . | nindent 6 }}
@@ -61,23 +58,11 @@ spec:
             - --max-nodes-down={{ .Values.podFailover.maxNodesDown }}
             - --speaker-daemonset={{ include "crier.fullname" . }}-speaker
             {{- end }}
-          env:
-            - name: METALLB_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            - name: METALLB_POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            {{- if .Values.speaker.memberlist.enabled }}
-            - name: METALLB_ML_SECRET_NAME
-              value: {{ include "crier.gossipSecret" . }}
+            {{- range $values.extraArgs }}
+            - {{ quote . }}
             {{- end }}
-            - name: METALLB_DEPLOYMENT
-              value: {{ include "crier.fullname" . }}-controller
-            - name: METALLB_BGP_TYPE
-              value: native
+          env:
+            {{- include "crier.env" $scope | nindent 12 }}
           ports:
             - name: metricshttps
               containerPort: {{ .Values.prometheus.metricsPort }}
@@ -127,6 +112,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "crier.fullname" . }}-controller
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
 spec:
@@ -135,5 +121,49 @@ spec:
     matchLabels:
       {{- include "crier.selectorLabels" . | nindent 6 }}
       app.kubernetes.io/component: controller
+{{- end }}
+{{- end }}
+
+{{- define "crier.controllerEnv" }}
+- name: METALLB_NAMESPACE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.namespace
+- name: METALLB_POD_NAME
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.name
+{{- if .Values.speaker.memberlist.enabled }}
+- name: METALLB_ML_SECRET_NAME
+  value: {{ include "crier.gossipSecret" . }}
+{{- end }}
+- name: METALLB_DEPLOYMENT
+  value: {{ include "crier.fullname" . }}-controller
+- name: METALLB_BGP_TYPE
+  value: native
+{{- end }}
+
+{{- /*
+The API server refuses Recreate beside `rollingUpdate`, and server-side apply removes that field only if it has set it.
+So the chart spells out Kubernetes' defaults, and puts Recreate off until the next upgrade if the release has not done so.
+*/}}
+{{- define "crier.controllerStrategy" -}}
+{{- $strategy := .Values.controller.strategy }}
+{{- $recreate := and (eq (toString $strategy.type) "Recreate") (not .Values.podFailover.enabled) }}
+{{- $live := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-controller" (include "crier.fullname" .)) }}
+{{- if dig "spec" "strategy" "rollingUpdate" "" $live }}
+{{- range $live.metadata.managedFields }}
+{{- $fields := dig "fieldsV1" "f:spec" "f:strategy" (dict) . }}
+{{- if and (eq .operation "Apply") $fields (not (hasKey $fields "f:rollingUpdate")) }}{{ $recreate = false }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if $recreate -}}
+type: Recreate
+{{- else -}}
+type: RollingUpdate
+rollingUpdate:
+  {{- range list "maxSurge" "maxUnavailable" }}
+  {{ . }}: {{ dig . "25%" (default dict $strategy.rollingUpdate) | toJson }}
+  {{- end }}
 {{- end }}
 {{- end }}

@@ -5,6 +5,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ include "crier.fullname" . }}-default-deny
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
 spec:
@@ -18,6 +19,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: {{ include "crier.fullname" . }}-controller
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
 spec:

@@ -13,6 +13,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ .kind }}
 metadata:
   name: {{ .name }}
+  {{- if eq .kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 rules:
@@ -22,6 +25,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ .kind }}Binding
 metadata:
   name: {{ .name }}
+  {{- if eq .kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 roleRef:
@@ -42,6 +48,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "crier.fullname" $ }}-{{ $component }}
+  namespace: {{ $.Release.Namespace | quote }}
   {{- include "crier.monitorMetadata" (dict "root" $ "monitor" $values.podMonitor) | nindent 2 }}
 spec:
   jobLabel: {{ $values.podMonitor.jobLabel | quote }}
@@ -60,6 +67,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ include "crier.fullname" $ }}-{{ $component }}-monitor
+  namespace: {{ $.Release.Namespace | quote }}
   {{- include "crier.monitorMetadata" (dict "root" $ "monitor" $mine) | nindent 2 }}
 spec:
   jobLabel: {{ $values.serviceMonitor.jobLabel | quote }}
@@ -76,6 +84,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
     app.kubernetes.io/component: {{ $component }}
@@ -103,6 +112,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ include "crier.fullname" . }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
     {{- with $values.prometheusRule.additionalLabels }}
@@ -161,6 +171,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "crier.fullname" . }}-dashboard
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
     grafana_dashboard: "1"

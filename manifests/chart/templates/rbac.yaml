@@ -20,6 +20,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "crier.account" $scope }}
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
     app.kubernetes.io/component: {{ $component }}
@@ -32,11 +33,16 @@ metadata:
 {{- if $.Values.rbac.create }}
 {{- range $kind := list "ClusterRole" "Role" }}
 {{- $name := printf "%s%s%s" (include "crier.fullname" $) (ternary ":" "-" (eq $kind "ClusterRole")) $component }}
+{{- /* Not the name of MetalLB's ClusterRole: its speakers need their own rules until the last one is replaced. */}}
+{{- $name = replace ":speaker" ":crier-speaker" $name }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
 metadata:
   name: {{ $name }}
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 rules:
@@ -46,6 +52,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}Binding
 metadata:
   name: {{ $name }}
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 roleRef:
@@ -62,13 +71,14 @@ subjects:
 {{- end }}
 {{- /*
 Speakers of the earlier version run until an upgrade replaces them. Until then they need the permissions that they have.
-The next upgrade with the same chart removes this copy.
+Helm deletes their roles at once, so the chart makes a copy, which the next upgrade with the same chart removes.
+Tools that render the chart without a cluster get no copy; they leave the roles until they prune.
 */}}
 {{- $name := include "crier.fullname" . }}
 {{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-speaker" $name) }}
 {{- $chart := printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if and .Values.rbac.create $running (ne $chart (dig "metadata" "labels" "helm.sh/chart" "" $running)) }}
-{{- range $role := list (printf "%s:speaker" $name) (printf "%s-speaker" $name) (printf "%s-pod-lister" $name) }}
+{{- range $role := list (printf "%s:speaker" $name) (printf "%s:crier-speaker" $name) (printf "%s-speaker" $name) (printf "%s-pod-lister" $name) }}
 {{- $kind := ternary "ClusterRole" "Role" (contains ":" $role) }}
 {{- with lookup "rbac.authorization.k8s.io/v1" $kind (ternary "" $.Release.Namespace (eq $kind "ClusterRole")) $role }}
 ---
@@ -76,6 +86,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
 metadata:
   name: {{ $role }}-before-upgrade
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 rules:
@@ -85,6 +98,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}Binding
 metadata:
   name: {{ $role }}-before-upgrade
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace | quote }}
+  {{- end }}
   labels:
     {{- include "crier.labels" $ | nindent 4 }}
 roleRef:

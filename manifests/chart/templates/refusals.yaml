@@ -25,16 +25,12 @@
 {{- $wrong = append $wrong (printf "prometheus.%sMetricsTLSSecret: set tls.%sMetricsTLSSecret instead, as in MetalLB since 0.16" $component $component) }}
 {{- end }}
 {{- end }}
-{{- $replicas := include "crier.controllerReplicas" . | int }}
 {{- with .Values.controller }}
 {{- if ne .webhookMode "disabled" }}
 {{- $wrong = append $wrong "controller.webhookMode: this chart has no webhooks, so set `disabled`; rules in the CRDs refuse most errors. For MetalLB's webhooks, use manifests/components/webhooks instead of this chart" }}
 {{- end }}
-{{- if and (gt (int .replicas) 1) (ne .strategy.type "RollingUpdate") }}
+{{- if and (gt (int .replicas) 1) (eq (toString .strategy.type) "Recreate") }}
 {{- $wrong = append $wrong "controller.replicas: several controllers need controller.strategy.type=RollingUpdate, because Recreate ends them all at the same time" }}
-{{- end }}
-{{- if and (eq $replicas 1) (ne .strategy.type "Recreate") }}
-{{- $wrong = append $wrong "controller.strategy.type: one controller needs Recreate, because it may replace MetalLB's controller, which must end first" }}
 {{- end }}
 {{- end }}
 {{- with .Values.speaker }}

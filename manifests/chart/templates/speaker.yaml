@@ -8,6 +8,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ include "crier.fullname" . }}-speaker
+  namespace: {{ $.Release.Namespace | quote }}
   labels:
     {{- include "crier.labels" . | nindent 4 }}
     app.kubernetes.io/component: speaker
@@ -81,53 +82,11 @@ spec:
             {{- if .Values.podFailover.enabled }}
             - --pod-failover
             {{- end }}
+            {{- range $values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
           env:
-            - name: METALLB_NODE_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: spec.nodeName
-            - name: METALLB_POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: METALLB_NAMESPACE
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.namespace
-            - name: METALLB_HOST
-              valueFrom:
-                fieldRef:
-                  fieldPath: status.hostIP
-            {{- if $gossip }}
-            - name: METALLB_ML_BIND_ADDR
-              {{- with $values.memberlist.mlBindAddrOverride }}
-              value: {{ . | quote }}
-              {{- else }}
-              valueFrom:
-                fieldRef:
-                  fieldPath: status.podIP
-              {{- end }}
-            - name: METALLB_ML_BIND_PORT
-              value: {{ $values.memberlist.mlBindPort | quote }}
-            - name: METALLB_ML_LABELS
-              value: app.kubernetes.io/name={{ include "crier.name" . }},app.kubernetes.io/component=speaker
-            - name: METALLB_ML_SECRET_KEY_PATH
-              value: {{ $values.memberlist.mlSecretKeyPath }}
-            {{- end }}
-            - name: METALLB_BGP_TYPE
-              value: {{ ternary "frr-k8s" "native" .Values.frrk8s.external }}
-            {{- with .Values.frrk8s.namespace }}
-            - name: FRRK8S_NAMESPACE
-              value: {{ . }}
-            {{- end }}
-            {{- if ne $values.failoverTime "100ms" }}
-            - name: CRIER_FAILOVER_TIME
-              value: {{ $values.failoverTime | quote }}
-            {{- end }}
-            {{- if not $values.answerPings }}
-            - name: CRIER_ANSWER_PINGS
-              value: "false"
-            {{- end }}
+            {{- include "crier.env" $scope | nindent 12 }}
           ports:
             - name: metricshttps
               containerPort: {{ .Values.prometheus.metricsPort }}
@@ -161,6 +120,11 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
+            {{- if $values.netAdmin }}
+            # SELinux denies bpf() to the default type, container_t. Nodes without SELinux ignore this.
+            seLinuxOptions:
+              {{- merge (dict) (default dict $values.securityContext.seLinuxOptions) (dict "type" "spc_t") | toYaml | nindent 14 }}
+            {{- end }}
             capabilities:
               drop: [ALL]
               # NET_RAW: sockets for ARP, NDP and pings. SYS_NICE: real-time priority on a busy node.
@@ -243,6 +207,56 @@ spec:
         {{- end }}
 {{- if $values.excludeInterfaces.enabled }}
 ---
-{{ .Files.Get "files/base/excludel2.yaml" }}
+{{ .Files.Get "files/base/excludel2.yaml" | replace "metallb-system" .Release.Namespace }}
+{{- end }}
+{{- end }}
+
+{{- define "crier.speakerEnv" }}
+{{- $values := .Values.speaker }}
+- name: METALLB_NODE_NAME
+  valueFrom:
+    fieldRef:
+      fieldPath: spec.nodeName
+- name: METALLB_POD_NAME
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.name
+- name: METALLB_NAMESPACE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.namespace
+- name: METALLB_HOST
+  valueFrom:
+    fieldRef:
+      fieldPath: status.hostIP
+{{- if $values.memberlist.enabled }}
+- name: METALLB_ML_BIND_ADDR
+  {{- with $values.memberlist.mlBindAddrOverride }}
+  value: {{ . | quote }}
+  {{- else }}
+  valueFrom:
+    fieldRef:
+      fieldPath: status.podIP
+  {{- end }}
+- name: METALLB_ML_BIND_PORT
+  value: {{ $values.memberlist.mlBindPort | quote }}
+- name: METALLB_ML_LABELS
+  value: app.kubernetes.io/name={{ include "crier.name" . }},app.kubernetes.io/component=speaker
+- name: METALLB_ML_SECRET_KEY_PATH
+  value: {{ $values.memberlist.mlSecretKeyPath }}
+{{- end }}
+- name: METALLB_BGP_TYPE
+  value: {{ ternary "frr-k8s" "native" .Values.frrk8s.external }}
+{{- with .Values.frrk8s.namespace }}
+- name: FRRK8S_NAMESPACE
+  value: {{ . }}
+{{- end }}
+{{- if ne $values.failoverTime "100ms" }}
+- name: CRIER_FAILOVER_TIME
+  value: {{ $values.failoverTime | quote }}
+{{- end }}
+{{- if not $values.answerPings }}
+- name: CRIER_ANSWER_PINGS
+  value: "false"
 {{- end }}
 {{- end }}

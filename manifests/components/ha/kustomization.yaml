@@ -1,5 +1,4 @@
-# Two controllers: one is active, and the other takes over if the first fails. To replace MetalLB, apply manifests/base
-# first, because MetalLB's controller does not use the Lease.
+# Two controllers: one is active, and the other takes over if the first fails.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 namespace: metallb-system
@@ -16,11 +15,6 @@ patches:
         name: controller
       spec:
         replicas: 2
-        strategy:
-          type: RollingUpdate
-          rollingUpdate:
-            maxUnavailable: 0
-            maxSurge: 1
         template:
           spec:
             # If a node dies, its controller waits for that node or for another free one. Otherwise both controllers

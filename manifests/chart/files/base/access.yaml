@@ -6,6 +6,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: crier-viewer
+  namespace: metallb-system
   labels:
     app: metallb
 automountServiceAccountToken: false
@@ -79,6 +80,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: crier-viewer
+  namespace: metallb-system
   labels:
     app: metallb
 rules:

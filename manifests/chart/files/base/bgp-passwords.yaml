@@ -4,6 +4,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: speaker-bgp-passwords
+  namespace: metallb-system
   labels:
     app: metallb
 ---
@@ -11,6 +12,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: speaker-bgp-passwords
+  namespace: metallb-system
   labels:
     app: metallb
 roleRef:

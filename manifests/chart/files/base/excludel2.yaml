@@ -3,6 +3,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: metallb-excludel2
+  namespace: metallb-system
 data:
   excludel2.yaml: |
     announcedInterfacesToExclude:

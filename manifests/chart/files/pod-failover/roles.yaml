@@ -37,6 +37,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: controller-pod-failover
+  namespace: metallb-system
   labels:
     app: metallb
 rules:
@@ -49,6 +50,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: controller-pod-failover
+  namespace: metallb-system
   labels:
     app: metallb
 roleRef:
