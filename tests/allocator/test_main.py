@@ -138,7 +138,7 @@ def test_it_stops_without_an_api(number: signal.Signals, tmp_path: Path) -> None
     }
     (tmp_path / "config").write_text(json.dumps(config))
     with program(tmp_path / "config") as running:
-        running.until("lease_request_failed")
+        running.until("pods_not_listed")
         assert running.ask("/healthz") == b"ok"
         assert json.loads(running.ask("/status"))["synced"] is False
         assert running.end(number) == 0
