@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -26,8 +27,14 @@ WITHOUT_BTF: Final = "without-btf"
 TOO_OLD: Final = "5.10"
 COMMON: Final = ("6.1", "6.12", "6.18", NEWEST)
 """The series with long-term support, and the newest."""
-MODULES: Final = ("ipv6", "veth", "bridge", "sch_ingress", "cls_bpf")
-"""The guest needs these, unless they are built in."""
+MODULES: Final = {
+    "modules": ("ipv6", "veth", "bridge", "sch_ingress", "cls_bpf"),
+    "netfilter": (
+        *("crc32c_generic", "nf_conntrack_netlink", "nft_chain_nat", "nft_ct", "nft_fib_inet"),
+        *("nft_limit", "nft_masq", "nft_nat", "nft_numgen"),
+    ),
+}
+"""The guests need these, unless they are built in.  Each group gets a directory."""
 LIST_LIFETIME: Final = 86400
 """Seconds after which apt looks for newer kernels."""
 _USER_MODE: Final = "user-mode-linux"
@@ -64,7 +71,8 @@ def fetch(progress: Callable[[str], None], name: str) -> Kernel:
         offered |= {NEWEST: next(reversed(offered.values())), WITHOUT_BTF: _USER_MODE}
         if series not in offered:
             raise LabError(f"the mirror of Debian has no kernel {name} in {', '.join(SUITES)}")
-        kernel = Kernel(offered[series], mirror.architecture, mirror.directory / offered[series])
+        directory = mirror.directory / f"{offered[series]}-{zlib.crc32(repr(MODULES).encode()):08x}"
+        kernel = Kernel(offered[series], mirror.architecture, directory)
         if not kernel.directory.exists():
             progress(f"downloading {kernel.package}: only once")
             with tempfile.TemporaryDirectory(dir=mirror.directory) as scratch:
@@ -159,7 +167,7 @@ def _run(*command: str, cwd: Path | None = None) -> str:
 
 def _pick_files(unpacked: Path, target: Path) -> None:
     files = {file.name: file for file in unpacked.rglob("*") if file.is_file() and not file.is_symlink()}
-    (target / "additions/modules").mkdir(parents=True)
+    (target / "additions").mkdir(parents=True)
     kernel = next(
         file
         for name, file in files.items()
@@ -170,9 +178,11 @@ def _pick_files(unpacked: Path, target: Path) -> None:
     modules = {
         name.partition(".")[0].replace("-", "_"): file for name, file in files.items() if ".ko" in name
     }
-    needed = dict(each for name in MODULES if name in modules for each in _read_module(name, modules))
-    for place, (name, content) in enumerate(needed.items()):
-        (target / f"additions/modules/{place:02}-{name}.ko").write_bytes(content)
+    for group, names in MODULES.items():
+        (target / "additions" / group).mkdir()
+        needed = dict(each for name in names if name in modules for each in _read_module(name, modules))
+        for place, (name, content) in enumerate(needed.items()):
+            (target / f"additions/{group}/{place:02}-{name}.ko").write_bytes(content)
 
 
 def _read_module(name: str, modules: dict[str, Path]) -> Iterator[tuple[str, bytes]]:

@@ -67,20 +67,26 @@ def pack_image(architecture: str, capabilities: Sequence[str], directory: Path) 
         shutil.copy(image.CHECKOUT / name, root / "guest" / name)
     unchecked = py_compile.PycInvalidationMode.UNCHECKED_HASH
     compileall.compile_dir(root / "guest", quiet=2, invalidation_mode=unchecked)
-    (root / "init").write_text(INIT.format(arguments=" ".join(capabilities)))
+    return pack(root, INIT.format(arguments=" ".join(capabilities)))
+
+
+def pack(root: Path, init: str) -> Path:
+    """Replace a directory with an initial RAM disk that runs the script `init`."""
+    (root / "init").write_text(init)
     (root / "init").chmod(0o755)
-    with (directory / "image.cpio").open("wb") as archive:
+    disk = root.with_name("image.cpio")
+    with disk.open("wb") as archive:
         write_archive(root, archive)
     shutil.rmtree(root)
-    return directory / "image.cpio"
+    return disk
 
 
 def write_archive(root: Path, archive: BinaryIO) -> None:
     """Append the files of a directory in the format `newc` of cpio, which the kernel unpacks."""
 
-    def add(name: str, mode: int, content: bytes) -> None:
+    def add(name: str, mode: int, content: bytes, mtime: float = 0) -> None:
         ended = os.fsencode(name) + b"\0"
-        numbers = (0, mode, 0, 0, 1, 0, len(content), 0, 0, 0, 0, len(ended), 0)
+        numbers = (0, mode, 0, 0, 1, int(mtime), len(content), 0, 0, 0, 0, len(ended), 0)
         header = b"070701" + b"".join(b"%08x" % each for each in numbers) + ended
         archive.writelines(part + bytes(-len(part) % 4) for part in (header, content))
 
@@ -89,7 +95,7 @@ def write_archive(root: Path, archive: BinaryIO) -> None:
             content = os.fsencode(path.readlink())
         else:
             content = path.read_bytes() if path.is_file() else b""
-        add(str(path.relative_to(root)), path.lstat().st_mode, content)
+        add(str(path.relative_to(root)), path.lstat().st_mode, content, path.lstat().st_mtime)
     add("TRAILER!!!", 0, b"")
 
 
@@ -111,7 +117,9 @@ def boot(kernel: Kernel, packed_image: Path) -> dict[str, Any]:
 def read_report(status: int | None, console: str) -> dict[str, Any]:
     """Return the report in the output of a machine.  `status`: that of the emulator; None if it hung."""
     if REPORT in console:
-        return json.JSONDecoder().raw_decode(console.partition(REPORT)[2])[0]
+        output, _, report = console.partition(REPORT)
+        print(output.partition(BEGINS)[2])
+        return json.JSONDecoder().raw_decode(report)[0]
     if BEGINS not in console:
         raise EmulatorFailed(f"the machine failed before it used BPF (status {status}):\n{console[-6000:]}")
     if status and "Kernel panic" not in console:
