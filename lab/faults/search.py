@@ -78,6 +78,8 @@ def open_search(platform: Platform) -> Iterator[Search]:
         yield Search(cluster)
     finally:
         cluster.run.remove()
+        for process in cluster.processes.all.values():
+            process.popen.wait(PATIENCE)
 
 
 class Search:

@@ -14,8 +14,8 @@ from scapy.layers.inet6 import (
 
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.service import ServicePort
-from speaker.connections.keys import address_key
-from speaker.connections.layout import Signal
+from speaker.connections.keys import PROTOCOLS, address_key
+from speaker.connections.layout import FlowKey, Signal
 from speaker.controlplane.connections import contents
 from speaker.controlplane.egress.claims import PublishedClaims
 from speaker.controlplane.egress.sources import Sources
@@ -150,3 +150,16 @@ def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
     ((pod, flow),) = node.program.take_untranslated().items()
     assert (pod, flow.client, flow.vip) == (address_key(syn.src), pod, address_key(syn.dst))
     assert node.program.take_untranslated() == {}
+
+
+@both_versions
+def test_the_program_notes_a_reply_but_no_icmp_error(lan, vip):
+    syn_ack, node = to(vip) / TCP(sport=587, dport=OF_C, flags="SA"), lan["c"]
+    flow = FlowKey(
+        address_key(syn_ack.src), address_key(vip), (587).to_bytes(2), OF_C.to_bytes(2), PROTOCOLS["TCP"]
+    )
+    error = ICMPv6DestUnreach() if ":" in vip else ICMP(type=3, code=1)
+    node.receive(make_frame(to(vip) / error / back(vip) / TCP(sport=OF_C, dport=587), node.mac))
+    assert node.program.find_reply(flow) is None
+    node.receive(make_frame(syn_ack, node.mac))
+    assert node.program.find_reply(flow).tcp_flags == syn_ack[TCP].flags

@@ -164,13 +164,13 @@ def test_a_pod_bypasses_netfilter_if_its_own_address_leaves_the_cluster():
 
 def test_status_and_metrics_name_pods_and_ports():
     planner = planned(sources_of(service(addresses=VIPS[:1])), pod("old", POD), pod("new"), b=SECOND_NODE)
-    facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {})
+    facts = report.Facts(planner.pods, planner.ports, {VIP: 7}, {}, exhaustion_drops={VIP: 3})
     (found,) = report.describe(facts).services
     assert (found.pods, found.waiting) == (("old",), ("new",))
     assert {each.name: list(each.samples()) for each in report.list_metrics(lambda: facts)} == {
         "crier_egress_ports": [((VIPS[0],), 16128)],
         "crier_egress_ports_used": [((VIPS[0],), 7)],
-        "crier_egress_port_exhaustion_drops_total": [],
+        "crier_egress_port_exhaustion_drops_total": [((VIPS[0],), 3)],
         "crier_egress_pods": [((), 1)],
         "crier_egress_problems": [],
     }

@@ -1,0 +1,29 @@
+"""`crier why` agrees with what clients and pods get.  `tests/long/verdicts.py` tries random topologies."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from lab.faults.search import open_search
+from lab.nemesis.topology import Platform, Topology
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(400)]
+
+
+def test_a_plugin_that_drops_the_replies_is_named():
+    topology = Topology(platform=Platform(plugin="ebpf-dropping"))
+    with open_search(topology.platform) as search:
+        result = search.examine(topology)
+    assert result.false_verdicts == []
+    assert "defaultLBServiceIPAM=none" in result.conclusions[1]
+
+
+def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
+    broken = Topology(platform=Platform(), lans=2, pod_lan=2, workload="calls-and-dead-ends")
+    with open_search(broken.platform) as search:
+        before, after = search.examine(broken), search.examine(replace(broken, exempt_lans=(2,)))
+    assert before.false_verdicts == after.false_verdicts == []
+    assert "to 10.52.0.0/24 get no reply" in before.conclusions[1]
+    assert after.conclusions[1].startswith("It works")
