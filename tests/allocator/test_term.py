@@ -17,6 +17,7 @@ from allocator.leader.rivals import EXIT_TIME
 from allocator.settings import parse
 from allocator.term import Term, Terms
 from crier.kube.client import Api
+from crier.kube.errors import Forbidden
 from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES, PODS
 from crier.kube.transport import Transport
@@ -133,3 +134,17 @@ async def test_the_controller_pauses_while_metallbs_pod_exists(elect, prefix, mo
             await cluster.api.create(PODS, pod, namespace=SYSTEM)
             await until(lambda: not terms.is_leading())
             await check_pause("way-back")
+
+
+@on_virtual_clock
+async def test_a_controller_that_may_not_list_pods_warns_and_allocates(monkeypatch, caplog):
+    async def forbid(*_, **__):
+        raise Forbidden(403, "Forbidden", "pods is forbidden")
+
+    monkeypatch.setattr(gc, "unfreeze", lambda: None)
+    monkeypatch.setattr(Api, "fetch", forbid)
+    async with open_cluster() as cluster:
+        await cluster.add_pool("one", "192.0.2.0/30")
+        async with open_terms(cluster):
+            await cluster.serve("web")
+    assert "other_controllers_not_watched" in caplog.text

@@ -65,7 +65,10 @@ class Site:
         for wanted in workloads:
             path = WORKLOADS[wanted["kind"]]
             fresh = self.rest.create(f"{path}?dryRun=All", wanted | {"metadata": {"name": "fresh"}})
-            assert self.rest.get(f"{path}/{wanted['metadata']['name']}")["spec"] == fresh["spec"]
+            live = self.rest.get(f"{path}/{wanted['metadata']['name']}")["spec"]
+            if live.get("updateStrategy", {}).get("type") == "OnDelete":
+                live["updateStrategy"].pop("rollingUpdate", None)  # a default that stays, without effect
+            assert live == fresh["spec"]
 
     def conversion(self):
         return self.rest.get(BGP_PEERS)["spec"]["conversion"]["strategy"]

@@ -123,10 +123,22 @@ def test_a_migration_with_the_printed_step_and_recreate(site):
     tool.helm(f"install metallb {source(metallb.VERSION)}/charts/metallb", {})
     site.inject_ca()
     run_printed_step(site, site.refusal_of(tool.migrate))
+    too_early = f"upgrade metallb {CHART} --set podFailover.enabled=true"
+    assert "migrate with one controller" in site.refusal_of(lambda: tool.helm(too_early))
     for strategy, has_old_roles in (("RollingUpdate", True), ("Recreate", False)):
         tool.helm(f"upgrade metallb {CHART} --set controller.strategy.type=Recreate")
         assert [each["spec"]["strategy"]["type"] for each in site.list(WORKLOADS["Deployment"])] == [strategy]
         assert ("metallb:speaker-before-upgrade" in site.metadata("uid", *ROLES)) == has_old_roles
+
+
+@pytest.mark.long
+def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
+    Helm3(site).install_metallb(source(metallb.VERSION))
+    site.inject_ca()
+    tool = Helm4(site)
+    tool.migrate()
+    site.check_workloads(tool.manifests())
+    assert site.conversion() == "None"
 
 
 def test_a_trial_beside_metallb(site, tool):

@@ -1,5 +1,7 @@
 """Runs each operation with each tool, on a real API server of each version."""
 
+import json
+
 import pytest
 
 from lab.comparison import metallb
@@ -35,6 +37,10 @@ def test_migrate_and_go_back(site, tool, version):
     tool.install_metallb(source(version))
     site.inject_ca()
     objects = site.metadata("uid", CRDS, *WORKLOADS.values())
+    preflight = json.loads(site.run("crier check --cluster -o json"))
+    assert preflight["installation"]["tool"] == tool.detected_as
+    assert ("patch crd" in preflight["installation"]["steps"][0]) == (type(tool) in UNPREPARED)
+    print(preflight)
     if words := UNPREPARED.get(type(tool)):
         assert words in site.refusal_of(tool.migrate)
 

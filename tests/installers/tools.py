@@ -51,6 +51,7 @@ def chart_values(option=None):
 
 
 class Helm3:
+    detected_as = "helm"
     options = tuple(CHART_OPTIONS)
 
     def __init__(self, site):
@@ -98,6 +99,8 @@ class Helm4(Helm3):
 
 class FileTool:
     """A tool that applies the file rendered.yaml."""
+
+    detected_as = "kubectl"
 
     def __init__(self, site):
         self.site = site
@@ -153,6 +156,7 @@ class ClientSide(FileTool):
 class ServerSide(ClientSide):
     """Applies manifests as Flux does."""
 
+    detected_as = "kubectl-server-side"
     command = "kubectl apply --server-side --force-conflicts -f"
 
 

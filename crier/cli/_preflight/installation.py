@@ -111,6 +111,7 @@ def _list_kubectl_steps(release: str, meta: Metadata) -> Iterator[str]:
     file = "crier.yaml" if release else _MANIFESTS
     if release:
         yield f"# values.yaml has the values of MetalLB's chart: {_GUIDE}#a-rendered-chart"
+        yield "# before Kubernetes 1.30, add --kube-version with your version"
         render = shell(
             "helm", "template", release, _CHART, "--namespace", meta.namespace, "-f", "values.yaml"
         )

@@ -33,6 +33,13 @@
 {{- $wrong = append $wrong "controller.replicas: several controllers need controller.strategy.type=RollingUpdate, because Recreate ends them all at the same time" }}
 {{- end }}
 {{- end }}
+{{- if and .Values.controller.enabled (gt (include "crier.controllerReplicas" . | int) 1) }}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-controller" (include "crier.fullname" .)) }}
+{{- if not (contains "--leader-elect" (toJson .spec.template.spec.containers)) }}
+{{- $wrong = append $wrong "podFailover.enabled, controller.replicas: migrate with one controller, and add more with a second upgrade; Kubernetes would first start a second one of MetalLB's, and both would allocate" }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .Values.speaker }}
 {{- if .frr.enabled }}
 {{- $wrong = append $wrong "speaker.frr.enabled: set `false`, because Crier has its own BGP; to use FRR's daemons, install manifests/components/frr instead of this chart" }}

@@ -1,4 +1,5 @@
-# Two controllers: one is active, and the other takes over if the first fails.
+# Two controllers: one is active, and the other takes over if the first fails. To replace MetalLB, apply manifests/base
+# first, because Kubernetes would start a second controller of MetalLB.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
 namespace: metallb-system
