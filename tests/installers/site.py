@@ -29,6 +29,18 @@ def downloaded(directory, name):
     return path
 
 
+def effective_spec(workload):
+    """Return the spec without two fields that depend on its history, and have no effect."""
+    spec = workload["spec"]
+    if spec.get("updateStrategy", {}).get("type") == "OnDelete":
+        spec["updateStrategy"].pop("rollingUpdate", None)
+    # Client-side apply merges ports by number, so it adds only the first of TCP and UDP 7946.  A pod on the
+    # host's network needs neither entry.
+    for container in spec["template"]["spec"]["containers"]:
+        container["ports"] = [port for port in container.get("ports", ()) if port["protocol"] == "TCP"]
+    return spec
+
+
 class Site:
     def __init__(self, kube, directory):
         self.kube, self.rest, self.directory = kube, kube.rest, directory
@@ -65,10 +77,8 @@ class Site:
         for wanted in workloads:
             path = WORKLOADS[wanted["kind"]]
             fresh = self.rest.create(f"{path}?dryRun=All", wanted | {"metadata": {"name": "fresh"}})
-            live = self.rest.get(f"{path}/{wanted['metadata']['name']}")["spec"]
-            if live.get("updateStrategy", {}).get("type") == "OnDelete":
-                live["updateStrategy"].pop("rollingUpdate", None)  # a default that stays, without effect
-            assert live == fresh["spec"]
+            live = self.rest.get(f"{path}/{wanted['metadata']['name']}")
+            assert effective_spec(live) == effective_spec(fresh)
 
     def conversion(self):
         return self.rest.get(BGP_PEERS)["spec"]["conversion"]["strategy"]
