@@ -18,8 +18,6 @@ from typing import Final, Protocol
 
 import urllib3
 
-from crier.kube.tls import verify_like_kubectl
-
 SERVICE_ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 SERVICE_HOST: Final = "KUBERNETES_SERVICE_HOST"
 SERVICE_PORT: Final = "KUBERNETES_SERVICE_PORT"
@@ -146,14 +144,13 @@ class PodAccess:
     def open_pool(self, patience: float) -> urllib3.PoolManager:
         # Each connection reads the file again, because the kubelet replaces it when the cluster gets new
         # certificate authorities.
-        manager = urllib3.PoolManager(
+        return urllib3.PoolManager(
             retries=False,
             maxsize=POOL_SIZE,
             socket_options=socket_options(patience),
             cert_reqs="CERT_REQUIRED",
             ca_certs=self._authorities,
         )
-        return verify_like_kubectl(manager)
 
     def credentials(self) -> Mapping[str, str]:
         return {"authorization": f"Bearer {self._token.read()}"}

@@ -24,7 +24,6 @@ from kubernetes.config.kube_config import KubeConfigLoader
 
 from crier.kube.access import POOL_SIZE, NoCluster, NoCredentials, TokenFile, socket_options
 from crier.kube.kubeconfig_files import Files, find_files
-from crier.kube.tls import verify_like_kubectl
 
 _KubeConfigLoader: Any = KubeConfigLoader  # the library has no types
 
@@ -49,7 +48,7 @@ class ClientAccess:
 
     def open_pool(self, patience: float) -> urllib3.PoolManager:
         self._configuration.socket_options = socket_options(patience)
-        return verify_like_kubectl(RESTClientObject(self._configuration).pool_manager)
+        return RESTClientObject(self._configuration).pool_manager
 
     def credentials(self) -> Mapping[str, str]:
         headers = self._headers.copy()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, Final
@@ -12,6 +13,7 @@ from urllib.parse import urlencode
 
 import urllib3
 from urllib3.connection import HTTPSConnection
+from urllib3.util import create_urllib3_context, resolve_cert_reqs
 
 from crier.kube.access import (
     PATIENCE,
@@ -65,13 +67,26 @@ def _check(headers: urllib3.HTTPHeaderDict) -> None:
 
 
 class _Connection(HTTPSConnection):
-    """Waits longer for the TLS handshake than for the TCP connection.
+    """A TLS connection to the API server."""
 
-    The host's kernel accepts the TCP connection at once.  The handshake needs the API server, which may be
-    slow.  If the host dies meanwhile, the kernel closes the connection (see `socket_options`).
-    """
+    def connect(self) -> None:
+        """Accept the certificates that kubectl accepts.  Chain, dates and name are verified.
+
+        `VERIFY_X509_STRICT`, the default from Python 3.13 on, refuses a CA without key usage, as MicroK8s
+        made them.  The context is not shared, because urllib3 loads the current certificate files into it.
+        """
+        self.ssl_context = create_urllib3_context(cert_reqs=resolve_cert_reqs(self.cert_reqs))
+        self.ssl_context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        if not self.ca_certs and not self.ca_cert_data:
+            self.ssl_context.load_default_certs()
+        super().connect()
 
     def _new_conn(self) -> socket.socket:
+        """Wait longer for the TLS handshake than for the TCP connection.
+
+        The host's kernel accepts the TCP connection at once.  The handshake needs the API server, which may
+        be slow.  If the host dies meanwhile, the kernel closes the connection (see `socket_options`).
+        """
         connected = super()._new_conn()
         connected.settimeout(CONNECT_TIMEOUT)
         return connected

@@ -3,7 +3,7 @@
 import datetime
 import ssl
 import threading
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
@@ -12,7 +12,9 @@ import urllib3
 from cryptography import x509
 
 from crier.kube.access import SERVICE_HOST, SERVICE_PORT, PodAccess
+from crier.kube.errors import Unavailable
 from crier.kube.kubeconfig import from_kubeconfig
+from crier.kube.transport import Transport
 from lab.kube.pki import make_keys
 from lab.kubeconfig import write_kubeconfig
 from tests.kube.credentials import authority_and_key
@@ -21,8 +23,9 @@ from tests.waiting import PATIENCE
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response(204)
+        self.send_response(200)
         self.end_headers()
+        self.wfile.write(b"ok")
 
 
 @pytest.fixture(autouse=True)
@@ -62,7 +65,7 @@ def test_a_ca_without_key_usage(connect, error, tmp_path):
         access = connect(tmp_path, server.server_port)
         serving = threading.Thread(target=server.handle_request, daemon=True)
         serving.start()
-        outcome = pytest.raises(urllib3.exceptions.SSLError, match=error) if error else nullcontext()
-        with outcome, access.open_pool(PATIENCE) as pool:
-            assert pool.request("GET", access.host).status == 204
+        outcome = pytest.raises(Unavailable, match=error) if error else nullcontext()
+        with outcome, closing(Transport(access)) as transport:
+            assert transport.request("GET", "/", timeout=PATIENCE) == b"ok"
         serving.join(PATIENCE)
