@@ -18,7 +18,7 @@ REFERENCE = import_hack("json_reference")
 
 def find_documents() -> Iterator[tuple[str, ast.expr]]:
     """Yield the kind and the content of each `command.document(...)` and `command.report(...)`."""
-    for file in (CHECKOUT / "crier" / "cli").glob("*.py"):
+    for file in (CHECKOUT / "crier" / "cli").rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             match node:
                 case ast.Call(

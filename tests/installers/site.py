@@ -70,7 +70,7 @@ class Site:
         return str(refusal.value)
 
     def check_workloads(self, manifests):
-        """Check that each workload is as if it were created anew, so that nothing is left of earlier ones."""
+        """Check that each workload equals a newly created one, so that nothing is left of earlier ones."""
         documents = filter(None, yaml.load_all(manifests, yaml.CSafeLoader))
         workloads = [each for each in documents if each["kind"] in WORKLOADS]
         assert workloads

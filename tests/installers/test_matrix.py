@@ -11,7 +11,7 @@ from tests.migration import releases
 from tests.migration.metallb_source import source
 
 UNPREPARED = {Helm4: "kubectl patch crd", ServerSide: "webhookClientConfig: Forbidden"}
-"""What the tools with server-side apply say if the user skips the preparation."""
+"""The message of each tool with server-side apply if the user skips the preparation."""
 
 
 @pytest.fixture(params=["current", pytest.param("1.29", marks=pytest.mark.long)])
@@ -40,7 +40,7 @@ def test_migrate_and_go_back(site, tool, version):
     preflight = json.loads(site.run("crier check --cluster -o json"))
     assert preflight["installation"]["tool"] == tool.detected_as
     assert ("patch crd" in preflight["installation"]["steps"][0]) == (type(tool) in UNPREPARED)
-    print(preflight)
+    assert all("mode frr" in each["cause"] for each in preflight["findings"])
     if words := UNPREPARED.get(type(tool)):
         assert words in site.refusal_of(tool.migrate)
 

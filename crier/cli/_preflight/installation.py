@@ -47,7 +47,7 @@ def describe_installation(workload: Workload, peers_crd: Metadata | None) -> Ins
 
 
 def _find_tool(meta: Metadata) -> Tool:
-    """A GitOps tool leaves the marks of Helm or kubectl, too, so its own count first."""
+    """Look for GitOps tools first, because they leave the marks of Helm or kubectl, too."""
     marks = {*meta.labels, *meta.annotations, *(each.manager for each in meta.managed_fields)}
     if meta.owner_references:
         return Tool.OPERATOR
