@@ -110,7 +110,7 @@ def test_an_unheard_owner_gets_a_symptom_and_one_command() -> None:
 
 
 def test_the_gateways_own_address_is_no_proxy_arp() -> None:
-    found = other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, "metallb-system")
+    found = other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
     assert str(found.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
 

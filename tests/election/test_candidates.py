@@ -449,9 +449,9 @@ def test_a_shared_address_has_a_vip_for_each_set_of_candidates() -> None:
     pair = [service("a", "10.20.30.1"), service("b", "10.20.30.1", local=True)]
     found = decide(pair, {"a": [endpoint("iris1")], "b": [endpoint("iris1")]}, nodes(*IRIS))
     assert found.vips == (
-        Vip("10.20.30.1", ("default/a",), ("iris2", "iris1")),
         Vip("10.20.30.1", ("default/b",), ("iris1",)),
-    )
+        Vip("10.20.30.1", ("default/a",), ("iris2", "iris1")),
+    ), "the first entry counts, and only iris1 serves both Services"
 
 
 # -------------------------------------------------------------------------- preferredNodeSelectors (0.17)
