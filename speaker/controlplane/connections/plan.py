@@ -10,7 +10,6 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from crier.election.candidate_list import Candidates
-from crier.kube.model.annotations import BALANCE_ANNOTATION
 from crier.kube.model.endpoints import Endpoint
 from speaker.connections.keys import PROTOCOLS
 from speaker.connections.shares import Port, Share, Shares, Weights, weigh
@@ -140,10 +139,13 @@ class SharePlanner:
 
     def _read(self, planned: PlannedService) -> _Planned:
         service = planned.service
-        if service.annotations.get(BALANCE_ANNOTATION, "").strip().lower() == "false":
+        if service.refuses_balance:
             return _Planned(planned)
         endpoints = [endpoint for each in planned.slices for endpoint in each.endpoints]
-        counts = count_endpoints(endpoints) if service.is_local or service.prefers_same_node else {}
+        counts = count_endpoints(endpoints)
+        if not service.is_local and not service.prefers_same_node:
+            # Each node would forward to any pod.  If all are on one node, another one only adds a hop.
+            counts = dict.fromkeys(counts, 1) if len(counts) == 1 else {}
         numbers = frozenset(counts.items())
         ports = tuple(
             (Port(vip.address, each.protocol, each.port), kind)

@@ -32,6 +32,7 @@ from tests.speaker.controlplane.builders import (
 IP = "10.20.30.1"
 ALL = frozenset("abc")
 HTTP = Port(IP, "TCP", 80)
+SPREAD = endpoint("a"), endpoint("b")
 
 
 def make_plan(
@@ -59,12 +60,18 @@ def shares(planned, able=ALL, waiting=frozenset()):
 
 def test_with_policy_cluster_all_candidates_serve_all_ports():
     wanted = Share((("a", 1), ("b", 1), ("c", 1)))
-    assert shares(make_plan(endpoint("a"))) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
+    assert shares(make_plan(*SPREAD)) == {HTTP: wanted, Port(IP, "SCTP", 81): wanted}
+
+
+def test_the_only_node_with_ready_pods_serves_alone_if_it_can():
+    planned = make_plan(endpoint("b"), endpoint("b"), endpoint("c", ready=False))
+    assert shares(planned)[HTTP].weights == (("b", 1),)
+    assert shares(planned, able=frozenset("ac"))[HTTP].weights == (("a", 1), ("c", 1))
 
 
 def test_services_with_the_same_nodes_share_their_weights_also_with_the_next_plan():
     found = [replace(service(f"s{n}", f"10.20.30.{n}"), ports=(ServicePort("TCP", 80),)) for n in (1, 2)]
-    slices = [slice_of("s1", endpoint("a")), slice_of("s2", endpoint("b"))]
+    slices = [slice_of("s1", *SPREAD), slice_of("s2", endpoint("b"), endpoint("c"))]
     planner, seen = SharePlanner("a"), []
     for _ in range(2):
         made = plan(view(found, slices, nodes(*ALL), configuration(ad_object())), "a", ServiceOptions())
@@ -92,15 +99,15 @@ def test_terminating_endpoints_serve_if_no_other_is_ready():
 
 
 def test_nodes_that_may_not_announce_the_address_do_not_serve():
-    only_two = make_plan(endpoint("a"), ads=[ad_object(nodeSelectors=on_node("a", "b"))])
+    only_two = make_plan(*SPREAD, ads=[ad_object(nodeSelectors=on_node("a", "b"))])
     assert shares(only_two)[HTTP].weights == (("a", 1), ("b", 1))
-    drained = make_plan(endpoint("a"), found=[node("a", drain="*"), node("b"), node("c")])
+    drained = make_plan(*SPREAD, found=[node("a", drain="*"), node("b"), node("c")])
     assert shares(drained)[HTTP].weights == (("b", 1), ("c", 1))
 
 
 def test_nodes_that_cannot_serve_for_others_get_nothing():
-    assert shares(make_plan(endpoint("a")), able=frozenset("ab"))[HTTP].weights == (("a", 1), ("b", 1))
-    assert shares(make_plan(endpoint("a")), able=frozenset())[HTTP].weights == ()
+    assert shares(make_plan(*SPREAD), able=frozenset("ab"))[HTTP].weights == (("a", 1), ("b", 1))
+    assert shares(make_plan(*SPREAD), able=frozenset())[HTTP].weights == ()
 
 
 def test_client_affinity_is_kept():
@@ -198,8 +205,8 @@ def test_a_node_tests_with_its_own_vips_if_it_has_one():
 @pytest.mark.parametrize(
     ("planned", "is_kept", "is_pinged"),
     [
-        (make_plan(endpoint("a")), True, True),
-        (make_plan(endpoint("a"), ads=[ad_object(ipAddressPools=["other"])]), True, True),
+        (make_plan(*SPREAD), True, True),
+        (make_plan(*SPREAD, ads=[ad_object(ipAddressPools=["other"])]), True, True),
         (make_plan(endpoint("a", ready=False, serving=True)), True, False),
         (make_plan(), True, False),
         (make_plan(endpoint("a"), ingress_ips=("192.168.99.1",)), False, False),
