@@ -21,7 +21,7 @@ from crier.ops.text import printable
 
 SHARE_OR_ADD: Final = (
     "to share an address, Services need the same key, different ports, and externalTrafficPolicy Cluster (or "
-    "Local with equal selectors); otherwise add addresses to the pool"
+    "Local with equal selectors or crier.dev/share-local); otherwise add addresses to the pool"
 )
 
 ANOTHER_ADDRESS: Final = "request another address"

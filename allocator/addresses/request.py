@@ -117,7 +117,7 @@ def sharing_key(service: Service) -> SharingKey:
     """
     selector = service.selector if service.is_local else {}
     backend = ",".join(f"{name}={selector[name]}" for name in sorted(selector))
-    return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend)
+    return SharingKey(service.annotation(names.ALLOW_SHARED_IP), backend, any_backend=service.shares_local)
 
 
 def ports_of(service: Service) -> frozenset[ServicePort]:

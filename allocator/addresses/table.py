@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import bisect
 import itertools
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -28,7 +29,7 @@ class AssignmentError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class SharingKey:
-    """Two Services can share an address only if their keys are equal."""
+    """Two Services can share an address only if their keys match."""
 
     sharing: str = ""
     """Value of the annotation `allow-shared-ip`; "" if the Service does not share its addresses."""
@@ -36,6 +37,17 @@ class SharingKey:
     """The pod selector if externalTrafficPolicy is Local, else ""."""
     namespace: str = ""
     """The Service's namespace if the pool forbids sharing across namespaces, else ""."""
+    any_backend: bool = False
+    """True with the annotation `crier.dev/share-local`."""
+
+    @property
+    def group(self) -> tuple[str, str]:
+        return self.sharing, self.namespace
+
+    def matches(self, other: SharingKey) -> bool:
+        """Equal backends always match, so Services that share an address can opt in one after the other."""
+        backends_match = self.backend == other.backend or (self.any_backend and other.any_backend)
+        return bool(self.sharing) and self.group == other.group and backends_match
 
 
 NO_KEY: Final = SharingKey()
@@ -105,7 +117,9 @@ class AllocationTable:
         """All assignments, by Service.  Only `assign` and `release` change them and the indexes below."""
         self._holders: dict[Address, dict[str, Assignment]] = {}
         self._ports: dict[Address, dict[ServicePort, str]] = {}
-        self._shareable: dict[tuple[SharingKey, int], _Shareable] = {}
+        self._keys: dict[Address, Counter[SharingKey]] = {}
+        """The keys of the holders of each shared address.  Thousands of holders have only a few."""
+        self._shareable: dict[tuple[tuple[str, str], int], _Shareable] = {}
         """The addresses that Services share, by sharing key and IP version."""
         self._ranges: dict[str, list[AddressRange]] = {}
         self._ordered_ranges: dict[int, list[AddressRange]] = {4: [], 6: []}
@@ -156,8 +170,11 @@ class AllocationTable:
         other = next((holder for name, holder in holders.items() if name != service), None)
         if other is None:
             return ""
-        if not key.sharing or self._scoped(address, service, key) != other.key:
-            return self._explain_other_key(address, service, key, other.key)
+        scoped, own = self._scoped(address, service, key), holders.get(service)
+        for held, count in self._keys.get(address, {other.key: 1}).items():
+            is_only_own = own is not None and own.key == held and count == 1
+            if not is_only_own and not scoped.matches(held):
+                return self._explain_other_key(address, service, key, held)
         taken = self._ports[address]
         if taken.keys().isdisjoint(ports):
             return ""
@@ -170,14 +187,14 @@ class AllocationTable:
         """Return why the Service's `key` does not admit it to an address whose holders have `held`."""
         names = _some(name for name in self._holders[address] if name != service)
         wanted = self._scoped(address, service, key)
-        if key.sharing and replace(wanted, namespace="") == replace(held, namespace=""):
+        if replace(wanted, namespace=held.namespace).matches(held):
             pool = self._index.containing(address)
             return f'pool {pool and pool.name} does not share "{address}" with another namespace: {names}'
         text = f'can\'t change sharing key for "{service}", address also in use by {names}'
         if key.sharing and key.sharing == held.sharing:
             text += (
                 ". Their keys are equal, but not their policies: both need externalTrafficPolicy "
-                "Cluster, or both Local and equal selectors"
+                "Cluster, or both Local and equal selectors, or both the annotation crier.dev/share-local"
             )
         return text
 
@@ -280,7 +297,7 @@ class AllocationTable:
     ) -> int:
         """Return the lowest address that the Service can share, or `below` if no lower one exists."""
         scoped = self._scoped(address_range.address(address_range.start), service, key)
-        shareable = self._shareable.get((scoped, address_range.version))
+        shareable = self._shareable.get((scoped.group, address_range.version))
         if shareable is None:
             return below
         start = max(address_range.start, shareable.conflict_below.get((address_range.start, ports), 0))
@@ -291,8 +308,11 @@ class AllocationTable:
                 break
             address = address_range.address(number)
             if self._ports[address].keys().isdisjoint(ports):
-                is_avoided = self.avoided.find(address).risk > FAMILIAR_RISK
-                if not is_avoided and not self.find_obstacle(address, service):
+                if (
+                    all(map(scoped.matches, self._keys[address]))
+                    and self.avoided.find(address).risk <= FAMILIAR_RISK
+                    and not self.find_obstacle(address, service)
+                ):
                     return number
                 only_conflicts = False
             if only_conflicts and len(shareable.conflict_below) < MAX_PORT_SETS:
@@ -342,7 +362,7 @@ class AllocationTable:
         """
         self._index = PoolIndex(pools)
         assignments = self._assignments
-        self._assignments, self._holders, self._ports, self._shareable = {}, {}, {}, {}
+        self._assignments, self._holders, self._ports, self._keys, self._shareable = {}, {}, {}, {}, {}
         pod_ranges = self.avoided.pod_ranges = self._find_overlapping_pod_ranges()
         self._ranges = {name: make_ranges(pool, pod_ranges) for name, pool in self._index.pools.items()}
         self._ordered_ranges = {4: [], 6: []}
@@ -474,29 +494,34 @@ class AllocationTable:
         if not holders:
             self._update_range(address, used=1)
             if assignment.key.sharing:
-                shareable = self._shareable.setdefault((assignment.key, address.version), _Shareable())
+                shareable = self._shareable.setdefault((assignment.key.group, address.version), _Shareable())
                 bisect.insort(shareable.numbers, int(address))
                 shareable.conflict_below = {
                     ports: min(number, int(address)) for ports, number in shareable.conflict_below.items()
                 }
         holders[assignment.service] = assignment
+        if assignment.key.sharing:
+            self._keys.setdefault(address, Counter())[assignment.key] += 1
         self._ports.setdefault(address, {}).update(dict.fromkeys(assignment.ports, assignment.service))
 
     def _leave(self, address: Address, assignment: Assignment) -> None:
         holders = self._holders[address]
         del holders[assignment.service]
+        if assignment.key.sharing:
+            self._keys[address] -= Counter([assignment.key])
         ports = self._ports[address]
         for port in assignment.ports:
             del ports[port]
-        shareable = self._shareable.get((assignment.key, address.version), _Shareable())
+        shareable = self._shareable.get((assignment.key.group, address.version), _Shareable())
         shareable.conflict_below.clear()
         if not holders:
             del self._holders[address], self._ports[address]
             self._update_range(address, used=-1)
             if assignment.key.sharing:
+                del self._keys[address]
                 del shareable.numbers[bisect.bisect_left(shareable.numbers, int(address))]
                 if not shareable.numbers:
-                    del self._shareable[assignment.key, address.version]
+                    del self._shareable[assignment.key.group, address.version]
 
     def _update_range(self, address: Address, used: int = 0) -> None:
         """Mark the address as taken or free in the pool's range that contains it, if there is one.

@@ -178,9 +178,7 @@ def _find_sharers_without_pod(survey: Survey) -> Iterator[Finding]:
             nodes = find_only_nodes(survey.cluster.services[key], slices[key])
             if nodes and vip.owner not in nodes:
                 text = f"{key} has the policy Local, but no pod on {vip.owner}, which has {vip.address}"
-                words = (
-                    f"run pods of {some(vip.services)} on the same nodes, or give it an address of its own"
-                )
+                words = f"run pods of {some(vip.services)} on the same nodes, or add the component balance"
                 remedy, subjects = Remedy(words, edit_service(key)), named("Service", key)
                 yield Finding("error", text, remedy, subjects, grade="follows", explains=Symptom.UNREACHABLE)
 

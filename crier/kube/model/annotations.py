@@ -27,6 +27,9 @@ NODE_ANNOTATION: Final = "crier.dev/node"
 BALANCE_ANNOTATION: Final = "crier.dev/balance"
 """With "false", the node that has an address serves all new connections, in spite of `--balance`."""
 
+SHARE_LOCAL_ANNOTATION: Final = "crier.dev/share-local"
+"""With "true" on each of them, Services share an address whatever their policies and selectors."""
+
 EGRESS_ANNOTATION: Final = "crier.dev/egress"
 """With "true", the Service's pods send from its addresses; see `egress.py`."""
 EGRESS_TO_ANNOTATION: Final = "crier.dev/egress-to"
@@ -50,7 +53,13 @@ ON_SERVICES: Final = frozenset(
 """All annotations of MetalLB that a Service can have."""
 BY_LOWER_CASE: Final = {
     name.rpartition("/")[2].lower(): name
-    for name in (*(PREFIX + name for name in _READ), NODE_ANNOTATION, BALANCE_ANNOTATION, *OF_EGRESS)
+    for name in (
+        *(PREFIX + name for name in _READ),
+        NODE_ANNOTATION,
+        BALANCE_ANNOTATION,
+        SHARE_LOCAL_ANNOTATION,
+        *OF_EGRESS,
+    )
 }
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
 SET_BY_USERS: Final = frozenset((*BY_LOWER_CASE.values(), *(OLD_PREFIX + name for name in _READ)))
@@ -92,6 +101,7 @@ _FOR_FIELDS: Final = {
 _KEPT: Final = ON_SERVICES | {
     NODE_ANNOTATION,
     BALANCE_ANNOTATION,
+    SHARE_LOCAL_ANNOTATION,
     FORMER_ADDRESSES,
     UNTRIED_ANNOTATION,
     *OF_EGRESS,

@@ -162,6 +162,14 @@ class Service(Namespaced):
         return self.external_traffic_policy == "Local"
 
     @property
+    def refuses_balance(self) -> bool:
+        return self.annotations.get(notes.BALANCE_ANNOTATION, "").strip().lower() == "false"
+
+    @property
+    def shares_local(self) -> bool:
+        return self.annotations.get(notes.SHARE_LOCAL_ANNOTATION, "").strip().lower() == "true"
+
+    @property
     def untried_addresses(self) -> tuple[Address, ...]:
         """The addresses that the controller replaces if another host has them."""
         text = self.annotations.get(notes.UNTRIED_ANNOTATION)

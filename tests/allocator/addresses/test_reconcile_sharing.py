@@ -30,9 +30,32 @@ def local(name: str, *ports: int, selector: dict[str, str]) -> Service:
     return sharer(name, *ports, external_traffic_policy="Local", selector=selector)
 
 
+def opted_in(service: Service) -> Service:
+    return replace(service, annotations={**service.annotations, "crier.dev/share-local": "true"})
+
+
+MAIL, DNS = local("a", 25, selector={"app": "mail"}), local("b", 53, selector={"app": "dns"})
+
+
+def test_services_that_share_an_address_opt_in_one_by_one() -> None:
+    imap = local("c", 143, selector={"app": "mail"})
+    cluster = simulate([ONLY], opted_in(MAIL), imap).settle()
+    cluster.put(opted_in(DNS)).settle()
+    assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [1, 1, 0]
+    cluster.put(opted_in(cluster.services[imap.key])).settle()
+    assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [1, 1, 1]
+    cluster.put(replace(cluster.services[MAIL.key], annotations=MAIL.annotations)).settle()
+    assert [len(cluster.ips(each.key)) for each in (MAIL, imap, DNS)] == [0, 1, 1]
+
+
 @pytest.mark.parametrize(
     ("one", "other", "together"),
     [
+        (opted_in(MAIL), opted_in(DNS), True),
+        (opted_in(MAIL), DNS, False),
+        (opted_in(MAIL), opted_in(sharer("b", 80)), True),
+        (opted_in(MAIL), opted_in(sharer("b", 25)), False),
+        (opted_in(MAIL), opted_in(sharer("b", 80, key="other")), False),
         (sharer("a", 80), sharer("b", 443), True),
         (sharer("a", 80), sharer("b", 80), False),
         (sharer("a", 80), sharer("b", 443, key="other"), False),
