@@ -67,6 +67,13 @@ def _node_name(text: str) -> str:
     return text
 
 
+def _mark_mask(text: str) -> int:
+    mask = int(text, 0) if re.fullmatch(r"0[xX][0-9a-fA-F]{1,8}|[1-9][0-9]{0,9}", text) else 0
+    if mask >> 32 or not re.fullmatch("1{3,10}0*", f"{mask:b}"):
+        raise ValueError(f"{text[:40]!r} is not a mask of 3 to 10 adjacent bits, such as 0x7c")
+    return mask
+
+
 def _file_descriptor(text: str) -> int | None:
     if not text:
         return None
@@ -258,7 +265,32 @@ class Settings(CommonSettings):
     remove_bpf: bool = flags.switch(
         "--remove-bpf",
         env="CRIER_REMOVE_BPF",
-        help="to uninstall: remove the BPF program and its files at once, and keep no connections",
+        help="to uninstall: remove the BPF program, routing rules and files at once, and keep no connections",
+    )
+
+    return_path_mask: int = flags.setting(
+        "--return-path-mask",
+        _mark_mask,
+        env="CRIER_RETURN_PATH_MASK",
+        default="0x7c",
+        metavar="MASK",
+        help="for pools with crier.dev/gateways: 3 to 10 adjacent bits of the packet and conntrack marks",
+    )
+    return_path_table: int = flags.integer(
+        "--return-path-table",
+        env="CRIER_RETURN_PATH_TABLE",
+        default=7946,
+        minimum=256,
+        maximum=2**31 - 1,
+        help="the routing table for the first of these gateways; the others get the next numbers",
+    )
+    return_path_priority: int = flags.integer(
+        "--return-path-priority",
+        env="CRIER_RETURN_PATH_PRIORITY",
+        default=200,
+        minimum=1,
+        maximum=32763,
+        help="the first of the three priorities of their routing rules",
     )
 
     bgp_type: BgpType = flags.enumeration(

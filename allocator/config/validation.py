@@ -25,6 +25,7 @@ from crier.kube.model.bgppeer import BgpPeerObject, read_bgp_peers
 from crier.kube.model.common_mistakes import misaligned_cidr
 from crier.kube.model.community import CommunityObject, read_communities
 from crier.kube.model.errors import quote
+from crier.kube.model.gateways import explain_invalid
 from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.kube.model.pool import PoolIndex, PoolObject
@@ -36,6 +37,7 @@ UNKNOWN_REFERENCE: Final = "UnknownReference"
 """Reason of a finding about a missing object.  The configuration is still valid, as in MetalLB."""
 LIKELY_MISTAKE: Final = "LikelyMistake"
 """Reason of a finding about a valid setting that is probably a mistake."""
+INVALID_GATEWAYS: Final = "InvalidGateways"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,7 +99,12 @@ def validate(objects: ConfigObjects, pools: PoolIndex) -> tuple[ConfigFinding, .
             uid = next((obj.uid for obj in of_kind if obj.key == key), "")
             faults.append(ConfigFinding(resource, namespace, name, uid, reason))
         faults.extend(_findings(resource, of_kind, problems))
-    return (*faults, *_find_missing(objects, alias_names), *_find_likely_mistakes(objects, pools))
+    return (
+        *faults,
+        *_find_missing(objects, alias_names),
+        *_find_likely_mistakes(objects, pools),
+        *_check_gateways(objects.pools),
+    )
 
 
 def _without_secret(peer: BgpPeerObject) -> BgpPeerObject:
@@ -186,4 +193,12 @@ def _find_likely_mistakes(objects: ConfigObjects, pools: PoolIndex) -> Iterator[
         for explanation in explanations:
             yield ConfigFinding(
                 resources.IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, explanation, LIKELY_MISTAKE
+            )
+
+
+def _check_gateways(pools: Iterable[PoolObject]) -> Iterator[ConfigFinding]:
+    for pool in pools:
+        if why := explain_invalid(pool.gateways):
+            yield ConfigFinding(
+                resources.IP_ADDRESS_POOLS, pool.namespace, pool.name, pool.uid, why, INVALID_GATEWAYS
             )

@@ -62,7 +62,7 @@ def conclude(way: Way, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) ->
     if way.is_idle:
         return Conclusion(IDLE, untested=(EGRESS, "its ports"))
     doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
-    return doubt or _limit_to_own_subnet(way, _describe_success(way, steps, own), own)
+    return _limit_to_own_subnet(way, doubt or _describe_success(way, steps, own), own)
 
 
 def _limit_to_own_subnet(way: Way, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
@@ -70,7 +70,7 @@ def _limit_to_own_subnet(way: Way, success: Conclusion, own: Sequence[OwnTest]) 
     asymmetry = way.find_asymmetry([each.place.source for each in own if each.open_ports])
     if not asymmetry:
         return success
-    text = f"{success.text} Not tested: {ROUTED_CLIENTS}, whose return path is asymmetric ({asymmetry})."
+    text = f"{success.text.removesuffix('.')}. Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
     return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))
 
 

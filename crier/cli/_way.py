@@ -13,6 +13,7 @@ from crier.cli._tables import listed
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.checks.egress import EGRESS, describe_idle_sender, is_idle_sender
+from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.health import DUPLICATES
@@ -25,10 +26,9 @@ from crier.election.candidates import L2Objection, ServiceDecision
 from crier.election.own_addresses import find_own_addresses
 from crier.election.reasons import NotAnnounceable
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import Connection, KernelRoute, ServicePlacement
+from crier.inspect.speaker_documents import Connection, ServicePlacement
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
 from crier.kube.model.endpoints import EndpointSlice
-from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
@@ -106,23 +106,14 @@ class Way:
         ports = (each for each in tried if not each.node and each.protocol == "TCP")
         return pods == {True, False} or any(not each.error for each in ports)
 
-    def find_asymmetry(self, tested_from: Collection[str]) -> str:
-        """Say where the default route is not on the interface at which a VIP's packets arrive; or "".
-
-        `tested_from`: the clients that have connected.  One behind a router has tested such a return path.
-        """
+    def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
+        """`tested_from`: the clients that have connected.  One behind a router has tested the return path."""
         hosts = self.cluster.hosts
-        routers = [peer.spec.peer_address or "" for peer in self.cluster.peers]
         for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
-            routes, everything = hosts[node].routes, "::/0" if ":" in vip.address else "0.0.0.0/0"
-            outward = {each.interface for each in routes if each.network == everything} - {""}
-            inward = _find_interfaces(routes, routers if vip.is_only_routed else [vip.address])
-            is_tested = any(not _find_interfaces(routes, [client]) for client in tested_from)
-            if inward and outward and inward.isdisjoint(outward) and not is_tested:
-                return (
-                    f"{node} gets {vip.address} on {min(inward)}, but its default route is on {min(outward)}"
-                )
-        return ""
+            found = find_asymmetry(self.cluster, node, vip)
+            if found and all(find_interfaces(hosts[node].routes, [client]) for client in tested_from):
+                return found
+        return None
 
     def _find_owner(self) -> str:
         return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
@@ -404,12 +395,6 @@ class Way:
             if excuse := find_excuse(self.cluster, limits, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {excuse}"
                 yield step("port", "skipped", f"{failed[0].address}: {text}")
-
-
-def _find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> set[str]:
-    """Return the interfaces to which one of these hosts is directly connected."""
-    direct = (route for route in routes if not route.gateway)
-    return {route.interface for route in direct if any(is_within(host, [route.network]) for host in hosts)}
 
 
 def _describe_served(tried: Sequence[Connection]) -> str:

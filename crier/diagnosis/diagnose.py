@@ -18,6 +18,7 @@ from crier.diagnosis.checks import (
     links,
     nodes,
     programs,
+    return_path,
     serving,
 )
 from crier.diagnosis.finding import Finding, Severity, Subject
@@ -39,6 +40,7 @@ RULES: Final = tuple(
         kernel,
         serving,
         egress,
+        return_path,
     )
     for rule in vars(module).values()
     if isinstance(rule, Rule)

@@ -198,6 +198,43 @@ class KeepingStatus(msgspec.Struct, frozen=True):
     """See `BalancingStatus`."""
 
 
+_GATEWAY_PROBLEMS: Final = {
+    "no_interface": (
+        "the gateway {0.gateway} is on no interface",
+        "correct it, give the nodes an address in its subnet, or name the interface in the L2Advertisement",
+    ),
+    "no_reply": (
+        "the gateway {0.gateway} does not reply to ARP or NDP on {0.interface}",
+        "check its address and the VLAN; some routers reply only to an address in their subnet",
+    ),
+    "no_mark": ("no mark is left for the gateway {0.gateway}", "give --return-path-mask another bit"),
+    "refused": (
+        "the rules for the gateway {0.gateway} cannot be written: {0.error}",
+        "see docs/second-network.md#what-changes-on-a-node",
+    ),
+}
+
+
+class GatewayStatus(msgspec.Struct, frozen=True):
+    """Says whether a node sends the replies from a pool to one of its `crier.dev/gateways`."""
+
+    pool: str = ""
+    gateway: str = ""
+    interface: str = ""
+    state: str = ""
+    """`active`, `waiting`, or a problem: `no_interface`, `no_reply`, `no_mark`, `refused`."""
+    error: str = ""
+    """The reason for `refused`."""
+
+    @property
+    def problem(self) -> str:
+        return _GATEWAY_PROBLEMS.get(self.state, ("", ""))[0].format(self)
+
+    @property
+    def fix(self) -> str:
+        return _GATEWAY_PROBLEMS.get(self.state, ("", ""))[1]
+
+
 EGRESS_DOUBTS: Final = frozenset({"doubtful_network", "doubtful_route"})
 """The kinds of `EgressProblem` that only the routes suggest.  Egress may work."""
 
@@ -352,6 +389,7 @@ class SpeakerDocument(msgspec.Struct, frozen=True):
     """The first mistakes, except those in pools and L2Advertisements; None if the speaker is older."""
     keeping: KeepingStatus = KeepingStatus()
     egress: EgressStatus = EgressStatus()
+    gateways: tuple[GatewayStatus, ...] = ()
     desired_state: DesiredStateStatus = DesiredStateStatus()
     cannot_serve: tuple[CannotServe, ...] = ()
     """Why this node cannot serve some addresses, once for each network."""

@@ -16,7 +16,9 @@ from typing import Final, NamedTuple
 
 import trio
 
+from crier.kube import resources
 from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_EXCEPT_ANNOTATION
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
 from lab.faults.stage import Stage
@@ -92,6 +94,7 @@ class Search:
         self._wait("the speakers", lambda: all(map(self._stage.is_ready, cluster.lan.nodes)))
 
     def examine(self, topology: Topology) -> Result:
+        self._annotate_pools(topology)
         with self._wiring.apply(topology), self._add_service(topology) as (name, pods):
             deadline = time.monotonic() + PATIENCE
             while True:
@@ -99,6 +102,12 @@ class Search:
                 result = self._compare(topology, name, pods)
                 if is_last or not result.false_verdicts:
                     return result
+
+    def _annotate_pools(self, topology: Topology) -> None:
+        api, pools = self._stage.api, resources.IP_ADDRESS_POOLS
+        patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: self._wiring.describe_gateways(topology)}}}
+        for pool in api.get(pools.path())["items"]:
+            api.merge(pools.path(pool["metadata"]["namespace"], pool["metadata"]["name"]), patch)
 
     @contextmanager
     def _add_service(self, topology: Topology) -> Iterator[tuple[str, list[Pod]]]:

@@ -17,6 +17,7 @@ from lab.outside.network import start_server
 
 LANS: Final = {1: NETWORK4, 2: IPv4Network("10.52.0.0/24"), 3: IPv4Network("10.53.0.0/24")}
 SERVER_NUMBER: Final = 50
+UNUSED_NUMBER: Final = 77
 FAR_POD: Final = "10.244.77.9"
 """A pod on node-1 whose address is in no Node's `podCIDRs`, as with Calico's own IPAM."""
 _STATEFUL: Final = (
@@ -87,6 +88,11 @@ class Rewiring:
                     f"route replace {pods} via {_address_of(other, topology.pod_lan)} proto bird",
                 )
             yield
+
+    def describe_gateways(self, topology: Topology) -> str | None:
+        """Return the value of `crier.dev/gateways`; None for a pool without it."""
+        address = self._router.ipv4 if topology.gateway == "router" else LANS[1][UNUSED_NUMBER]
+        return f"{address}/{LANS[1].prefixlen}" if topology.gateway else None
 
     def _connect(self, host: Host, lan: int) -> None:
         port, mac = f"{host.name}.{lan}", f"02:c7:1e:5{lan}:00:{host.mac[-2:]}"

@@ -35,6 +35,8 @@ class Topology:
     """The LANs in `crier.dev/egress-except`."""
     workload: Literal["calls", "calls-and-dead-ends", "quiet", "no-pods"] = "calls"
     """The dead ends are a server that is down, and one-way UDP."""
+    gateway: Literal["", "router", "dead"] = ""
+    """What the pool names in `crier.dev/gateways`."""
 
     def __str__(self) -> str:
         values = self.platform._asdict() | {each.name: getattr(self, each.name) for each in fields(self)[1:]}
@@ -63,4 +65,5 @@ def draw_topology(seed: int) -> Topology:
         node_rp_filter=rng.choice((0, 1, 2)),
         exempt_lans=tuple(lan for lan in lans if rng.random() < 0.25),
         workload=rng.choice(("calls", "calls-and-dead-ends") * 5 + ("quiet", "no-pods")),
+        gateway=rng.choice(("", "", "", "router", "router", "dead")),
     )

@@ -50,6 +50,15 @@ class Installation:
         """The name of the nftables table of `--egress`."""
         return f"{self.name}-egress"
 
+    @property
+    def return_path_table(self) -> str:
+        """The name of the nftables table for symmetric routing."""
+        return f"{self.name}-return-path"
+
+    @property
+    def return_path_file(self) -> Path:
+        return self.state_dir / f"{self.name}-{self.node}-return-path.json"
+
     def list_other_state_files(self) -> list[Path]:
         """Return the state files of the other installations on this node."""
         return [

@@ -39,6 +39,7 @@ from speaker.controlplane.bgp import metrics
 from speaker.controlplane.bgp.controller import BgpController
 from speaker.controlplane.cluster.missing_speakers import MissingSpeakers
 from speaker.controlplane.cluster.watches import Listeners, Watches
+from speaker.controlplane.connections import local_sharing
 from speaker.controlplane.connections.duties import find_duties
 from speaker.controlplane.connections.keeper import Keeper
 from speaker.controlplane.connections.report import Report
@@ -58,6 +59,7 @@ from speaker.controlplane.status import events
 from speaker.controlplane.status.service_changes import report_change
 from speaker.controlplane.status.service_statuses import BGP_STATUS, L2_STATUS
 from speaker.controlplane.status.writers import ConfigurationStateWriter, ServiceStatusWriter, find_pod
+from speaker.controlplane.symmetric.driver import SymmetricRouting
 from speaker.ipc.connection import DataPlaneConnection, DataPlaneGone
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
@@ -141,6 +143,8 @@ class ControlPlane:
         )
         self._keeping = Report(settings, self.dataplane, self._keeper)
         self._egress = self._make_egress() if settings.egress else None
+        on_paths = self._egress.set_return_paths if self._egress else None
+        self._symmetric = SymmetricRouting(settings, self.dataplane, record=self._record, on_paths=on_paths)
         self._documents = Documents(
             settings,
             api,
@@ -153,6 +157,7 @@ class ControlPlane:
             keeper=self._keeper,
             report=self._keeping,
             describe_egress=self._egress.describe if self._egress else EgressStatus,
+            list_gateways=lambda: self._symmetric.statuses,
         )
         self._probes = Probes(
             settings.gossip_key_file, self.dataplane, self.watches, self._config, self.bgp, lambda: self.plan
@@ -250,10 +255,12 @@ class ControlPlane:
             nursery.start_soon(self._update_announced)
             nursery.start_soon(self.bgp.run)
             nursery.start_soon(self._keeper.run)
+            nursery.start_soon(self._warn_of_local_sharing)
             nursery.start_soon(self._kube_proxy.run, self._settings.balance)
             nursery.start_soon(self._claims.run)
             if self._egress is not None:
                 nursery.start_soon(self._egress.run, self._api, self._claims)
+            await nursery.start(self._symmetric.run)
             await nursery.start(self.watches.run, self._api, listeners)
             nursery.start_soon(self._make_plans)
             if self._settings.pod_failover:
@@ -314,6 +321,7 @@ class ControlPlane:
                 duties = find_duties(self._config.in_use, node, has_routers=self.bgp.has_peers(node))
                 self._keeper.set_duties(duties)
                 self._keeper.set_plan(self.plan)
+                self._symmetric.set_view(view, self.watches.pools.objects.values())
                 if self._egress is not None:
                     self._egress.set_plan(self.plan, self._config.in_use.pools, view.nodes)
             self._send_desired_state()
@@ -442,6 +450,8 @@ class ControlPlane:
             log.info("connectivity_changed", side=count.side.value, reached=count.reached, known=count.known)
         if isinstance(message, Members | NodeAddresses | VipStatuses):
             self._keeper.update()
+        if isinstance(message, NodeAddresses):
+            self._symmetric.wake()
         if isinstance(message, Members | NodeAddresses) and self._egress is not None:
             self._egress.wake()
         if self._has_metallb_election != had_metallb_election:
@@ -509,6 +519,20 @@ class ControlPlane:
                     if event := report_change(change, service, self.dataplane):
                         self._record(event)
                 self._l2_statuses.wake()
+
+    async def _warn_of_local_sharing(self) -> None:
+        sharing, spreading = local_sharing.LocalSharing(), self._keeper.spreading
+        while True:
+            await trio.sleep(local_sharing.REVIEW_INTERVAL)
+            node = local_sharing.NodeState(
+                self._node,
+                self._announced.services,
+                self.bgp.announced,
+                self._keeper.works,
+                spreading.find_weights if spreading else None,
+            )
+            for service, why in sharing.review(self.plan.services, node):
+                self._record(events.sharing_fails(service, why))
 
     def _record(self, event: events.Event) -> None:
         self._recorder.record(event.about, event.type, event.reason, event.message, event.facts)

@@ -98,23 +98,29 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     """Find strict filters on nodes with several networks.  Most of them never drop a packet."""
     dropping: dict[str, str] = {}
     uncounted: dict[str, str] = {}
+    symmetric = {
+        node
+        for node, document in survey.documents.items()
+        if any(each.state == "active" for each in document.gateways)
+    }
     for node, host in survey.hosts.items():
         if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
             (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
     what = "packets that arrive on one interface and are answered on another"
     if dropping:
+        may_be_cured = dropping.keys() <= symmetric  # the counter keeps the drops from before the gateways
         words = (
             "if these are packets of clients, make the filter loose (an interface without an address needs "
             f"rp_filter=0); on {some(dropping)}"
         )
         yield Finding(
-            "warning",
-            f"the kernel drops {what}: {some(dropping.values())}",
+            "hint" if may_be_cured else "warning",
+            f"the kernel {'has dropped' if may_be_cured else 'drops'} {what}: {some(dropping.values())}",
             Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
             named("Node", *dropping),
             grade="seen",
             evidence=f"{sum(survey.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
-            explains=Symptom.CLIENTS,
+            explains=Symptom.NONE if may_be_cured else Symptom.CLIENTS,
         )
     if uncounted:
         yield Finding(

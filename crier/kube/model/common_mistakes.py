@@ -93,8 +93,12 @@ def _explain_values(annotations: Mapping[str, str]) -> Iterator[str]:
         key = prefix + names.ALLOW_SHARED_IP
         if variable := find_variable(annotations.get(key, "")):
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
-    if annotations.get(names.BALANCE_ANNOTATION, "true").strip().lower() not in ("true", "false"):
-        yield f'annotation "{names.BALANCE_ANNOTATION}" has no effect with this value: write "false"'
+    for key, meant in ((names.BALANCE_ANNOTATION, "false"), (names.SHARE_LOCAL_ANNOTATION, "true")):
+        if annotations.get(key, meant).strip().lower() not in ("true", "false"):
+            yield f'annotation "{key}" has no effect with this value: write "{meant}"'
+    if names.SHARE_LOCAL_ANNOTATION in annotations and not names.read(annotations, names.ALLOW_SHARED_IP):
+        needed = names.PREFIX + names.ALLOW_SHARED_IP
+        yield f'annotation "{names.SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'
 
 
 def annotations_as_labels(service: Service, pools: Iterable[Pool]) -> list[str]:

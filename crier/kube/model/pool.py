@@ -14,6 +14,7 @@ import msgspec
 from crier.kube.model.address_ranges import FORMS, ClaimedAddresses, parse_networks
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.errors import by_age, quote
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, duplicates, parse_selectors
 from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
 
@@ -61,6 +62,8 @@ class PoolObject(Namespaced):
     resource_version: str = ""
     share_across_namespaces: str = ""
     """Value of the annotation `SHARE_ACROSS_NAMESPACES`, or "" if it is not set."""
+    gateways: str = ""
+    """Value of `GATEWAYS_ANNOTATION`.  A mistake in it leaves the pool valid."""
     since: str = field(default="", compare=False)
     """See `ConfigMetaWire.since`."""
     spec: _SpecWire
@@ -79,6 +82,7 @@ class PoolObject(Namespaced):
             labels=meta.labels or NO_LABELS,
             resource_version=meta.resource_version or "",
             share_across_namespaces=(meta.annotations or {}).get(SHARE_ACROSS_NAMESPACES, ""),
+            gateways=(meta.annotations or {}).get(GATEWAYS_ANNOTATION, ""),
             since=meta.since,
             spec=spec,
             counters=None if counters == Counters() else counters,

@@ -2,6 +2,7 @@
 
     attributes.py    encodes netfilter's attributes
     expressions.py   encodes the parts of a rule, named as in nft(8)
+    intervals.py     turns networks into the elements of a set
     ruleset.py       describes a table as data, and encodes the requests that create or change it
     table.py         sends them to the kernel
 

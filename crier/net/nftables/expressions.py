@@ -19,14 +19,14 @@ NFTA_BITWISE_SREG, NFTA_BITWISE_DREG, NFTA_BITWISE_LEN, NFTA_BITWISE_MASK, NFTA_
 NFTA_BYTEORDER_SREG, NFTA_BYTEORDER_DREG, NFTA_BYTEORDER_OP = 1, 2, 3
 NFTA_BYTEORDER_LEN, NFTA_BYTEORDER_SIZE = 4, 5
 NFTA_CMP_SREG, NFTA_CMP_OP, NFTA_CMP_DATA = 1, 2, 3
-NFTA_CT_DREG, NFTA_CT_KEY = 1, 2
+NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_SREG = 1, 2, 4
 NFTA_DYNSET_SET_NAME, NFTA_DYNSET_OP, NFTA_DYNSET_SREG_KEY = 1, 3, 4
 NFTA_FIB_DREG, NFTA_FIB_RESULT, NFTA_FIB_FLAGS = 1, 2, 3
 NFTA_FWD_SREG_DEV, NFTA_FWD_SREG_ADDR, NFTA_FWD_NFPROTO = 1, 2, 3
 NFTA_IMMEDIATE_DREG, NFTA_IMMEDIATE_DATA = 1, 2
 NFTA_LIMIT_RATE, NFTA_LIMIT_UNIT, NFTA_LIMIT_BURST, NFTA_LIMIT_FLAGS = 1, 2, 3, 5
 NFTA_LOOKUP_SET, NFTA_LOOKUP_SREG, NFTA_LOOKUP_DREG, NFTA_LOOKUP_FLAGS = 1, 2, 3, 5
-NFTA_META_DREG, NFTA_META_KEY = 1, 2
+NFTA_META_DREG, NFTA_META_KEY, NFTA_META_SREG = 1, 2, 3
 NFTA_NAT_TYPE, NFTA_NAT_FAMILY, NFTA_NAT_REG_ADDR_MIN = 1, 2, 3
 NFTA_NAT_REG_PROTO_MIN, NFTA_NAT_REG_PROTO_MAX = 5, 6
 NFTA_NG_DREG, NFTA_NG_MODULUS, NFTA_NG_TYPE = 1, 2, 3
@@ -37,9 +37,11 @@ NFT_REG_VERDICT, NFT_REG_1, NFT_REG_2, NFT_REG_3 = 0, 1, 2, 3
 NFT_REG32_00, NFT_REG32_SIZE = 8, 4
 NFT_CMP_EQ, NFT_CMP_NEQ, NFT_CMP_LT, NFT_CMP_LTE, NFT_CMP_GTE = 0, 1, 2, 3, 5
 NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER = 1, 2
-NFT_CT_STATUS, IPS_DST_NAT = 2, 1 << 5
+NFT_CT_STATE, NFT_CT_DIRECTION, NFT_CT_STATUS, NFT_CT_MARK = 0, 1, 2, 3
+IPS_DST_NAT, NF_CT_STATE_NEW_BIT = 1 << 5, 1 << 3
 NFT_DYNSET_OP_ADD, NFT_DYNSET_OP_UPDATE = 0, 1
-NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_SADDR, RTN_LOCAL = 3, 1, 2
+NFT_FIB_RESULT_OIFNAME, NFT_FIB_RESULT_ADDRTYPE, RTN_LOCAL = 2, 3, 2
+NFTA_FIB_F_SADDR, NFTA_FIB_F_DADDR = 1, 2
 NFT_LOOKUP_F_INV, NFT_LIMIT_F_INV = 1, 1
 NFT_NG_RANDOM, NFT_BYTEORDER_HTON = 1, 1
 NFT_RT_NEXTHOP4, NFT_RT_NEXTHOP6 = 1, 2
@@ -76,6 +78,7 @@ class Meta(IntEnum):
     """`NFT_META_*`."""
 
     PROTOCOL = 1
+    MARK = 3
     IIF = 4
     IIFNAME = 6
     OIFNAME = 7
@@ -86,6 +89,10 @@ class Meta(IntEnum):
 
 def ifname_key(name: str) -> bytes:
     return name.encode("utf-8", "replace")[: IFNAMSIZ - 1].ljust(IFNAMSIZ, b"\0")
+
+
+def _u32(value: int) -> bytes:
+    return (value & 0xFFFF_FFFF).to_bytes(4, sys.byteorder)
 
 
 def _expression(name: str, numbers: dict[int, int], *others: bytes) -> bytes:
@@ -124,6 +131,18 @@ def saddr_sport_dport(family: Family) -> bytes:
     return saddr(family) + sport + _payload(NFT_PAYLOAD_TRANSPORT_HEADER, _DPORT_OFFSET, 2, register + 1)
 
 
+def _ct(key: int) -> bytes:
+    return _expression("ct", {NFTA_CT_DREG: NFT_REG_1, NFTA_CT_KEY: key})
+
+
+def fib_oifname(*, source: bool) -> bytes:
+    """`fib saddr oifname` or `fib daddr oifname`: the interface of the route for a packet without a mark."""
+    flags = NFTA_FIB_F_SADDR if source else NFTA_FIB_F_DADDR
+    return _expression(
+        "fib", {NFTA_FIB_DREG: NFT_REG_1, NFTA_FIB_RESULT: NFT_FIB_RESULT_OIFNAME, NFTA_FIB_FLAGS: flags}
+    )
+
+
 def rt_nexthop(family: Family) -> bytes:
     """`rt ip nexthop`."""
     return _expression("rt", {NFTA_RT_DREG: NFT_REG_1, NFTA_RT_KEY: family.rt_nexthop})
@@ -136,9 +155,9 @@ def _cmp(operation: int, value: bytes) -> bytes:
     return _expression("cmp", {NFTA_CMP_SREG: NFT_REG_1, NFTA_CMP_OP: operation}, data(NFTA_CMP_DATA, value))
 
 
-def _bitwise_and(mask: bytes) -> bytes:
+def _bitwise_and(mask: bytes, xor: bytes = b"") -> bytes:
     numbers = {NFTA_BITWISE_SREG: NFT_REG_1, NFTA_BITWISE_DREG: NFT_REG_1, NFTA_BITWISE_LEN: len(mask)}
-    operands = data(NFTA_BITWISE_MASK, mask), data(NFTA_BITWISE_XOR, bytes(len(mask)))
+    operands = data(NFTA_BITWISE_MASK, mask), data(NFTA_BITWISE_XOR, xor or bytes(len(mask)))
     return _expression("bitwise", numbers, *operands)
 
 
@@ -202,8 +221,27 @@ def tcp_flags_syn() -> bytes:
 
 def ct_status_dnat() -> bytes:
     """`ct status dnat`."""
-    status = _expression("ct", {NFTA_CT_DREG: NFT_REG_1, NFTA_CT_KEY: NFT_CT_STATUS})
-    return status + _bitwise_and(IPS_DST_NAT.to_bytes(4, sys.byteorder)) + _cmp(NFT_CMP_NEQ, bytes(4))
+    return _ct(NFT_CT_STATUS) + _bitwise_and(_u32(IPS_DST_NAT)) + _cmp(NFT_CMP_NEQ, _u32(0))
+
+
+def ct_state_new() -> bytes:
+    """`ct state new`."""
+    return _ct(NFT_CT_STATE) + _bitwise_and(_u32(NF_CT_STATE_NEW_BIT)) + _cmp(NFT_CMP_NEQ, _u32(0))
+
+
+def ct_direction(*, reply: bool) -> bytes:
+    """`ct direction reply` or `ct direction original`."""
+    return _ct(NFT_CT_DIRECTION) + eq(bytes([reply]))
+
+
+def ct_mark(mask: int, value: int) -> bytes:
+    """`ct mark & MASK == VALUE`.  Like each match of conntrack, it fails for an untracked packet."""
+    return _ct(NFT_CT_MARK) + _bitwise_and(_u32(mask)) + eq(_u32(value))
+
+
+def ct_mark_any(mask: int) -> bytes:
+    """`ct mark & MASK != 0`."""
+    return _ct(NFT_CT_MARK) + _bitwise_and(_u32(mask)) + _cmp(NFT_CMP_NEQ, _u32(0))
 
 
 def fib_saddr_type_local() -> bytes:
@@ -255,6 +293,18 @@ def goto(chain: str) -> bytes:
 def vmap(name: str) -> bytes:
     """`vmap @NAME`."""
     return _lookup(name, {NFTA_LOOKUP_DREG: NFT_REG_VERDICT})
+
+
+def ct_mark_set(mask: int, value: int) -> bytes:
+    """`ct mark set ct mark & ~MASK | VALUE`."""
+    store = _expression("ct", {NFTA_CT_KEY: NFT_CT_MARK, NFTA_CT_SREG: NFT_REG_1})
+    return _ct(NFT_CT_MARK) + _bitwise_and(_u32(~mask), xor=_u32(value)) + store
+
+
+def meta_mark_set(mask: int, value: int) -> bytes:
+    """`meta mark set meta mark & ~MASK | VALUE`."""
+    store = _expression("meta", {NFTA_META_KEY: Meta.MARK, NFTA_META_SREG: NFT_REG_1})
+    return meta(Meta.MARK) + _bitwise_and(_u32(~mask), xor=_u32(value)) + store
 
 
 def _dynset(operation: int, name: str) -> bytes:

@@ -29,7 +29,8 @@ NFTA_SET_ELEM_LIST_SET, NFTA_SET_ELEM_LIST_ELEMENTS = 2, 3
 NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_FLAGS = 1, 2, 3
 
 NFPROTO_INET, NFPROTO_NETDEV = 1, 5
-NF_NETDEV_INGRESS, NF_INET_POST_ROUTING = 0, 4
+NF_NETDEV_INGRESS: Final = 0
+NF_INET_PRE_ROUTING, NF_INET_LOCAL_IN, NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING = 0, 1, 3, 4
 NFT_TABLE_F_OWNER: Final = 2
 """The kernel deletes such a table when its netlink socket is closed."""
 NFT_DATA_VERDICT: Final = 0xFFFF_FF00
@@ -87,14 +88,17 @@ class Hook(NamedTuple):
 
 
 class Table(NamedTuple):
-    """All versions of a table must have the same hooks and flags, and sets of the same names and types."""
-
     sets: Mapping[str, Set]
     chains: Mapping[str, tuple[bytes, ...]]
     """The rules of each chain."""
     hooks: Mapping[str, Hook]
     """By the name of the base chain."""
     flags: int = 0
+
+    @property
+    def skeleton(self) -> object:
+        """The parts that `Requests.change` cannot change."""
+        return self.hooks, self.flags, {name: each.type for name, each in self.sets.items()}
 
 
 def encode_batch(requests: bytes) -> bytes:

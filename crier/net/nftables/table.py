@@ -42,7 +42,12 @@ class KernelTable:
         """Let the kernel have this table.  Write all of it if another program has changed it."""
         before, self._written = self._written, None
         handle = self._read_handle()
-        if before is not None and handle == self._handle and self._has_rules(before):
+        if (
+            before
+            and before.skeleton == table.skeleton
+            and handle == self._handle
+            and self._has_rules(before)
+        ):
             with suppress(OSError):  # another program has changed it
                 self._commit(self._requests.change(before, table))
                 self._written = table

@@ -13,6 +13,7 @@ These do none:
     sources.py        finds the Services that ask for egress; `pods.py` finds their pods
     ports.py          gets this node its blocks of source ports; `claims.py` has those of all nodes
     translation.py    plans the SNAT; `rules.py` makes an nftables table of it
+    gateway_marks.py  adds the marks with which flows use the gateway of their pool
     steering.py       plans the maps with which the BPF program forwards replies
     scan_schedule.py  says when conntrack is scanned
     evidence.py       judges whether replies arrive, by the flows that `sample.py` keeps of each scan

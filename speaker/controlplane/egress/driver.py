@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import random
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -30,6 +30,7 @@ from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.connections.keeper import LEASE_MARGIN, Keeper
 from speaker.controlplane.egress import flows, report, rules
 from speaker.controlplane.egress.exhaustion import ExhaustedPorts
+from speaker.controlplane.egress.gateway_marks import add_gateway_marks
 from speaker.controlplane.egress.lease import ClaimsWriter
 from speaker.controlplane.egress.monitor import Monitor
 from speaker.controlplane.egress.networks import Networks, describe_lan_addresses, find_doubts
@@ -40,9 +41,13 @@ from speaker.controlplane.egress.sources import Sources, find_sources
 from speaker.controlplane.egress.stale_flows import StaleFlows, WrittenPlan
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.status import events
+from speaker.controlplane.symmetric.marks import Marks
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import NodeAddresses
 from speaker.settings import Settings
+
+if TYPE_CHECKING:
+    from speaker.controlplane.symmetric.plan import ReturnPath
 
 log = logs.get(__name__)
 
@@ -102,6 +107,7 @@ class Egress:
         self._built: tuple[Translation, Table] | None = None
         self._written: WrittenPlan | None = None
         """Set while the kernel has the planner's newest result."""
+        self._return_paths: Sequence[ReturnPath] = ()
         self._has_claims = False
         self._kernel_error = ""
         self._renewed_at = -math.inf
@@ -109,6 +115,11 @@ class Egress:
     def wake(self) -> None:
         """Note a change of the Leases, of the members or of this node's interfaces."""
         self._due.set()
+
+    def set_return_paths(self, paths: Sequence[ReturnPath]) -> None:
+        if paths != self._return_paths:
+            self._return_paths, self._built = paths, None
+            self.wake()
 
     def set_plan(self, plan: L2Plan, pools: PoolIndex, nodes: Mapping[str, Node]) -> None:
         self._nodes = nodes
@@ -173,7 +184,9 @@ class Egress:
 
     def _build_table(self, wanted: Translation) -> Table:
         if self._built is None or self._built[0] != wanted:
-            self._built = wanted, rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
+            table = rules.build_table(wanted, self._settings.stand_in_time + LEASE_MARGIN)
+            marks = Marks(self._settings.return_path_mask)
+            self._built = wanted, add_gateway_marks(table, wanted, self._return_paths, marks)
         return self._built[1]
 
     async def _renew_lease(self) -> None:
@@ -261,7 +274,11 @@ class Egress:
 
     async def _review(self) -> None:
         pods, around = self._planner.pods, self._networks.surroundings
-        doubts = await trio.to_thread.run_sync(find_doubts, pods, around) if pods.of_services else {}
+        doubts = (
+            await trio.to_thread.run_sync(find_doubts, pods, around, self._return_paths)
+            if pods.of_services
+            else {}
+        )
         await self._monitor.review(around, self._kernel_error, doubts, self._exhausted)
 
     def _list_facts(self) -> report.Facts:

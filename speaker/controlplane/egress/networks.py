@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from bgp_lite.host.addresses import addresses as read_addresses
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.node import Node
 from crier.kube.model.node_facts import NodeFacts, format_addresses, parse_addresses
 from crier.net.route_lookup import NextHop, find_next_hop
+from speaker.controlplane.egress.gateway_marks import find_path
 from speaker.controlplane.egress.pods import NodePods, SelectedPods
 from speaker.controlplane.egress.return_paths import (
     DoubtfulNetwork,
@@ -21,6 +22,9 @@ from speaker.controlplane.egress.return_paths import (
 from speaker.controlplane.egress.rules import Surroundings
 from speaker.controlplane.egress.translation import find_surroundings
 from speaker.ipc.messages import NodeAddresses
+
+if TYPE_CHECKING:
+    from speaker.controlplane.symmetric.plan import ReturnPath
 
 _BEHIND_DEFAULT_ROUTE: Final = {4: ip_address("192.88.99.1"), 6: ip_address("2000::1")}
 """Unused public addresses (RFC 7526 retired the first).  Only their routes are looked up."""
@@ -56,18 +60,25 @@ def describe_lan_addresses(own: NodeAddresses) -> str:
     return format_addresses(found)
 
 
-def find_doubts(pods: NodePods, around: Surroundings) -> dict[str, tuple[DoubtfulNetwork, ...]]:
+def find_doubts(
+    pods: NodePods, around: Surroundings, paths: Sequence[ReturnPath] = ()
+) -> dict[str, tuple[DoubtfulNetwork, ...]]:
     """Return the doubtful networks of each Service.  Call it in a thread."""
     return {
-        key: find_doubtful_networks(selected.source, around, _find_exits(selected, around))
+        key: find_doubtful_networks(selected.source, around, _find_exits(selected, around, paths))
         for key, selected in pods.of_services.items()
         if selected.chosen
     }
 
 
-def _find_exits(selected: SelectedPods, around: Surroundings) -> dict[Network, str]:
+def _find_exits(
+    selected: SelectedPods, around: Surroundings, paths: Sequence[ReturnPath]
+) -> dict[Network, str]:
     exits = {}
     pods = {address.version: address for pod in selected.chosen for address in pod.addresses}
+    for address in selected.source.addresses:
+        if find_path(address, paths):  # the pool's gateway replaces the default route
+            pods.pop(address.version, None)
     for version, pod in pods.items():
         for network in list_destinations(selected.source.request, version):
             next_hop = _look_up(

@@ -9,6 +9,7 @@ from crier.inspect.speaker_documents import EgressProblem
 from crier.kube.model.addresses import Address, Network
 from crier.kube.model.annotations import EGRESS_EXCEPT_ANNOTATION, EGRESS_TO_ANNOTATION
 from crier.kube.model.egress import EgressRequest
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.ops.text import some
 from speaker.controlplane.egress.evidence import Fault, Loss
 from speaker.controlplane.egress.return_paths import DoubtfulNetwork
@@ -77,7 +78,8 @@ def _explain(doubt: DoubtfulNetwork) -> str:
         )
     return (
         f"packets from {doubt.address} leave by {doubt.interface}, which is not in {doubt.vip_subnet}, and "
-        "rp_filter or a stateful firewall drops such asymmetric traffic"
+        "rp_filter or a stateful firewall drops such asymmetric traffic; "
+        f"{GATEWAYS_ANNOTATION} on the pool makes it symmetric"
     )
 
 

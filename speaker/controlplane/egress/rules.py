@@ -11,7 +11,6 @@ from __future__ import annotations
 from bisect import bisect
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
-from ipaddress import collapse_addresses
 from socket import IPPROTO_SCTP, IPPROTO_TCP, IPPROTO_UDP
 from typing import Final, NamedTuple
 
@@ -19,6 +18,7 @@ from crier.kube.model.addresses import Address, Network
 from crier.net.nftables import expressions as nft
 from crier.net.nftables.attributes import Verdict
 from crier.net.nftables.expressions import FAMILIES, Family, Meta
+from crier.net.nftables.intervals import list_bounds, list_intervals
 from crier.net.nftables.ruleset import (
     BYTEORDER_HOST_ENDIAN,
     NF_INET_POST_ROUTING,
@@ -91,12 +91,12 @@ class Surroundings(NamedTuple):
 
     def is_outside(self, destination: Address) -> bool:
         """Return False for a node or a pod range.  The route to any other may still lead to a node."""
-        bounds = _list_bounds(self.inside, destination.version)
+        bounds = list_bounds(self.inside, destination.version)
         return destination not in self.next_hops and bisect(bounds, int(destination)) % 2 == 0
 
     def contains(self, network: Network) -> bool:
         """Return whether all of a network is `inside`."""
-        bounds = _list_bounds(self.inside, network.version)
+        bounds = list_bounds(self.inside, network.version)
         first, last = (bisect(bounds, int(network[index])) for index in (0, -1))
         return first == last and first % 2 == 1
 
@@ -167,25 +167,9 @@ def _list_sets(wanted: Translation, version: int) -> dict[str, Set]:
 
 
 @lru_cache(maxsize=2)
-def _list_bounds(networks: frozenset[Network], version: int) -> list[int]:
-    """Return the first address of each interval and the one after its last, in ascending order."""
-    bounds: set[int] = set()
-    for network in collapse_addresses(each for each in networks if each.version == version):  # type: ignore[type-var]
-        # Networks that touch make one interval.
-        bounds ^= {int(network.network_address), int(network.broadcast_address) + 1}
-    return sorted(bounds)
-
-
-@lru_cache(maxsize=2)
 def _list_surroundings(around: Surroundings, version: int) -> tuple[frozenset[Element], frozenset[Element]]:
-    size = FAMILIES[version].size
-    inside = (
-        Element(bound.to_bytes(size), ends_interval=bool(index % 2))
-        for index, bound in enumerate(_list_bounds(around.inside, version))
-        if bound < 256**size  # an interval that includes the last address has no end
-    )
     next_hops = (Element(each.packed) for each in around.next_hops if each.version == version)
-    return frozenset(inside), frozenset(next_hops)
+    return list_intervals(around.inside, version), frozenset(next_hops)
 
 
 # -------------------------------------------------------------------------------------------------- chains

@@ -15,6 +15,7 @@ from crier.inspect.speaker_documents import (
     ControlPlaneStatus,
     DesiredStateStatus,
     EgressStatus,
+    GatewayStatus,
     Mistake,
     SpeakerDocument,
     WhyDocument,
@@ -66,12 +67,13 @@ class Documents:
         keeper: Keeper,
         report: Report,
         describe_egress: Callable[[], EgressStatus] = EgressStatus,
+        list_gateways: Callable[[], tuple[GatewayStatus, ...]] = tuple,
     ) -> None:
         """`planned` returns the present plan.  `send` passes a message to the data plane."""
         self._settings, self._api, self._dataplane = settings, api, dataplane
         self._watches, self._bgp, self._kube_proxy = watches, bgp, kube_proxy
         self._keeper, self._report, self._describe_egress = keeper, report, describe_egress
-        self._planned, self._send = planned, send
+        self._planned, self._send, self._list_gateways = planned, send, list_gateways
         self.pings = PingRequests(send)
         self._started_at = trio.current_time()
 
@@ -105,6 +107,7 @@ class Documents:
             kube_proxy=self._kube_proxy.status,
             keeping=self._report.describe_keeping(connections),
             egress=self._describe_egress(),
+            gateways=self._list_gateways(),
             desired_state=DesiredStateStatus(self._planned().generation),
         )
         return Response.long_json(

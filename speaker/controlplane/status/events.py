@@ -11,10 +11,13 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from crier.election.reasons import UsedByNode
+from crier.inspect.speaker_documents import GatewayStatus
 from crier.kube import resources
 from crier.kube.events import EventType, Reference
+from crier.kube.model.annotations import SHARE_LOCAL_ANNOTATION
 from crier.kube.model.announcement import WHY, Announcement
 from crier.kube.model.other_hosts import OtherHost
+from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 
 COMPONENT: Final = "metallb-speaker"
@@ -90,6 +93,17 @@ def egress_problem(service: Service, node: str, problem: str, annotation: str = 
         f". To keep the normal source there, annotate the Service with {annotation}" if annotation else ""
     )
     return Event(_about(service), "Warning", "EgressProblem", f"on node {node}, {problem}{advice}")
+
+
+def gateway_unusable(pool: PoolObject, node: str, status: GatewayStatus) -> Event:
+    kind = resources.IP_ADDRESS_POOLS
+    about = Reference(kind.api_version, kind.kind, pool.namespace, pool.name, pool.uid)
+    return Event(about, "Warning", "GatewayUnusable", f"on node {node}, {status.problem}; {status.fix}")
+
+
+def sharing_fails(service: Service, why: str) -> Event:
+    message = f"{SHARE_LOCAL_ANNOTATION} cannot bring the packets for this Service to its pods: {why}"
+    return Event(_about(service), "Warning", "LocalSharingFails", message)
 
 
 def refused(about: Reference, why: str) -> Event:

@@ -1,0 +1,168 @@
+"""Reads and writes routing rules and tables, as `ip rule` and `ip route` do.  All functions raise OSError.
+
+They wait for the kernel's RTNL lock, so call them in a thread.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from pyroute2.netlink import NLM_F_CREATE, NLM_F_REPLACE, rtnl
+from pyroute2.netlink.rtnl.fibmsg import FR_ACT_GOTO, FR_ACT_NOP, FR_ACT_TO_TBL, fibmsg
+from pyroute2.netlink.rtnl.ndmsg import ndmsg
+from pyroute2.netlink.rtnl.rtmsg import rtmsg
+
+from crier.net import netlink
+from crier.net.kernel_messages import ROUTING, change, dump, encode
+
+RTPROT_CRIER: Final = 199
+"""The `proto` of Crier's rules and routes.  Neither iproute2 nor FRR uses this number."""
+RT_TABLE_MAIN: Final = 254
+MAX_ENTRIES: Final = 1000
+"""Limit for the rules, and for the routes of one table, that are read."""
+RT_SCOPE_UNIVERSE, RT_SCOPE_LINK, RTN_UNICAST = 0, 253, 1
+NUD_REACHABLE, NUD_STALE, NUD_DELAY, NUD_PROBE, NUD_NOARP, NUD_PERMANENT = 0x02, 0x04, 0x08, 0x10, 0x40, 0x80
+NTF_USE: Final = 1
+IFLA_AF_SPEC, IFLA_INET_CONF, IPV4_DEVCONF_SRC_VMARK = 26, 1, 24
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+EVERYTHING: Final = {4: ip_network("0.0.0.0/0"), 6: ip_network("::/0")}
+
+
+class Rule(NamedTuple):
+    """Without `table` and `goto`, the rule is a `nop`."""
+
+    priority: int
+    version: int
+    fwmark: int = 0
+    fwmask: int = 0
+    iif: str = ""
+    table: int = 0
+    goto: int = 0
+    suppresses_default: bool = False
+    """`suppress_prefixlength 0`."""
+    protocol: int = RTPROT_CRIER
+
+
+class Route(NamedTuple):
+    table: int
+    destination: IPv4Network | IPv6Network
+    ifindex: int
+    gateway: IPv4Address | IPv6Address | None = None
+    protocol: int = RTPROT_CRIER
+
+
+def list_rules(version: int) -> list[Rule]:
+    return [
+        Rule(
+            each.get_attr("FRA_PRIORITY", 0),
+            version,
+            each.get_attr("FRA_FWMARK", 0),
+            each.get_attr("FRA_FWMASK", 0),
+            each.get_attr("FRA_IIFNAME", ""),
+            each.get_attr("FRA_TABLE", 0),
+            each.get_attr("FRA_GOTO", 0),
+            each.get_attr("FRA_SUPPRESS_PREFIXLEN") == 0,
+            each.get_attr("FRA_PROTOCOL", 0),
+        )
+        for each in _dump(rtnl.RTM_GETRULE, fibmsg, version)
+    ]
+
+
+def add_rule(rule: Rule) -> None:
+    change(rtnl.RTM_NEWRULE, NLM_F_CREATE, _encode_rule(rule))
+
+
+def delete_rule(rule: Rule) -> None:
+    with suppress(FileNotFoundError):
+        change(rtnl.RTM_DELRULE, 0, _encode_rule(rule))
+
+
+def _encode_rule(rule: Rule) -> bytes:
+    values = {
+        "FRA_PRIORITY": rule.priority,
+        "FRA_FWMARK": rule.fwmark,
+        "FRA_FWMASK": rule.fwmask,
+        "FRA_IIFNAME": rule.iif,
+        "FRA_TABLE": rule.table,
+        "FRA_GOTO": rule.goto,
+        "FRA_PROTOCOL": rule.protocol,
+    }
+    attributes = [(name, value) for name, value in values.items() if value]
+    if rule.suppresses_default:
+        attributes.append(("FRA_SUPPRESS_PREFIXLEN", 0))
+    action = FR_ACT_TO_TBL if rule.table else FR_ACT_GOTO if rule.goto else FR_ACT_NOP
+    return encode(fibmsg, attributes, family=_FAMILIES[rule.version], action=action)
+
+
+def list_routes(version: int, table: int) -> list[Route]:
+    routes = []
+    with suppress(FileNotFoundError):  # the table has never had a route
+        for each in _dump(rtnl.RTM_GETROUTE, rtmsg, version, ("RTA_TABLE", table)):
+            prefix, gateway = each.get_attr("RTA_DST"), each.get_attr("RTA_GATEWAY")
+            destination = ip_network((prefix, each["dst_len"])) if prefix else EVERYTHING[version]
+            next_hop = ip_address(gateway) if gateway else None
+            routes.append(Route(table, destination, each.get_attr("RTA_OIF", 0), next_hop, each["proto"]))
+    return routes
+
+
+def replace_route(route: Route) -> None:
+    change(rtnl.RTM_NEWROUTE, NLM_F_CREATE | NLM_F_REPLACE, _encode_route(route))
+
+
+def delete_route(route: Route) -> None:
+    with suppress(ProcessLookupError):  # ESRCH: it is gone
+        change(rtnl.RTM_DELROUTE, 0, _encode_route(route))
+
+
+def _encode_route(route: Route) -> bytes:
+    destination = route.destination
+    attributes = [("RTA_TABLE", route.table), ("RTA_OIF", route.ifindex), ("RTA_DST", str(destination[0]))]
+    if route.gateway:
+        attributes.append(("RTA_GATEWAY", str(route.gateway)))
+    return encode(
+        rtmsg,
+        attributes,
+        family=_FAMILIES[destination.version],
+        dst_len=destination.prefixlen,
+        proto=route.protocol,
+        scope=RT_SCOPE_UNIVERSE if route.gateway else RT_SCOPE_LINK,
+        type=RTN_UNICAST,
+    )
+
+
+def resolve_neighbor(ifindex: int, address: IPv4Address | IPv6Address) -> bool:
+    """Return whether the kernel has a neighbor's MAC address.  Let it ask for one, or confirm an old one."""
+    family = _FAMILIES[address.version]
+    request = encode(ndmsg, [("NDA_IFINDEX", ifindex)], family=family)
+    entries = dump(ROUTING, rtnl.RTM_GETNEIGH, request, ndmsg, lambda body: address.packed in body)
+    state = next((each["state"] for each in entries if ip_address(each.get_attr("NDA_DST")) == address), 0)
+    if state & (NUD_REACHABLE | NUD_NOARP | NUD_PERMANENT):  # NTF_USE would make a static entry dynamic
+        return True
+    use = encode(ndmsg, [("NDA_DST", str(address))], family=family, ifindex=ifindex, flags=NTF_USE)
+    change(rtnl.RTM_NEWNEIGH, NLM_F_CREATE, use)
+    return bool(state & (NUD_STALE | NUD_DELAY | NUD_PROBE))
+
+
+def has_src_valid_mark(interface: str) -> bool:
+    """Return whether the interface's rp_filter looks the source up with the packet's mark."""
+    return int(Path("/proc/sys/net/ipv4/conf", interface, "src_valid_mark").read_bytes()) != 0
+
+
+def set_src_valid_mark(interface: str, *, on: bool) -> None:
+    """Use netlink, because /proc/sys is read-only in a pod."""
+    attribute = struct.pack("=I", on)
+    for kind in (IPV4_DEVCONF_SRC_VMARK, IFLA_INET_CONF, socket.AF_INET, IFLA_AF_SPEC):
+        attribute = netlink.encode_attribute(kind, attribute)
+    ifinfomsg = struct.pack("=4xi8x", socket.if_nametoindex(interface))
+    change(rtnl.RTM_SETLINK, 0, ifinfomsg + attribute)
+
+
+def _dump(request: int, kind: Any, version: int, *attributes: tuple[str, object]) -> list[Any]:
+    family = _FAMILIES[version]
+    body = encode(kind, attributes, family=family)
+    return dump(ROUTING, request, body, kind, lambda found: found[0] == family, MAX_ENTRIES)

@@ -1,0 +1,12 @@
+"""Symmetric routing: replies from a pool with `crier.dev/gateways` leave by the network of the request.
+
+The kernel routes a reply while it still has the pod's address, so `ip rule from POOL` cannot do that.
+Instead, conntrack remembers the network in its mark, and the packet's mark selects a routing table.
+
+    driver.py     waits for the first annotation; a speaker without one imports nothing else
+    worker.py     repeats the following steps, which also repairs what other programs delete
+    plan.py       finds the interface of each gateway, and decides which gateways are used
+    marks.py      says what the bits of the marks mean
+    rules.py      plans the nftables table, the routing rules and the routes
+    kernel.py     writes them, and notes in a file what must be undone
+"""

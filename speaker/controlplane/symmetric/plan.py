@@ -1,0 +1,168 @@
+"""Finds the interface of each gateway, and decides which gateways are used.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from ipaddress import ip_network
+from typing import Final, NamedTuple
+
+from crier.inspect.speaker_documents import GatewayStatus
+from crier.kube.model.addresses import Network
+from crier.kube.model.advertisement import L2Advertisement
+from crier.kube.model.gateways import Gateway, InvalidGateways, parse_gateways
+from crier.kube.model.pool import Pool
+from speaker.ipc.messages import LanLink, NodeAddresses
+
+PATIENCE: Final = 10.0
+"""Seconds for which a gateway may be silent or without an interface.  A link that flaps takes less."""
+
+
+class Uplink(NamedTuple):
+    """A gateway on one interface.  Several pools can have the same."""
+
+    gateway: Gateway
+    interface: str
+    ifindex: int
+
+    @property
+    def key(self) -> str:
+        return f"{self.gateway}%{self.interface}"
+
+
+class PoolGateway(NamedTuple):
+    pool: str
+    gateway: Gateway
+    uplink: Uplink | None
+    """None if this node should be on the gateway's network, but has no interface for it."""
+    networks: tuple[Network, ...]
+    """The pool's addresses, except those in the subnet of another of its gateways."""
+
+
+class ReturnPath(NamedTuple):
+    """An uplink that is in use."""
+
+    number: int
+    uplink: Uplink
+    networks: frozenset[Network]
+
+
+def read_annotations(
+    texts: Mapping[str, str], before: Mapping[str, tuple[Gateway, ...]]
+) -> dict[str, tuple[Gateway, ...]]:
+    """Return the gateways of each pool.  After a typo, which the controller reports, the last ones stay."""
+    found = {pool: before.get(pool, ()) for pool in texts}
+    for pool, text in texts.items():
+        with suppress(InvalidGateways):
+            found[pool] = parse_gateways(text)
+    return found
+
+
+def locate_gateways(
+    pool: Pool,
+    gateways: Collection[Gateway],
+    ads: Collection[L2Advertisement],
+    own: NodeAddresses,
+    known_subnets: Collection[Network],
+) -> Iterator[PoolGateway]:
+    """Yield the gateways that concern this node.
+
+    `ads`: those that select the pool and this node.  `known_subnets`: those of all nodes.
+    """
+    allowed = [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
+    connected = {each: _find_connected(each, pool, allowed, own) for each in gateways}
+    for gateway, link in connected.items():
+        others = [each for each in gateways if each != gateway and each.version == gateway.version]
+        networks = tuple(
+            network
+            for network in pool.networks
+            if network.version == gateway.version
+            and (network.overlaps(gateway.network) or not any(network.overlaps(o.network) for o in others))
+        )
+        is_for_other_nodes = any(map(connected.get, others)) or any(
+            gateway.ip in each for each in known_subnets
+        )
+        if networks and (link or not is_for_other_nodes):
+            found = link or _find_unnumbered(allowed, ads, own)
+            yield PoolGateway(
+                pool.name, gateway, Uplink(gateway, found.name, found.index) if found else None, networks
+            )
+
+
+def _find_connected(
+    gateway: Gateway, pool: Pool, links: Iterable[LanLink], own: NodeAddresses
+) -> LanLink | None:
+    """Return the interface with the gateway's subnet; for a link-local gateway, with the pool's."""
+    wanted = pool.networks if gateway.ip.is_link_local else (ip_network(gateway.ip),)
+    names = {each.interface for each in own.subnets if any(map(ip_network(each.subnet).overlaps, wanted))}
+    return next((link for link in links if link.name in names), None)
+
+
+def _find_unnumbered(
+    links: list[LanLink], ads: Iterable[L2Advertisement], own: NodeAddresses
+) -> LanLink | None:
+    """Return the only interface that the L2Advertisements name, or else the only one without an address."""
+    if len(links) > 1 or not any(ad.interfaces for ad in ads):
+        numbered = {each.interface for each in own.subnets}
+        links = [link for link in links if link.name not in numbered]
+    return links[0] if len(links) == 1 else None
+
+
+class ReturnPathPlanner:
+    def __init__(self, max_gateways: int, numbers: Mapping[str, int]) -> None:
+        """`numbers`: those that the previous speaker has given to its uplinks."""
+        self._max_gateways = max_gateways
+        self.numbers = {key: number for key, number in numbers.items() if number <= max_gateways}
+        """Open flows have the number of their uplink in their marks, so it stays as long as possible."""
+        self._replied_at: dict[str, float] = {}
+        self._unusable_since: dict[tuple[str, Gateway], float] = {}
+
+    def plan(
+        self, wanted: Collection[PoolGateway], replying: Iterable[Uplink], now: float
+    ) -> list[ReturnPath]:
+        """Return the paths whose gateway has replied lately.  A silent one would black-hole the replies."""
+        self._replied_at = {key: at for key, at in self._replied_at.items() if now < at + PATIENCE}
+        self._replied_at |= {uplink.key: now for uplink in replying}
+        networks: dict[Uplink, set[Network]] = {}
+        for each in wanted:
+            if each.uplink is not None and each.uplink.key in self._replied_at:
+                networks.setdefault(each.uplink, set()).update(each.networks)
+        return [
+            ReturnPath(number, uplink, frozenset(of_uplink))
+            for uplink, of_uplink in networks.items()
+            if (number := self.numbers.get(uplink.key) or self._give_number(uplink))
+        ]
+
+    def _give_number(self, uplink: Uplink) -> int | None:
+        """Give a number that no uplink of this IP version has had, or else that of one which is gone."""
+        holders = {number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)}
+        free = [
+            each for each in range(1, self._max_gateways + 1) if holders.get(each) not in self._replied_at
+        ]
+        number = min(free, key=holders.__contains__, default=None)
+        if number is not None:
+            self.numbers.pop(holders.get(number, ""), None)
+            self.numbers[uplink.key] = number
+        return number
+
+    def describe(self, wanted: Collection[PoolGateway], error: str, now: float) -> tuple[GatewayStatus, ...]:
+        """`error`: why the kernel has not taken the last plan."""
+        before, self._unusable_since = self._unusable_since, {}
+        found = []
+        for each in wanted:
+            state, name = self._find_state(each.uplink, error), (each.pool, each.gateway)
+            if state != "active":
+                since = self._unusable_since[name] = before.get(name, now)
+                state = state if now >= since + PATIENCE else "waiting"
+            interface = each.uplink.interface if each.uplink else ""
+            found.append(GatewayStatus(each.pool, str(each.gateway), interface, state, error))
+        return tuple(found)
+
+    def _find_state(self, uplink: Uplink | None, error: str) -> str:
+        if uplink is None:
+            return "no_interface"
+        if error:
+            return "refused"
+        if uplink.key not in self._replied_at:
+            return "no_reply"
+        return "active" if uplink.key in self.numbers else "no_mark"

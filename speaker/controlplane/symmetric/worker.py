@@ -1,0 +1,100 @@
+"""Gives the planner what the API and the kernel say, and writes its result."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from ipaddress import ip_address
+from typing import Final
+
+import trio
+
+from crier.election.cluster_state import ClusterView
+from crier.inspect.speaker_documents import GatewayStatus
+from crier.kube.model.gateways import Gateway
+from crier.net.policy_routing import resolve_neighbor
+from speaker.connections.installation import Installation
+from speaker.controlplane.symmetric.kernel import KernelRouting
+from speaker.controlplane.symmetric.marks import Marks
+from speaker.controlplane.symmetric.plan import (
+    PoolGateway,
+    ReturnPath,
+    ReturnPathPlanner,
+    Uplink,
+    locate_gateways,
+    read_annotations,
+)
+from speaker.controlplane.symmetric.rules import Layout
+from speaker.ipc.messages import NodeAddresses
+from speaker.settings import Settings
+
+REPLY_TIME: Final = 0.1
+"""Seconds that a gateway has to reply to ARP or NDP in this round."""
+
+
+class Worker:
+    def __init__(self, settings: Settings, installation: Installation) -> None:
+        layout = Layout(
+            Marks(settings.return_path_mask), settings.return_path_table, settings.return_path_priority
+        )
+        self._node = settings.node_name
+        self._kernel = KernelRouting(installation.return_path_table, installation.return_path_file, layout)
+        self._planner = ReturnPathPlanner(layout.marks.max_gateways, self._kernel.footprint.numbers)
+        self._gateways: dict[str, tuple[Gateway, ...]] = {}
+        self.paths: list[ReturnPath] = []
+
+    def close(self) -> None:
+        self._kernel.close()
+
+    async def remove(self) -> None:
+        """Raises OSError."""
+        await trio.to_thread.run_sync(self._kernel.write, (), (), {})
+
+    async def update(
+        self, annotations: Mapping[str, str], view: ClusterView, own: NodeAddresses
+    ) -> tuple[GatewayStatus, ...]:
+        """Write or repair the return paths.  `annotations`: by the name of the pool."""
+        self._gateways = read_annotations(annotations, self._gateways)
+        wanted, error = list(self._locate(view, own)), ""
+        try:
+            replying = await _find_replying({each.uplink for each in wanted if each.uplink})
+            paths = self._planner.plan(wanted, replying, trio.current_time())
+            addresses = [ip_address(each.address) for each in own.addresses]
+            await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)
+            self.paths = paths
+        except OSError as problem:
+            error = f"{problem.filename}: {problem.strerror}" if problem.filename else str(problem.strerror)
+        return self._planner.describe(wanted, error, trio.current_time())
+
+    def _locate(self, view: ClusterView, own: NodeAddresses) -> Iterator[PoolGateway]:
+        assert view.configuration is not None
+        node = view.nodes.get(self._node)
+        known_subnets = {each.network for of_node in view.subnets.values() for each in of_node}
+        for name, gateways in sorted(self._gateways.items()):
+            if pool := view.configuration.pools.pools.get(name):
+                of_pool = view.configuration.attached[name]
+                ads = [ad for ad in of_pool if node is None or ad.selects_node(node.labels)]
+                for each in locate_gateways(pool, gateways, ads or of_pool, own, known_subnets):
+                    if each.uplink or ads or not of_pool:  # other nodes need not be on that network
+                        yield each
+
+
+async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:
+    replying = await trio.to_thread.run_sync(_resolve, uplinks)
+    if replying != uplinks:
+        await trio.sleep(REPLY_TIME)
+        replying |= await trio.to_thread.run_sync(_resolve, uplinks - replying)
+    return replying
+
+
+def _resolve(uplinks: Iterable[Uplink]) -> set[Uplink]:
+    """Raises PermissionError.  Any other error concerns one uplink, whose interface may just have gone."""
+    found = set()
+    for each in uplinks:
+        try:
+            if resolve_neighbor(each.ifindex, each.gateway.ip):
+                found.add(each)
+        except PermissionError:
+            raise
+        except OSError:
+            continue
+    return found

@@ -1,0 +1,162 @@
+"""The VIPs are on the LAN, the nodes' default route is on the fabric, and the router is stateful."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from crier.kube import resources
+from crier.kube.model.annotations import NODE_ANNOTATION, SHARE_LOCAL_ANNOTATION
+from crier.kube.model.gateways import GATEWAYS_ANNOTATION
+from lab.faults.stage import Stage
+from lab.faults.tools import Tools
+from lab.host import netns
+from lab.node.kubelet import slice_manifest
+from lab.outside.calls import ask
+from lab.outside.network import SERVER, start_server
+from lab.outside.server import PORT, SERVING
+from lab.services import LabService, ServicePort
+from tests.e2e.senders import FAMILIES, MAIL, NODES, open_senders
+from tests.waiting import PATIENCE, eventually, wait_until
+
+pytestmark = pytest.mark.system
+
+GATEWAYS = "172.30.0.1/24, fd00:c71e:7::1/64"
+MANAGEMENT = ("172.31.0.1", "fd00:c71e:8::1")
+FIREWALL = """table inet firewall { chain forward { type filter hook forward priority 0
+    fib saddr . iif oif missing drop; ct state invalid drop; limit rate over 5000/second drop; }; }"""
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with open_senders(MAIL, fabric=True, balance=True) as lab:
+        lab.stage, router = Stage(lab.cluster), lab.lan.host("gateway").netns
+        netns.ip(
+            lab.lan.switch, f"link add gateway.1 up master fabric type veth peer name eth2 netns {router}"
+        )
+        addresses = f"addr add {MANAGEMENT[0]}/24 dev eth2", f"addr add {MANAGEMENT[1]}/64 dev eth2 nodad"
+        netns.ip(router, "link set eth2 up", *addresses)
+        netns.nft(router, FIREWALL)
+        servers = []
+        for name, host in lab.lan.nodes.items():
+            netns.ip(host.netns, *(f"route replace default via {each}" for each in MANAGEMENT))
+            netns.set_sysctls(host.netns, {"ipv4/conf/all/rp_filter": 1})
+            servers.append(
+                start_server(
+                    lab.cluster.processes, f"echo-{name}", host.netns, (host.internal4, host.internal6)
+                )
+            )
+        wait_until(lambda: all(each.has_logged(SERVING) for each in servers))
+        lab.settle()
+        yield lab
+
+
+def set_gateways(lab, value, states):
+    patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: value}}}
+    lab.stage.api.merge(resources.IP_ADDRESS_POOLS.path("metallb-system", "lan"), patch)
+    for attempt in eventually():
+        with attempt:
+            for node in NODES:
+                assert [each["state"] for each in lab.status(node)["gateways"]] == states
+
+
+def add_service(lab, name, protocols, nodes, annotations=None):
+    ports = tuple(ServicePort(each.lower(), each, PORT, PORT) for each in protocols)
+    service, hosts = LabService(name, FAMILIES, ports, "Local", ""), [lab.lan.nodes[each] for each in nodes]
+    manifest = service.manifest(prefer_same_node=False)
+    manifest["metadata"]["annotations"] = annotations or {}
+    lab.stage.create("service", manifest)
+    for family in FAMILIES:
+        lab.stage.create("endpoints", slice_manifest(service, family, hosts, prefer_same_node=False))
+    lab.vips[name] = wait_until(lambda: lab.stage.addresses(name))
+
+
+def call_from_outside(lab, service, protocols=("TCP", "UDP")):
+    client = SimpleNamespace(name="outside", netns=lab.cluster.run.netns("outside"), addresses=SERVER)
+    return [lab.call(client, vip, each) for vip in lab.vips[service] for each in protocols * 5]
+
+
+def sources(calls, patience=PATIENCE):
+    return {each.address for each in ask(calls, patience).values()}
+
+
+def connect(lab, service, protocols=("TCP", "UDP")):
+    for attempt in eventually():
+        with attempt:
+            calls = call_from_outside(lab, service, protocols)
+            assert sources(calls, 3) == {*SERVER}
+    return calls
+
+
+def routing_of(lab, node):
+    commands = "ip rule; ip -6 rule; ip route show table all; nft list tables; sysctl -ar src_valid_mark"
+    return sorted(lab.run_on(lab.lan.nodes[node].netns, "sh", "-c", commands).splitlines())
+
+
+def warnings(lab, reason):
+    return [
+        each["message"]
+        for each in lab.stage.api.get(resources.EVENTS.path())["items"]
+        if each["reason"] == reason
+    ]
+
+
+def why(lab, service):
+    tools = Tools(lab.cluster.run.directory / "kubeconfig-nodes")
+    return tools.why(service, lab.lan.host("control-plane").netns)["conclusion"]
+
+
+def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
+    add_service(lab, "echo", ("TCP", "UDP"), NODES)
+    lab.move("node-1", "echo")
+    before = {node: routing_of(lab, node) for node in NODES}
+    assert sources(call_from_outside(lab, "echo"), 1) == {""}
+    wait_until(lambda: why(lab, "echo"), lambda text: f"annotate pool lan with {GATEWAYS_ANNOTATION}" in text)
+
+    set_gateways(lab, GATEWAYS, ["active"] * 2)
+    incoming, outgoing = connect(lab, "echo"), lab.open_calls(lab.start_pods())
+    lab.check(outgoing)
+    wait_until(lambda: why(lab, "echo"), lambda text: text.startswith("It works") and "clients" not in text)
+    lab.move("node-2", "echo")
+    lab.stop_speaker("node-3")
+    assert sources(incoming) == {*SERVER}
+    lab.cluster.start_speaker("node-3")
+    set_gateways(lab, GATEWAYS, ["active"] * 2)
+    netns.ip(lab.lan.nodes["node-2"].netns, "rule delete pref 201", "route flush table 7946")
+    set_gateways(lab, "172.30.0.1", ["active"] * 2)
+    assert "has no prefix length" in wait_until(lambda: warnings(lab, "InvalidGateways"))[0]
+    assert sources(incoming) == {*SERVER}
+    lab.check(outgoing)
+
+    lab.clear()
+    lab.restart_speaker("node-3", CRIER_REMOVE_BPF="true")
+    wait_until(lambda: routing_of(lab, "node-3"), before["node-3"].__eq__)
+    lab.restart_speaker("node-3")
+    set_gateways(lab, None, [])
+    assert {node: routing_of(lab, node) for node in NODES} == before
+
+
+def test_an_unusable_gateway_gives_an_event_and_changes_nothing(lab):
+    set_gateways(lab, "172.30.0.77/24", ["no_reply"])
+    assert "172.30.0.77/24 does not reply" in wait_until(lambda: warnings(lab, "GatewayUnusable"))[0]
+    assert "proto 199" not in " ".join(routing_of(lab, "node-1"))
+
+
+def test_local_services_share_an_address_and_one_survives_the_node_of_the_other(lab):
+    """It is the last test, because a node stays dead."""
+    set_gateways(lab, GATEWAYS, ["active"] * 2)
+    sharing = {
+        "metallb.io/allow-shared-ip": "public",
+        SHARE_LOCAL_ANNOTATION: "true",
+        NODE_ANNOTATION: "node-1",
+    }
+    add_service(lab, "dns", ("UDP",), ["node-1"], sharing)
+    add_service(lab, "ingress", ("TCP",), ["node-2"], sharing)
+    assert lab.vips["dns"] == lab.vips["ingress"]
+    lab.settle(lambda owner: owner == "node-1", service="dns")
+    connect(lab, "dns", ("UDP",))
+    connections = connect(lab, "ingress", ("TCP",))
+    wait_until(lambda: why(lab, "ingress"), lambda text: text.startswith("It works from"))
+
+    lab.cluster.power_off("node-1")
+    assert sources(connections) == {*SERVER}
+    connect(lab, "ingress", ("TCP",))
