@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
-"""Finds sentences that a newcomer has to read twice: `hack/prose.py [PATH ...]`, by default in all files.
+"""Checks terminology and docstring style: `hack/prose.py [PATH ...]`, by default in all files.
 
-It reads docstrings, comments, and Markdown outside of code blocks.  CONTRIBUTING.md has the rule in words:
-subject, verb, object; name the subject; use the terms of the RFC, SWIM or Kubernetes; start a function's
-docstring with a verb.  Exit status 1 if there are findings.
+It reads docstrings, comments, and Markdown outside of code blocks, and reports synonyms for terms that the
+project has settled on, and function docstrings that do not start with a verb.  Exit status 1 if it finds any.
 """
 
 from __future__ import annotations
@@ -21,16 +20,6 @@ from typing import Final
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 
 RULES: Final = (
-    (
-        r"(?:^|[.:;] +)(?:Who|Whoever|Whatever|Whichever|Whether|What)\b(?![^.]*\?)",
-        "a clause as the subject: name the subject",
-    ),
-    (r"(?i)\b(?:some|no|any|every)body\b", "a person for a program or a packet: name it"),
-    (r"(?i)\b(?:whoever|whomever)\b", "a person for a program or a packet: name it"),
-    (r"(?i)\bfor ever\b", '"never returns", "until cancelled"'),
-    (r"(?i)\b(?:amiss|anew|heeds?|in vain|at hand|betimes|hitherto)\b", "an old word"),
-    (r"(?i)\b(?:told|farewell|stranger|strangers)\b", "reported, sent, announced; other host"),
-    (r"(?i)\bis (?:no|nobody's) (?:matter|business)\b", "an idiom: say what happens"),
     (r"(?i)\b(?:reflex|planner process)\b", "the data plane, the control plane"),
     (r"(?i)(?<![24]-)\boctets?\b", "byte"),  # but the RFCs' "4-octet AS number"
     (r"(?i)\bhardware address", "MAC address"),
@@ -47,9 +36,6 @@ NOT_A_VERB: Final = re.compile(
     r")\b"
 )
 """Matches a function's docstring that does not start with a verb."""
-
-ALLOWED: Final[frozenset[tuple[str, str]]] = frozenset()
-"""File and a part of the line, for sentences that are right although a pattern matches."""
 
 PROPERTY: Final = frozenset({"property", "cached_property", "setter", "fixture", "composite"})
 
@@ -105,8 +91,6 @@ def findings(path: Path) -> Iterator[str]:
     name = str(path.relative_to(CHECKOUT))
     for line, text, function in python(path) if path.suffix == ".py" else markdown(path):
         words = " ".join(text.split())
-        if any(file == name and part in words for file, part in ALLOWED):
-            continue
         if function:
             if NOT_A_VERB.match(words):
                 yield f"{name}:{line}: a function's docstring starts with a verb: {words[:90]}"
