@@ -83,7 +83,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
 }
 """The subcommand and the class for each `kind`."""
 
-GRADE: Final = '[How sure it is](#how-sure-is-a-finding); "" if nothing was found.'
+GRADE: Final = '[How sure it is](cli.md#how-sure-is-a-finding); "" if nothing was found.'
 CHECK: Final = "Its name in `crier doctor`."
 COMMAND: Final = "The command with which the fix ends, to paste."
 MEANINGS: Final = {

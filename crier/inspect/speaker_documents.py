@@ -210,7 +210,7 @@ _GATEWAY_PROBLEMS: Final = {
     "no_mark": ("no mark is left for the gateway {0.gateway}", "give --return-path-mask another bit"),
     "refused": (
         "the rules for the gateway {0.gateway} cannot be written: {0.error}",
-        "see docs/second-network.md#what-changes-on-a-node",
+        "see docs/return-path.md#marks-tables-and-priorities",
     ),
 }
 

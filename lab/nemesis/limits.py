@@ -1,4 +1,4 @@
-"""The exceptions that the checker allows.  Each is a limit of the same name in docs/connections.md."""
+"""The exceptions that the checker allows.  Each is a limit of the same name in docs/keeping.md."""
 
 from __future__ import annotations
 

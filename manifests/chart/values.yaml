@@ -161,7 +161,7 @@ controller:
     periodSeconds: 5
     successThreshold: 1
     timeoutSeconds: 5
-  # more flags (docs/configuration.md); they come last, so they override the chart's
+  # more flags (docs/reference.md); they come last, so they override the chart's
   extraArgs: []
   # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
   extraEnv: []
@@ -261,7 +261,7 @@ speaker:
   # this chart does not install FRR's daemons; for those use manifests/components/frr instead
   frr:
     enabled: false
-  # more flags (docs/configuration.md); they come last, so they override the chart's
+  # more flags (docs/reference.md); they come last, so they override the chart's
   extraArgs: []
   # more environment variables, each with `name` and `value` or `valueFrom`; they override the chart's
   extraEnv: []

@@ -33,7 +33,7 @@ def limit_rate(per_second: float, at_once: int) -> bytes:
 
 
 def make_settings(node: str, connection_wait: int, *, spreads: bool) -> layout.Settings:
-    """Return the settings of a program in standby.  docs/connections.md explains the limits."""
+    """Return the settings of a program in standby.  docs/keeping.md explains the limits."""
     return layout.Settings(
         node=node_id(node),
         questions=limit_rate(20_000, 250_000),

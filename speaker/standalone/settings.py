@@ -119,7 +119,7 @@ class Settings:
         default="100ms",
         minimum="20ms",
         maximum="10s",
-        help="longest time from a machine's failure until another one takes its VIPs; a shorter time than the"
+        help="target time from a machine's failure until another one takes its VIPs; a shorter time than the"
         " default has no effect, because each move ends the open connections",
     )
     quorum: bool | None = flags.setting(

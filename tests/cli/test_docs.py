@@ -91,7 +91,7 @@ def test_every_verb_is_documented() -> None:
     ],
 )  # fmt: skip
 def test_every_json_field_is_documented(record: type) -> None:
-    described = TEXT[TEXT.index("## JSON") :]
+    described = DOCUMENT.with_name("json.md").read_text(encoding="utf-8")
     missing = [each.name for each in dataclasses.fields(record) if f"`{each.name}`" not in described]
     assert missing == []
 

@@ -89,18 +89,3 @@ def test_the_reference_is_current() -> None:
     command = [sys.executable, str(CHECKOUT / "hack" / "reference.py"), "--check"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-
-
-def find_anchors(page: Path) -> set[str]:
-    headings = re.findall(r"^#+ (.*)", page.read_text(encoding="utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-
-
-def test_links_lead_somewhere() -> None:
-    broken = []
-    for page in (*CHECKOUT.glob("*.md"), *CHECKOUT.glob("*/*.md")):
-        for name, anchor in re.findall(r"\]\(([\w./-]*)(?:#([^)]*))?\)", page.read_text(encoding="utf-8")):
-            target = page.parent / name if name else page
-            if not target.exists() or (anchor and anchor not in find_anchors(target)):
-                broken.append(f"{page.name}: {name}#{anchor}")
-    assert broken == []

@@ -78,7 +78,7 @@ def test_an_upgrade_adds_the_permission_and_the_documents_remove_it(
         assert not may_patch_pods()
         shell("kubectl apply -f dist/crier.yaml", kube.kubeconfig)
         wait_until(may_patch_pods)
-        shell(find_block("docs/installation.md", "dist/crier-base.yaml"), kube.kubeconfig)
+        shell(find_block("docs/pod-failover.md", "dist/crier-base.yaml"), kube.kubeconfig)
         wait_until(lambda: not may_patch_pods())
         assert controller() == before
 

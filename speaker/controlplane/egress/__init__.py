@@ -1,4 +1,4 @@
-"""SNATs the pods of this node to the address of their Service (`--egress`).  docs/egress.md explains how.
+"""SNATs the pods of this node to the address of their Service (`--egress`).  See docs/egress-internals.md.
 
 These modules do I/O:
 

@@ -127,7 +127,7 @@ def test_the_memory_for_a_flow_follows_its_structures():
     """The kernel adds a header to key and value, and allocates blocks of a few sizes."""
     needed, bucket = 56 + layout.FLOW_KEY.size + layout.FLOW.size, 16
     block = min(size for size in (96, 128, 192, 256, 512) if size >= needed)
-    assert block + bucket == memory.ENTRY, "change ENTRY in memory.py, and the figures in docs/connections.md"
+    assert block + bucket == memory.ENTRY, "change ENTRY in memory.py, and the figures in docs/keeping.md"
 
 
 def test_the_planners_know_the_sizes_of_the_maps():
