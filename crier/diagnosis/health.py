@@ -30,7 +30,7 @@ EXPLANATIONS: Final[Mapping[Health, str]] = {
     "unanswered": "no host answers",
     "several": "several nodes answer",
     "conflict": "another host uses the address",
-    "anomaly": "some nodes get its answer, others get none or one from another host",
+    "anomaly": "some nodes get its reply, others get none or one from another host",
     "unserved": "it reaches its node, but the node does not serve it",
     "unknown": "nothing shows whether it works",
 }
@@ -124,7 +124,7 @@ class Observations:
 
     @property
     def ask_lan(self) -> Remedy:
-        return Remedy("ask from a host on its network", shell("crier", "why", self.service, "--lan", "eth0"))
+        return Remedy("test from a host on its network", shell("crier", "why", self.service, "--lan", "eth0"))
 
     @property
     def answering(self) -> tuple[str, ...]:
@@ -207,7 +207,7 @@ def kube_proxy_fault(node: str, problem: str, *, has_kube_proxy: bool) -> Findin
     text = f"its {name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
     if not has_kube_proxy:
         look = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", PROXY_HEALTH))
-        causes = "it has ended or hangs", "its health port 10256 is turned off"
+        causes = "it has exited or hangs", "its health port 10256 is turned off"
         return Finding("warning", text, look, grade="possible", causes=causes, explains=Symptom.NO_PORT)
     which = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
     remedy = Remedy("restart it", kubectl("kube-system", "delete", "pod", *which))
@@ -332,7 +332,7 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     if seen.complaining:
         return _explain_faults(seen, owner, expected, sorted(ages))
     if ages:
-        return Verdict("ok", note, seen=f"{some(sorted(ages))} got its answer {since(min(ages.values()))}")
+        return Verdict("ok", note, seen=f"{some(sorted(ages))} got its reply {since(min(ages.values()))}")
     if answering not in seen.responding:
         return _wrong(
             "unknown", _symptom(f"its owner is {owner}, whose speaker did not respond", seen.ask_lan)
@@ -342,8 +342,8 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
         return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
     others = (node for node in seen.responding if node not in expected)
     if not any(node in seen.reports[answering].candidates for node in others):
-        return Verdict("ok", note, seen=f"{answering} answers; no other node can ask the LAN for it")
-    text = f"{answering} should answer, but no other node has got its answer lately"
+        return Verdict("ok", note, seen=f"{answering} answers; no other node can probe it on the LAN")
+    text = f"{answering} should answer, but no other node has seen a recent reply"
     return _wrong("unknown", _symptom(text, seen.ask_lan))
 
 
@@ -375,7 +375,7 @@ def _explain_faults(seen: Observations, owner: str, expected: set[str], confirmi
     if not confirming:
         return _wrong("unanswered", _explain_no_answer(seen, owner, askers), note)
     note += f", but {some(confirming)} {'does' if len(confirming) == 1 else 'do'}"
-    look = _watch_queries(seen, f"see whether the queries of {some(askers)} arrive", owner)
+    look = _watch_queries(seen, f"see whether the requests of {some(askers)} arrive", owner)
     cause = _symptom(note, look, Symptom.NO_ANSWER, owner, *askers)
     causes = f"a switch port or VLAN between {owner} and {some(askers)}", "a filter there"
     return _wrong("anomaly", replace(cause, causes=causes))
@@ -399,7 +399,7 @@ def _explain_no_answer(seen: Observations, owner: str, askers: Sequence[str]) ->
     """Return the finding for an owner whose answers reach no other node."""
     cut_off = "a port that is cut off or in another VLAN"
     causes = [
-        "the switch or hypervisor drops answers for other addresses than the node's own (port security)",
+        "the switch or hypervisor drops replies for addresses other than the node's own (port security)",
         "Wi-Fi without promiscuous mode",
     ]
     if ":" in seen.address:
@@ -407,8 +407,8 @@ def _explain_no_answer(seen: Observations, owner: str, askers: Sequence[str]) ->
     is_connected = owner in seen.connected
     return Finding(
         "error",
-        "it answers, but no answer arrives at any other node",
-        _watch_queries(seen, "see whether the queries arrive, and whether answers leave", owner),
+        "its ARP or NDP replies reach no other node",
+        _watch_queries(seen, "see whether requests arrive and replies leave", owner),
         grade="possible",
         about=owner,
         tested_from=tuple(askers),
@@ -517,7 +517,7 @@ def _explain_port(
     return Finding(
         "error",
         f"the address reaches {node}, but {_name_ports(failed)} does not answer there: {failed[0].error}",
-        watch_packets("see whether the node passes the packets on to a pod", node, *condition),
+        watch_packets("see whether the node forwards the packets to a pod", node, *condition),
         grade="possible",
         tested_from=(node,),
         ruled_out=(f"port {pods[0].port} of the pods",) if pods else (),

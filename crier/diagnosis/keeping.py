@@ -14,12 +14,12 @@ _FIXES: Final = {
     "lacks the capabilit": "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet",
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
     "it needs Linux": "update the node's kernel",
-    "(verifier: ": "report this message as a fault of Crier; docs/connections.md lists the tested kernels",
+    "(verifier: ": "report this message as a bug in Crier; docs/keeping.md lists the tested kernels",
     REFUSAL: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
         "(docs/networks.md)"
     ),
-    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/connections.md, tc)",
+    "the frames that leave": "replace the qdisc `ingress` with `clsact` (docs/keeping.md, tc)",
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
 }
@@ -42,7 +42,7 @@ def explain_keeping(problem: str, node: str, section: str, *, is_silent: bool) -
     if "does not reach the BPF program" in problem:
         return "possible", Remedy(f"look for a program that takes the frame first; on {node}", _LIST_PROGRAMS)
     if "not been tested yet" in problem:
-        return "seen", Remedy("ask again in a few seconds")
+        return "seen", Remedy("retry in a few seconds")
     if is_silent or "no test frame returns" in problem:
         words = (
             "look for IP source guard, or a hypervisor's stateful firewall (Proxmox: docs/networks.md): "

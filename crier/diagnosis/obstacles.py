@@ -59,7 +59,7 @@ OWN_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an addre
 _ANOTHER_ADDRESS: Final = "remove it from the IPAddressPool, and give the Service another address"
 _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
     NotAnnounceable.OTHER_CLASS: Remedy("set its loadBalancerClass to that of the speakers' --lb-class"),
-    NotAnnounceable.NO_CONFIGURATION: Remedy("find the object with a mistake", shell("crier", "doctor")),
+    NotAnnounceable.NO_CONFIGURATION: Remedy("find the invalid object", shell("crier", "doctor")),
     NotAnnounceable.INVALID_ADDRESS: Remedy("find the program that writes its status"),
     NotAnnounceable.NOT_IN_POOL: Fix.ADD_TO_POOL,
     UsedByNode: Remedy(_ANOTHER_ADDRESS),
@@ -197,7 +197,7 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
 
 
 def find_pressures(node: Node) -> Iterator[Finding]:
-    """Yield what the node lacks, so that its kubelet ends pods."""
+    """Yield what the node lacks, so that its kubelet evicts pods."""
     name, prune = node.name, shell("crictl", "rmi", "--prune")
     for kind in node.pressures:
         what, remedy = {
@@ -205,5 +205,5 @@ def find_pressures(node: Node) -> Iterator[Finding]:
             "MemoryPressure": ("memory", Remedy(f"give the pods on {name} memory limits, or move some away")),
             "PIDPressure": ("process ids", Remedy(f"find the pod on {name} that starts too many processes")),
         }[kind]
-        text = f"{name} has no free {what} ({kind}): its kubelet ends pods and starts no new ones"
+        text = f"{name} has no free {what} ({kind}): its kubelet evicts pods and starts no new ones"
         yield Finding("error", text, remedy, named("Node", name), grade="seen")

@@ -162,7 +162,7 @@ FAULTS: Final = (
     Fault(
         name="port-security",
         broken="the switch drops the nodes' ARP answers for addresses that are not their own",
-        cause=r"no answer (from node-\d|arrives at any other node).*port security",
+        cause=r"(no answer from node-\d|replies reach no other node).*port security",
         remedy=r"on node-\d: tcpdump",
         make=(
             drop_frames(*(f'iifname "node-{n}" arp saddr ip {VIPS}' for n in (1, 2, 3))),
@@ -172,7 +172,7 @@ FAULTS: Final = (
     Fault(
         name="mld-snooping",
         broken="the switch forwards no IPv6 neighbor solicitations (MLD snooping)",
-        cause=r"fd00:c71e:7::200.*no answer.*MLD snooping",
+        cause=r"fd00:c71e:7::200.*(no answer|replies reach no).*MLD snooping",
         remedy=r"on node-\d: tcpdump",
         make=(
             drop_frames("ip6 daddr ff02::1:ff00:0/104 icmpv6 type nd-neighbor-solicit"),

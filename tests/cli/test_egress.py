@@ -156,7 +156,7 @@ def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
     step = find_only_problem(
         with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)), is_broken=False
     )
-    assert "the speaker knows none of them; possible causes: it lacks the permission" in step.text
+    assert "the speaker sees none of them; possible causes: it lacks the permission" in step.text
     assert step.remedy.endswith("logs speaker-iris2")
 
 

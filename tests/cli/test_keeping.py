@@ -64,7 +64,7 @@ def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -
     state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
     (problem,) = overview(state).problems
     assert (problem.severity, str(problem)[:6], str(problem)[-len(why) :]) == ("warning", "iris2:", why)
-    assert not [check for check in examine(state) if "keep connections" in check.text]
+    assert not [check for check in examine(state) if "have connection persistence" in check.text]
 
 
 @pytest.mark.parametrize("status", [WORKS, OFF])

@@ -57,4 +57,4 @@ def test_the_hint_names_the_watcher_because_it_may_have_been_cut_off_itself() ->
     seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
     state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
     (hint,) = hints(state, "failover")
-    assert f"answers reached {NODES[0]} late; one of these nodes or the network" in hint
+    assert f"replies reached {NODES[0]} late; one of these nodes or the network" in hint

@@ -192,7 +192,7 @@ def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
 def test_a_silent_controller_may_be_behind_a_policy() -> None:
     (found,) = problems(cluster(controllers=(Controller(pod("c", "controller"), error="timed out"),)))
     assert found.grade == "possible"
-    assert "network policy or firewall keeps the API server from its port 9120" in found.details
+    assert "network policy or firewall blocks the API server's access to port 9120" in found.details
 
 
 def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
@@ -216,7 +216,7 @@ def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
         ("libbpf.so.1 is missing", "seen", "install libbpf"),
         ("Linux 5.4.0 refuses the BPF program: Invalid argument", "seen", "Linux 5.12"),
         ("Linux 5.10.0 refuses the BPF program: it needs Linux 5.12 or newer", "seen", "update the node's"),
-        ("Linux 8.0.0 refuses the BPF program: Bad address (verifier: bug)", "seen", "fault of Crier"),
+        ("Linux 8.0.0 refuses the BPF program: Bad address (verifier: bug)", "seen", "bug in Crier"),
         ("the BPF program cannot be attached to eth0: File exists", "seen", "bpftool net show"),
         ("another program gets the frames of eth0 before Crier's", "seen", "bpftool net show"),
         ("a test frame does not reach the BPF program on eth0", "possible", "bpftool net show"),

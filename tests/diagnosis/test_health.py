@@ -48,7 +48,7 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Ver
 def test_ok_needs_an_answer_that_another_node_got() -> None:
     verdict = seen()
     assert (verdict.health, verdict.cause) == ("ok", None)
-    assert verdict.seen == "n2, n3 got its answer 12 s ago"
+    assert verdict.seen == "n2, n3 got its reply 12 s ago"
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) ->
     verdict = seen({"n2": others, "n3": others})
     assert verdict.health == "unknown"
     assert verdict.cause
-    assert str(verdict.cause.remedy) == "ask from a host on its network: crier why default/web --lan eth0"
+    assert str(verdict.cause.remedy) == "test from a host on its network: crier why default/web --lan eth0"
 
 
 def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
@@ -91,7 +91,7 @@ def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
             address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, responding={"n1"}
         )
     )
-    assert (alone.health, alone.seen) == ("ok", "n1 answers; no other node can ask the LAN for it")
+    assert (alone.health, alone.seen) == ("ok", "n1 answers; no other node can probe it on the LAN")
 
 
 def test_answers_that_reach_no_node_reach_no_client() -> None:
@@ -107,7 +107,7 @@ def test_answers_that_reach_no_node_reach_no_client() -> None:
     assert verdict.health == "anomaly"
     assert verdict.cause
     assert verdict.cause.text == "n2 gets no answer from n1, but n3 does"
-    assert verdict.cause.remedy.words == "see whether the queries of n2 arrive; on n1"
+    assert verdict.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
 
 
 def test_a_node_that_is_cut_off_is_no_witness() -> None:

@@ -17,7 +17,7 @@ from tests.diagnosis.builders import with_host
     ("reason", "severity", "words"),
     [
         ("cut_off", "error", "neither hears nor is heard on eth0"),
-        ("unheard", "warning", "got no answers from it on eth0"),
+        ("unheard", "warning", "got no replies from it on eth0"),
         ("interface_missing", "note", "has no interface eth0"),
     ],
 )

@@ -9,12 +9,15 @@ from itertools import pairwise
 
 import pytest
 
-from allocator.config.validation import LIKELY_MISTAKE, UNKNOWN_REFERENCE
+from allocator.config.validation import INVALID_GATEWAYS, LIKELY_MISTAKE, UNKNOWN_REFERENCE
 from crier.kube.model.states import CONFIGURATION_ERROR
 from tests.docs.blocks import CHECKOUT
 
 TYPES = ("Normal", "Warning")
-OF_FINDINGS = {(reason, "Warning") for reason in (CONFIGURATION_ERROR, UNKNOWN_REFERENCE, LIKELY_MISTAKE)}
+OF_FINDINGS = {
+    (reason, "Warning")
+    for reason in (CONFIGURATION_ERROR, UNKNOWN_REFERENCE, LIKELY_MISTAKE, INVALID_GATEWAYS)
+}
 """The Events about the configuration, whose reason the controller takes from a finding."""
 
 

@@ -137,7 +137,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 @check(
     "network-policy",
-    "no NetworkPolicy keeps clients away from a Service (policies of network plugins are not read)",
+    "no NetworkPolicy blocks the clients of a Service (policies of network plugins are not read)",
     "networkpolicies",
 )
 def network_policies(survey: Survey) -> Iterator[Finding]:
@@ -170,12 +170,10 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if not survey.cluster.has_kube_proxy:  # some plugins keep the client's address
         port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
         look = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
-        evidence = (
-            "with externalTrafficPolicy Cluster, a node usually replaces the client's address by its own"
-        )
+        evidence = "with externalTrafficPolicy Cluster, a node usually SNATs clients to its own address"
         return Finding("warning", text, look, grade="possible", evidence=evidence, explains=explains)
     remedy = Remedy("add the nodes' networks to its ipBlock, or set externalTrafficPolicy to Local", command)
-    evidence = "with externalTrafficPolicy Cluster, kube-proxy replaces the client's address by the node's"
+    evidence = "with externalTrafficPolicy Cluster, kube-proxy SNATs clients to the node's address"
     return Finding("warning", text, remedy, grade="follows", evidence=evidence, explains=explains)
 
 

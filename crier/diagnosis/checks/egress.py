@@ -40,7 +40,7 @@ _FIXES: Final = {
     "host_network": "remove hostNetwork from these pods, or let the Service select only the others",
     "two_services": f"keep {EGRESS_ANNOTATION} on only one of the Services that select these pods",
     "no_rules": "give the speakers NET_ADMIN, and use a kernel with nftables and its NAT (nft_chain_nat)",
-    "bypassed": "let the network plugin pass the pods' packets through netfilter; with Cilium, set "
+    "bypassed": "SNAT needs the CNI plugin to pass pod traffic through netfilter; with Cilium, set "
     "bpf.hostLegacyRouting=true and defaultLBServiceIPAM=none, and restart its agents",
     "replies_dropped": "with Cilium, set defaultLBServiceIPAM=none and restart its agents; otherwise let the "
     "node's firewall accept replies to all ports of the address",
@@ -107,7 +107,7 @@ def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[End
 
 def describe_idle_sender(service: Service) -> Finding:
     selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
-    text = f"no pod with {selector} runs now, which is normal if the Service only gives Jobs their source"
+    text = f"no pod with {selector} runs now, which is normal if the Service only provides SNAT for Jobs"
     look = Remedy(
         "if it should serve clients, look for its pods",
         kubectl(service.namespace, "get", "pods", "-l", selector),
@@ -158,7 +158,7 @@ def _find_unknown_pods(survey: Survey, asking: list[str]) -> Iterator[tuple[str,
     for key in asking:
         nodes = sorted(node for node in pod_nodes[key] & known.keys() if key not in known[node])
         if nodes and any(survey.cluster.services[key].ingress_ips):
-            text = f"on {some(nodes)}, {NO_EFFECT}: the speaker knows none of them"
+            text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
             look = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(nodes[0])))
             yield key, Finding("warning", text, look, grade="possible", causes=causes)
 
@@ -233,6 +233,6 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
         )
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     if kind == "no_ports":
-        words = "look for errors of the API server, because a speaker claims its ports in its Lease"
+        words = "look for API errors, because a speaker claims its ports in its Lease"
         return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.pod_of(node)))
     return "possible", Remedy("read the Service's Events", shell("crier", "events", key))  # a newer speaker

@@ -28,16 +28,16 @@ def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
     first = next(iter(slowed.values()))
     text = (
         f"--failover-time is {_ms(first.failover_time)}, but the speakers use"
-        f" {_ms(first.failover_time_in_use)}: a shorter time needs every speaker to keep connections"
+        f" {_ms(first.failover_time_in_use)}: a shorter time needs connection persistence on all nodes"
     )
     lacking = [node for node, each in documents.items() if not each.keeping.enabled or each.keeping.problem]
     yield Finding(
         "hint",
         text,
-        Remedy("let all speakers keep connections, or remove --failover-time"),
+        Remedy("enable connection persistence on all nodes, or remove --failover-time"),
         named("Node", *lacking),
         grade="seen",
-        evidence=f"connections are not kept on {some(lacking)}" if lacking else "",
+        evidence=f"no connection persistence on {some(lacking)}" if lacking else "",
     )
 
 
@@ -58,9 +58,9 @@ def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
         longest = _ms(delays[nodes[0]])
         yield Finding(
             "hint",
-            f"a failover takes up to {longest} longer, because answers reached {some(sorted(watchers))} late;"
+            f"a failover takes up to {longest} longer, because replies reached {some(sorted(watchers))} late;"
             " one of these nodes or the network has paused",
-            Remedy("this ends ten minutes after the last pause; if it returns often, raise --failover-time"),
+            Remedy("this ends ten minutes after the last pause; if it recurs, raise --failover-time"),
             named("Node", *nodes),
             grade="seen",
             about=some(nodes),

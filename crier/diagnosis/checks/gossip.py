@@ -149,7 +149,7 @@ def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
     """Find the direction in which packets get lost.  `cut`: pairs without an answer on any port."""
     senders = {pair: _find_unheard(*pair, reports) for pair in cut}
     for first, second in _group(pair for pair, sender in senders.items() if sender == pair[0]):
-        text = f"packets from {some(first)} do not reach {some(second)}, but those back arrive"
+        text = f"packets from {some(first)} do not reach {some(second)}, but the return path works"
         yield _explain_path(reports, text, first, second)
     for first, second in _group(pair for pair, sender in senders.items() if not sender and pair[0] < pair[1]):
         text = f"no packet arrives between {some(first)} and {some(second)}"

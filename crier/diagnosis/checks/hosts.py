@@ -37,7 +37,7 @@ CLOCK_FAILURE: Final = 30.0
 
 @check("nodes")
 def unreported(survey: Survey) -> Iterator[Finding]:
-    look = Remedy("ask again, and wait longer", shell("crier", "doctor", "--timeout", "30"))
+    look = Remedy("check again with a longer timeout", shell("crier", "doctor", "--timeout", "30"))
     causes = "the speaker waits for gossip ports that do not answer", "its node is busy"
     late = (
         (
@@ -106,11 +106,11 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
     for node, host in survey.hosts.items():
         if host.rp_filter_drops != 0 and (names := _find_strict_interfaces(host)):
             (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
-    what = "packets that arrive on one interface and are answered on another"
+    what = "packets with an asymmetric return path"
     if dropping:
         may_be_cured = dropping.keys() <= symmetric  # the counter keeps the drops from before the gateways
         words = (
-            "if these are packets of clients, make the filter loose (an interface without an address needs "
+            "if this is client traffic, use loose mode (an interface without an address needs "
             f"rp_filter=0); on {some(dropping)}"
         )
         yield Finding(
@@ -216,7 +216,7 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
         where, found = _find_affected(vips, [node for node, route in best.items() if route.gateway])
         if found:
             text = (
-                f"{some(found)} is in no subnet of {some(where)}: a router must ask for it on their LAN, "
+                f"{some(found)} is in no subnet of {some(where)}: a router needs an on-link route for it, "
                 "and replies to clients in its subnet go through a router, where a firewall may drop them"
             )
             yield Finding("hint", text, Remedy(OWN_SUBNET), named("Address", *found), grade="follows")

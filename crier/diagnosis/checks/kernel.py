@@ -41,7 +41,7 @@ def _is_off(host: HostDocument, name: str, is_ipv6: bool) -> bool:
     return all(host.sysctls.get(each, {}).get("forwarding") == 0 for each in names)
 
 
-@check("kernel-limits", "the kernels have room for all nodes", "hosts")
+@check("kernel-limits", "neighbor tables and socket buffers are large enough", "hosts")
 def limits(survey: Survey) -> Iterator[Finding]:
     """Compare the limits with the number of nodes.  A message to all needs N MAC addresses at once."""
     nodes = len(survey.cluster.speakers)
@@ -59,7 +59,7 @@ def limits(survey: Survey) -> Iterator[Finding]:
                 )
         if nodes > SMALL_CLUSTER and host.kernel.get("net.core.rmem_max", RECEIVE_BUFFER) < RECEIVE_BUFFER:
             text = (
-                f"net.core.rmem_max is too small for the answers of {nodes} nodes, so gossip can lose packets"
+                f"net.core.rmem_max is too small for the replies of {nodes} nodes, so gossip can lose packets"
             )
             remedy = _set({"net.core.rmem_max": RECEIVE_BUFFER})
             found.append((node, Finding("warning", text, remedy, grade="follows")))

@@ -19,7 +19,7 @@ MIN_LOST: Final = 2
 """Number of pings that one node must lose on the way to another.  Every network loses single packets."""
 
 
-@check("loss", "no packets get lost between the nodes", "hosts")
+@check("loss", "no packet loss between the nodes", "hosts")
 def loss(survey: Survey) -> Iterator[Finding]:
     """Name a node if packets get lost between it and all others, but not among these; else the pairs."""
     worst = _find_worst_tests(survey)
@@ -59,14 +59,14 @@ def _find_losing(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Lin
 
 def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Finding:
     gone, total = sum(each.lost_pings for each in tests), sum(each.pings for each in tests)
-    words = f"look for errors of cable, switch port and interface, and for drops; on {some(nodes)}"
+    words = f"check cable, switch port and interface for errors and drops; on {some(nodes)}"
     return Finding(
         "warning",
         f"{gone / total:.0%} of the packets between {between} get lost",
         Remedy(words, shell("ip", "-s", "link")),
         named("Node", *nodes),
         grade="possible",
-        evidence=f"{gone} of {total} pings got no answer",
+        evidence=f"{gone} of {total} pings got no reply",
         explains=Symptom.CLIENTS,
     )
 

@@ -34,7 +34,7 @@ def controller(survey: Survey) -> Iterator[Finding]:
     controllers = survey.cluster.controllers
     documents = [each.document for each in controllers if each.document]
     for text in sorted({document.pod_failover for document in documents} - {""}):
-        remedy = Remedy("docs/installation.md describes the component")
+        remedy = Remedy("docs/pod-failover.md lists its requirements")
         yield Finding("error", text, remedy, grade="seen", about="--pod-failover")
     if not any(document.leading for document in documents):
         fault = _explain_no_leader(survey)
@@ -59,7 +59,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
     look = Remedy("read its log", kubectl(survey.namespace, "logs", first.pod.name))
-    no_api = "a network policy keeps it from the API server"
+    no_api = "a network policy blocks its API connections"
     if first.document:
         causes = "another one has just ended", no_api, "it may not write its Lease"
         return Finding("error", "no controller is the leader", look, grade="possible", causes=causes)
@@ -71,7 +71,7 @@ def _explain_no_leader(survey: Survey) -> Finding:
 
 
 def _describe_closed_port(pod: ProgramPod) -> str:
-    return f"a network policy or firewall keeps the API server from its port {port_of(pod)}"
+    return f"a network policy or firewall blocks the API server's access to port {port_of(pod)}"
 
 
 @check("speakers", "all speakers are ready and answer", "pods")
@@ -149,17 +149,19 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
     if not pod.ready and not is_starting:
         text = f"{pod.name} is not ready"
         describe = kubectl(survey.namespace, "describe", "pod", pod.name)
-        look = Remedy("read in its events why it does not start", describe)
+        look = Remedy("check its Events for the reason", describe)
         if pod.restarts:
             text += f", after {pod.restarts} restarts"
-            look = Remedy("read in its last log why it ended", f"{logs} --previous")
+            look = Remedy("check its previous log for why it exited", f"{logs} --previous")
         return Finding("error", text, look, grade="possible", symptom=Symptom.SPLIT)
     if node.away:
         return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
     if node.responding:
         return None
     if is_starting and survey.documents:
-        return Finding("note", "its speaker is starting or ending", grade="seen", symptom=Symptom.SILENCE)
+        return Finding(
+            "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.SILENCE
+        )
     return Finding(
         "warning",
         f"its speaker did not answer: {node.error}",
@@ -206,8 +208,8 @@ def keeping(survey: Survey) -> Iterator[Finding]:
         {node: document.keeping for node, document in survey.documents.items()},
         "hint",
         off="the speaker is older, or has --keep-connections=false",
-        well="keep connections when an address moves",
-        fault="connections are not kept when an address moves",
+        well="have connection persistence",
+        fault="no connection persistence, so moving a VIP resets its connections",
         section="Connections are not kept",
     )
 

@@ -44,13 +44,17 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
         case "unheard":
             return Finding(
                 "warning",
-                f"other nodes got no answers from it on {interfaces}, {last_resort}",
+                f"other nodes got no replies from it on {interfaces}, {last_resort}",
                 Remedy(
-                    "see whether their queries arrive there", shell("tcpdump", "-ni", "any", "arp or icmp6")
+                    "see whether their ARP or NDP requests arrive",
+                    shell("tcpdump", "-ni", "any", "arp or icmp6"),
                 ),
                 grade="possible",
                 evidence="this holds until its speaker restarts",
-                causes=("a Wi-Fi chip drops queries for other addresses", "the switch drops its answers"),
+                causes=(
+                    "a Wi-Fi chip drops ARP requests for other addresses",
+                    "the switch drops its replies",
+                ),
                 explains=Symptom.NO_ANSWER,
             )
         case "interface_missing":
