@@ -101,7 +101,7 @@ def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
 def _report_asymmetry(
     found: Asymmetry, host: HostDocument, subjects: tuple[Subject, ...]
 ) -> Iterator[Finding]:
-    """Many routers accept asymmetric replies, so that alone is only a hint."""
+    """Report the asymmetry.  Many routers accept such replies, so that alone is only a hint."""
     if found.gateway is None:
         remedy = Remedy(f"{found.advice}: ROUTER/PREFIX ({GUIDE})")
         yield Finding("hint", f"the return path is asymmetric: {found}", remedy, subjects, grade="seen")
