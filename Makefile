@@ -15,7 +15,7 @@ setup:  ## install everything the other targets need (Debian packages, .venv)
 
 demo:  ## the failover demo on a LAN of network namespaces; ARGS="--nodes 5" passes options
 	@hack/setup.sh demo
-	@$(PY) -m crier.cli.main demo $(ARGS)
+	@$(PY) -m crier_cli.main demo $(ARGS)
 
 demo-svg:  ## record the README's animation, docs/demo.svg, from a real run on an idle machine
 	@$(MAKE) --no-print-directory demo ARGS="--record docs/demo.svg $(ARGS)"
@@ -34,7 +34,7 @@ test-all: setup  ## test, and then test-system
 
 test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; part of test-system and test-long
 	@hack/setup.sh long
-	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/kernels $(ARGS)
+	@$(PY) -m pytest -q -n0 -rP -m "system or not system" tests/e2e/kernels $(ARGS)
 
 test-long:  ## new seeds with coverage, all old releases and kernels, random faults for minutes, the programs of bench/
 	@hack/setup.sh long
@@ -43,7 +43,7 @@ test-long:  ## new seeds with coverage, all old releases and kernels, random fau
 	first=$$?; $(PY) hack/tests.py long $(ARGS) && [ $$first = 0 -o $$first = 5 ]
 
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
-	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/cluster)
+	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/e2e/cluster)
 
 lint:  ## ruff, mypy --strict, import contracts, plain English
 	@hack/setup.sh test

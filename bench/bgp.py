@@ -33,7 +33,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -42,7 +42,7 @@ from lab.errors import LabError
 from lab.host import run_directory
 from lab.router import Bird as LabBird
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, rig
-from tests.routed.stage import AllProcesses, Stage
+from tests.e2e.routed.stage import AllProcesses, Stage
 
 BIRD: Final = "10.9.0.4"
 MANY, MOST = 10_000, 100_000

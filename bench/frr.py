@@ -29,8 +29,8 @@ from bgp_lite.wire.attributes import Path as RoutePath
 from speaker.controlplane.bgp.frr.backend import FrrBackend
 from speaker.controlplane.bgp.frr.vty import Vty
 from tests.bgp_lite.rig import Bird, Rig, rig
-from tests.frr.rig import Speaker, apply, paths, peer, session
-from tests.waiting import until
+from tests.speaker.controlplane.bgp.frr.rig import Speaker, apply, paths, peer, session
+from tests.tools.waiting import until
 
 PATIENCE = 600.0
 

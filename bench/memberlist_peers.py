@@ -29,8 +29,8 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.errors import NotPossible
-from tests.interop.gobuild import go_peer
-from tests.interop.peer import PYTHON_PEERS, Peer
+from tests.e2e.interop.gobuild import go_peer
+from tests.e2e.interop.peer import PYTHON_PEERS, Peer
 
 PORT: Final = 17947
 ALL_IN_SECONDS: Final = 60.0

@@ -24,8 +24,8 @@ from lab.cluster import ClusterSettings, Programs, our_programs
 from lab.comparison import metallb
 from lab.kube import programs as kube_programs
 from lab.services import CATALOGUE
-from tests.migration.stage import Stage, open_stage
-from tests.migration.steps import change_controller
+from tests.e2e.migration.stage import Stage, open_stage
+from tests.e2e.migration.steps import change_controller
 
 SETTLE = 5.0
 """Seconds after which a replaced speaker has certainly taken over its VIPs."""

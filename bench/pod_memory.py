@@ -36,7 +36,7 @@ from lab.kube import programs as kube_programs
 from lab.node.pods import Workloads
 from lab.rest import Rest
 from lab.services import CATALOGUE
-from tests.image import image
+from tests.e2e.image import image
 from tests.manifests.render import kustomize
 
 NODE: Final = "node-1"

@@ -32,14 +32,14 @@ from typing import Final
 
 import trio
 
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from lab.client.prober import ProbedVip, Prober
 from lab.host import run_directory
 from lab.services import LabService, ServicePort
-from tests.routed.stage import BACKEND, PORT, UDP_BACKEND, UDP_PORT, AllProcesses, Stage
+from tests.e2e.routed.stage import BACKEND, PORT, UDP_BACKEND, UDP_PORT, AllProcesses, Stage
 
 ADDRESSES: Final = tuple(f"198.51.100.{number}" for number in range(1, 5))
 SERVICE: Final = LabService(

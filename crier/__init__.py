@@ -1,12 +1,6 @@
-"""The command `crier`, and code that the controller and the speaker share.
+"""Code that the controller, the speaker and the command share.
 
-The folders are on three floors.  Each imports only from its own floor and from those below it:
-
-- The *roof* is `cli`.  It stands above the controller and the speaker, and neither imports it.
-- Between both are `diagnosis` and `inspect`.  The command and the two programs' pages use them.
-- The *ground* is `election`, `kube`, `net` and `ops`.
-
-`setup.cfg` has the order of all layers.
+`setup.cfg` has the order of its layers.  `cli` only forwards released module names to `crier_cli`.
 """
 
 __version__: str

@@ -16,7 +16,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-PACKAGES: Final = ("allocator", "bgp_lite", "crier", "memberlist", "speaker")
+PACKAGES: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 
 
 def main(arguments: list[str]) -> int:

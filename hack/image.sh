@@ -2,7 +2,7 @@
 # Builds the image from the Dockerfile on a machine without container engine and registry, and unpacks it:
 # `hack/image.sh DIRECTORY`. buildah runs the instructions in a chroot, and debootstrap makes the base image. Needs
 # Debian and root, and takes four minutes. Then, for instance:
-#     CRIER_IMAGE=DIRECTORY make test-system ARGS=tests/image
+#     CRIER_IMAGE=DIRECTORY make test-system ARGS=tests/e2e/image
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -14,14 +14,18 @@ from itertools import pairwise
 from types import NoneType, UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
-from crier.cli import check, doctor, drain, rebalance, simulate, undrain, verify, why
-from crier.cli._preflight.command import Preflight
-from crier.cli.pools import TakenLine
 from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.overview import Overview
 from crier.inspect.objects import Event
+from crier_cli import doctor, rebalance, simulate, undrain
+from crier_cli.check import command as check
+from crier_cli.check.preflight.command import Preflight
+from crier_cli.drain import command as drain
+from crier_cli.pools import TakenLine
+from crier_cli.verify import command as verify
+from crier_cli.why import command as why
 
-MARK: Final = "<!-- From here on: made by hack/reference.py from the classes in crier/cli. -->\n"
+MARK: Final = "<!-- From here on: made by hack/reference.py from the classes in crier_cli. -->\n"
 
 
 # Four subcommands print a dictionary.  These classes stand for them, and tests/docs compares the keys.

@@ -32,7 +32,7 @@ from speaker.settings import Settings as SpeakerSettings
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 MANIFESTS: Final = CHECKOUT / "manifests"
 SETTINGS: Final = {"controller": ControllerSettings, "speaker": SpeakerSettings}
-PACKAGES: Final = ("allocator", "crier", "speaker")
+PACKAGES: Final = ("allocator", "crier", "crier_cli", "speaker")
 DIFFERENCES: Final = {
     r"event InternalError": "MetalLB reports two errors of its own program with it",
     r"field Community .* name is optional": "nobody can use an alias without a name",

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Makes the file system of Crier's container image: `hack/rootfs.py DIRECTORY [--arch arm64]`.
 
-The Dockerfile copies it into an empty image, and tests/image runs the programs from it, so the tests test
+The Dockerfile copies it into an empty image, and tests/e2e/image runs the programs from it, so the tests test
 what is shipped.  It has no shell and no package manager: only Python and libbpf from Debian (packages
 unpacked, not installed), our code, and the packages that it imports (`REQUIREMENTS`).
 
@@ -35,7 +35,7 @@ MACHINES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
 GLIBC: Final = (17, 28, 34)
 """Minor versions of glibc 2 in the names of wheels that run on Debian 12."""
 SITE: Final = Path("usr/lib/python3/dist-packages")
-OURS: Final = ("allocator", "bgp_lite", "crier", "memberlist", "speaker")
+OURS: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
 
 DEBIAN: Final = (
     "base-files", "netbase", "libc6", "libgcc-s1", "libssl3", "zlib1g", "libexpat1", "libffi8", "libbz2-1.0",

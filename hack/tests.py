@@ -2,7 +2,7 @@
 """Runs parts of the test suite: `hack/tests.py PART[,PART] [ARGUMENTS OF PYTEST]`.
 
 A part runs its tests in parallel, and then those with the marker `alone`.  A failed system test gets a second
-try.  tests/suite.py is the other half of this program, inside pytest.
+try.  tests/tools/suite.py is the other half of this program, inside pytest.
 """
 
 from __future__ import annotations

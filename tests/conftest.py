@@ -19,24 +19,24 @@ from lab.host.gobuild import Progress
 from lab.kube import Kube, KubePrograms, programs, start_kube
 from lab.kube.install import Accounts, install
 from tests.manifests import dashboard, helm
-from tests.programs import BUILDERS
+from tests.tools.programs import BUILDERS
 
 # pytest shows the values in a failed assertion only in test modules, and in these helper modules.
 pytest.register_assert_rewrite(
     "tests.allocator.controller_process",
     "tests.bgp_lite.simulated_router",
-    "tests.cli.command",
-    "tests.diagnosis.findings",
+    "tests.crier_cli.command",
+    "tests.crier.diagnosis.findings",
     "tests.e2e.probed_cluster",
     "tests.e2e.senders",
-    "tests.installers.site",
+    "tests.e2e.installers.site",
     "tests.manifests.metrics",
     "tests.memberlist.simulated_cluster",
-    "tests.migration.steps",
+    "tests.e2e.migration.steps",
     "tests.speaker.dataplane.on_lan",
 )
-pytest_plugins = ["tests.suite"]
-collect_ignore = [] if os.environ.get("CRIER_TEST_CLUSTER") else ["cluster"]
+pytest_plugins = ["tests.tools.suite"]
+collect_ignore = [] if os.environ.get("CRIER_TEST_CLUSTER") else ["e2e/cluster"]
 
 # No test may fail only because the machine is busy, or by chance.
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -48,7 +48,7 @@ os.environ["CRIER_NO_CLIENT_TEST"] = "1"
 
 FIRST: Final = tuple(
     f"tests/{folder}/"
-    for folder in ("routed", "installers", "migration", "kernels", "e2e", "interop", "bgp_lite")
+    for folder in ("e2e/routed", "e2e/installers", "e2e/migration", "e2e/kernels", "e2e", "bgp_lite")
 )
 """The folders with the longest system tests.  They start first, so that the workers end together."""
 
@@ -60,7 +60,7 @@ def pytest_configure(config: pytest.Config) -> None:
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     if config.getoption("hypothesis_profile") != "random":
         # Hypothesis also draws the constants that it finds in our modules, so any edit would change the
-        # examples of all tests.  It has no setting for that; tests/test_suite.py checks that this works.
+        # examples of all tests.  It has no setting for that; tests/tools/test_suite.py checks it.
         providers.is_local_module_file = lambda _: False
 
 

@@ -22,7 +22,6 @@ import trio
 from bench.large import objects
 from bench.large.figure import Figure
 from bench.large.objects import FIRST_PORT, MEMORY_LIMIT, SYSTEM, Stage, address_node, name_node
-from crier.cli._election import elect
 from crier.inspect.cluster import ClusterReader, ReadOptions
 from crier.inspect.pod_client import PodClient
 from crier.inspect.short_documents import WITNESSES
@@ -36,6 +35,7 @@ from crier.inspect.speaker_documents import (
 from crier.kube.client import Api
 from crier.ops.http.server import OPTIONAL_QUERY, Request, Response, Server
 from crier.ops.http.tls import Tls
+from crier_cli.common.election import elect
 from speaker.connections.shares import weigh
 from speaker.controlplane.l2.plan import L2Plan
 from speaker.controlplane.pages.build import Snapshot
@@ -55,7 +55,7 @@ def _look(nodes: int, vips: int, stage: Stage) -> list[Figure]:
     at_rest = objects.read_peak(controller.pid)
 
     began = time.monotonic()
-    command = stage.start("crier.cli.main", "status", "--via=node", stdout=subprocess.PIPE)
+    command = stage.start("crier_cli.main", "status", "--via=node", stdout=subprocess.PIPE)
     text = command.stdout.read().decode() if command.stdout else ""
     usage, seconds = os.wait4(command.pid, 0)[2], time.monotonic() - began
 

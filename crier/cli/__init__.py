@@ -1,1 +1,1 @@
-"""The command `crier`.  Each verb has a module; the modules with an underscore are shared."""
+"""Forwards the module names that earlier releases start to `crier_cli`."""

@@ -50,7 +50,7 @@ class Admission:
         every = (*self.policies, *self.other_policies)
         return not self.policies or any(policy.admits(address, self.ports) for policy in every)
 
-    def find_bar(self, sources: Sequence[str], target: str) -> str:
+    def find_blocking_policy(self, sources: Sequence[str], target: str) -> str:
         """Return the setting that may keep a host away from the address `target`; "" if there is none.
 
         `sources`: the addresses of the host.  With the policy Cluster, the node replaces the source address,

@@ -193,7 +193,7 @@ class _Observer:
         admissions = Admissions(self._cluster)
         limits = [admissions.of(self._cluster.services[key]) for key in services]
         return {
-            node: [each for each in tried if not find_excuse(self._cluster, limits, node, each)]
+            node: [each for each in tried if not find_skip_reason(self._cluster, limits, node, each)]
             for node, tried in self._connections.items()
         }
 
@@ -204,7 +204,7 @@ class _Observer:
         return {node for node in self._hosts.keys() & owners if _gossips_beside(self._hosts[node], address)}
 
 
-def find_excuse(cluster: ClusterState, limits: Sequence[Admission], node: str, tried: Connection) -> str:
+def find_skip_reason(cluster: ClusterState, limits: Sequence[Admission], node: str, tried: Connection) -> str:
     """Return why a node's own connection may fail although those of clients do not; "" if it proves a fault.
 
     kube-proxy treats both alike.  A plugin may serve only the packets that arrive at an interface, and may
@@ -216,7 +216,7 @@ def find_excuse(cluster: ClusterState, limits: Sequence[Admission], node: str, t
         may_differ = not cluster.has_kube_proxy and any(each.is_selective for each in limits)
         return "a NetworkPolicy may keep nodes away" if may_differ and tried.node != node else ""
     for each in limits:
-        if bar := each.find_bar(find_addresses(cluster, node), tried.address):
+        if bar := each.find_blocking_policy(find_addresses(cluster, node), tried.address):
             return f"{bar} may keep nodes away"
     if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.at):
         return ""

@@ -1,4 +1,4 @@
-"""Searches drawn topologies for false verdicts of `crier why`.  `tests/long/verdicts.py` is the command.
+"""Searches drawn topologies for false verdicts of `crier why`.  `tests/e2e/long/verdicts.py` is the command.
 
 A verdict is false only if it stays so for `PATIENCE`, while the real connections are measured again and
 again.  So a busy machine causes no false alarm.

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
-from crier.cli.main import main
-from crier.cli.why import NO_CLIENT_TEST
+from crier_cli.main import main
+from crier_cli.why.command import NO_CLIENT_TEST
 from lab.errors import LabError
 from lab.faults.fault import Fault
 from lab.host import netns
@@ -79,7 +79,13 @@ class Tools:
         self._kubeconfig = kubeconfig
         self._processes = multiprocessing.get_context("forkserver")
         self._processes.set_forkserver_preload(
-            ["__main__", "crier.kube.kubeconfig", *(f"crier.cli.{verb}" for verb in VERBS)]
+            [
+                "__main__",
+                "crier.kube.kubeconfig",
+                "crier_cli.status",
+                "crier_cli.why.command",
+                "crier_cli.doctor",
+            ]
         )
 
     def show(self, service: str) -> str:

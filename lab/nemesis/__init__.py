@@ -11,5 +11,5 @@
     topology.py  draws LANs, routes and firewalls, for the search for false verdicts in lab/faults
 
 Drawing and checking are pure.  The same seed gives the same network and events, but real programs never have
-the same timing twice.  So the checker reads only measured times.  `tests/long/nemesis.py` is the command.
+the same timing twice.  So the checker reads only measured times.  `tests/e2e/long/nemesis.py` is the command.
 """

@@ -2,7 +2,7 @@
 
 Command, flags, environment, volumes, user and capabilities come from a rendered manifest.  The root file
 system is that of an unpacked image, and only the volumes are writable.  There are no cgroups (requests and
-limits) and no seccomp profile.  tests/image tests those with a real container runtime.
+limits) and no seccomp profile.  tests/e2e/image tests those with a real container runtime.
 """
 
 from __future__ import annotations

@@ -45,9 +45,9 @@ from crier.kube.watch import Mirror, watch
 from lab.api import Faults
 from lab.kube import Kube
 from lab.kube.install import Accounts
-from tests.shared_api import at_rest, delete_all
-from tests.virtual.api import Embedded, open_embedded
-from tests.waiting import until
+from tests.tools.shared_api import at_rest, delete_all
+from tests.tools.virtual.api import Embedded, open_embedded
+from tests.tools.waiting import until
 
 SYSTEM = "metallb-system"
 CONFIGURATION: Final = (

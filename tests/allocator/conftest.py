@@ -11,8 +11,8 @@ import pytest
 
 from allocator.addresses import former as former_addresses
 from tests.allocator.clusters import Cluster, open_cluster, open_real
-from tests.virtual import SEEDS, use_virtual_clock, virtual_clock
-from tests.virtual.steady import steady_clock
+from tests.tools.virtual import SEEDS, use_virtual_clock, virtual_clock
+from tests.tools.virtual.steady import steady_clock
 
 __all__ = ["Opened", "steady_clock", "virtual_clock"]
 

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.places import free_port
-from tests.waiting import PATIENCE
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE
 
 ENVIRON = {"METALLB_NAMESPACE": "metallb-system", "METALLB_POD_NAME": "controller-0"}
 

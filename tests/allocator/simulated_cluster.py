@@ -26,7 +26,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.node import Node
 from crier.kube.model.pool import Pool, PoolObject, read_pools
 from crier.kube.model.service import Service, ServicePort
-from tests.strict import strict
+from tests.tools.strict import strict
 
 EVERYWHERE = (L2Advertisement(name="all"),)
 """Announces the addresses of all pools on all nodes."""

@@ -33,8 +33,8 @@ from crier.kube.resources import (
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, Cluster, Counted, open_cluster, open_controller
 from tests.allocator.conftest import Opened
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 def decided(cluster: Cluster, name: str) -> bool:

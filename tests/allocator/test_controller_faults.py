@@ -21,7 +21,7 @@ from crier.kube.transport import Stream, Transport
 from crier.ops import pacing
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, Cluster, EmbeddedCluster, open_cluster, open_controller
-from tests.virtual import SEEDS, with_seeds
+from tests.tools.virtual import SEEDS, with_seeds
 
 NAMES = [f"s{number}" for number in range(8)]
 STEPS = 30

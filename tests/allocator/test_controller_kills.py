@@ -15,8 +15,8 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import SERVICES
 from tests.allocator.clusters import Cluster, open_cluster, open_controller
 from tests.allocator.fakes import Mortal
-from tests.virtual import with_seeds
-from tests.waiting import PATIENCE, until
+from tests.tools.virtual import with_seeds
+from tests.tools.waiting import PATIENCE, until
 
 SHARED = {"metallb.io/allow-shared-ip": "k"}
 

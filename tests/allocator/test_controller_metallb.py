@@ -15,8 +15,8 @@ from crier.kube.model.states import Condition, condition_document
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES, Resource
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
 from tests.allocator.conftest import Opened
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 SHARED = {"metallb.io/allow-shared-ip": "k"}
 WEB = {"matchLabels": {"app": "web"}}

@@ -14,8 +14,8 @@ from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_NAME_LABEL, ConfigurationState
 from crier.kube.resources import CONFIGURATION_STATES, LEASES
 from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 ASKS = {"crier.dev/egress": "true"}
 PODS = {"app": "mail"}

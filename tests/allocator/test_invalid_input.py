@@ -36,7 +36,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus, ServiceL2Status
 from tests.allocator.service_cases import lb
 from tests.allocator.simulated_cluster import pool, simulate
-from tests.strict import ConfigError, read_attached, strict
+from tests.tools.strict import ConfigError, read_attached, strict
 
 CRDS: Final = Path(__file__).parents[2] / "manifests" / "chart" / "files" / "crds"
 POOL: Final = {"addresses": ["192.0.2.0/24"]}

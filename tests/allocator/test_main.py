@@ -17,8 +17,8 @@ import pytest
 from lab.api import start_api_process
 from tests.allocator.clusters import clear
 from tests.allocator.controller_process import POOL, SERVICE, program
-from tests.places import free_port
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE, wait_until
 
 
 def kubectl(kubeconfig: Path, *arguments: str, manifest: object = None) -> str:

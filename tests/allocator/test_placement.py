@@ -23,7 +23,7 @@ from crier.kube.model.scheduling import Taint
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceL2Status
 from tests.speaker.controlplane.builders import ad_object, node, pool_object, service
-from tests.strict import strict
+from tests.tools.strict import strict
 
 NODES = tuple(f"node-{number}" for number in range(1, 6))
 POOL = "lan"

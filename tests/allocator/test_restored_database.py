@@ -7,8 +7,8 @@ import trio
 from crier.kube.resources import SERVICES
 from lab.api import FaultRule
 from tests.allocator.clusters import open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 @on_virtual_clock

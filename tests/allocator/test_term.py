@@ -23,8 +23,8 @@ from crier.kube.resources import LEASES, PODS
 from crier.kube.transport import Transport
 from crier.ops.clock import uptime
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
-from tests.virtual import on_virtual_clock, with_seeds
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock, with_seeds
+from tests.tools.waiting import until
 
 
 class Clock:

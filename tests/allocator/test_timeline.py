@@ -8,7 +8,7 @@ from allocator.page.timeline import NONE, find_announcements
 from crier.diagnosis.history import Outage
 from crier.diagnosis.overview import Overview
 from crier.kube.model.timestamps import format_time
-from tests.page.builders import busy
+from tests.allocator.page.builders import busy
 
 NOW = 1_800_000_000.0
 

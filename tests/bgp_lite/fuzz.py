@@ -24,7 +24,7 @@ from bgp_lite.wire import router_discovery
 from bgp_lite.wire.attributes import Path as Route
 from bgp_lite.wire.codec import MARKER, MAX_EXTENDED, Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, Type, Update
-from tests.fuzzing import Fuzzer, Target
+from tests.tools.fuzzing import Fuzzer, Target
 
 # The OPENs of FRR 8.4.4, BIRD 2.0.12 and GoBGP 3.10.
 FRR: Final = (

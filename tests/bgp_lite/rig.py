@@ -24,7 +24,7 @@ from typing import IO, Any
 import pytest
 
 from lab.host import run_directory
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 _numbers = itertools.count()
 FRR_DAEMONS = Path(os.environ.get("FRR_DIR", "/usr/lib/frr"))

@@ -19,7 +19,7 @@ from bgp_lite.config import PeerConfig
 from bgp_lite.host import socket_options as options
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Rig, ip, rig
 from tests.bgp_lite.router_configs import FRR, bird_protocol, frr_neighbor
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

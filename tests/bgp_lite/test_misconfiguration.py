@@ -9,7 +9,7 @@ import pytest
 
 from tests.bgp_lite.rig import Announcer, Bird, Frr, Gobgp, Rig, ip, rig
 from tests.bgp_lite.router_configs import BIRD, FRR, GOBGP, bird_protocol, frr_neighbor
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

@@ -19,7 +19,7 @@ import pytest
 from lab.host import run_directory
 from tests.bgp_lite.rig import ip, need
 from tests.docs.blocks import FENCE
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

@@ -32,18 +32,18 @@ import yaml
 import crier
 
 ROOT = Path(crier.__file__).parents[1]
-PACKAGES = ("allocator", "crier", "speaker")
+PACKAGES = ("allocator", "crier", "crier_cli", "speaker")
 LIBRARIES = (
     "memberlist", "bgp_lite", "memberlist.broadcasts:Broadcasts", "bgp_lite.adj_rib_out:AdjRibOut",
     "bgp_lite.bfd.driver:Driver,Peer", "bgp_lite.bfd.session:Changed,Profile,Session",
 )  # fmt: skip
 """The modules in the libraries' READMEs.  Without names: all that they export."""
 DOCUMENTS = {
-    "crier doctor": "crier.cli.doctor:Report", "crier drain": "crier.cli.drain:Drained",
+    "crier doctor": "crier_cli.doctor:Report", "crier drain": "crier_cli.drain.command:Drained",
     "crier events": "crier.inspect.objects:Event", "crier pools": "crier.diagnosis.overview:PoolLine",
-    "crier rebalance": "crier.cli.rebalance:Rebalanced", "crier simulate": "crier.cli.simulate:Simulation",
-    "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier.cli.undrain:Undrained",
-    "crier verify": "crier.cli.verify:Verification", "crier why": "crier.cli.why:Explanation",
+    "crier rebalance": "crier_cli.rebalance:Rebalanced", "crier simulate": "crier_cli.simulate:Simulation",
+    "crier status": "crier.diagnosis.overview:Overview", "crier undrain": "crier_cli.undrain:Undrained",
+    "crier verify": "crier_cli.verify.command:Verification", "crier why": "crier_cli.why.command:Explanation",
     "crier-controller /status": "crier.inspect.speaker_documents:ControllerDocument",
     "crier-speaker /host": "crier.inspect.speaker_documents:HostDocument",
     "crier-speaker /routes": "crier.inspect.speaker_documents:RoutesDocument",
@@ -86,7 +86,7 @@ def parser_of(start: Callable[[], object]) -> argparse.ArgumentParser:
 
 def commands() -> Iterator[str]:
     from allocator.__main__ import main as controller
-    from crier.cli.main import main, verbs
+    from crier_cli.main import main, verbs
     from speaker.__main__ import main as speaker
     from speaker.standalone.settings import parse
 
@@ -121,7 +121,9 @@ def options(program: str, parser: argparse.ArgumentParser) -> Iterator[str]:
 
 def verify_modules() -> Iterator[str]:
     """Yield the modules that `crier verify` runs in the cluster's image, which may be of another version."""
-    from crier.cli._verify import backend, client, reports
+    from crier.cli._verify import backend, client
+    from crier_cli.verify import reports
+    from crier_cli.verify.backend import GREETING
 
     program = f"python -m {client.__name__}"
     yield from options(program, parser_of(client.main))
@@ -129,7 +131,7 @@ def verify_modules() -> Iterator[str]:
     with patch("sys.argv", ["program", "8080"]), patch("signal.signal"), patch("trio.run") as run:
         runpy.run_path(backend.__file__, run_name="__main__")
     yield f"python -m {backend.__name__} 8080 listens at port {run.call_args.args[-1]}"
-    yield f"python -m {backend.__name__} greets with {backend.GREETING!r}"
+    yield f"python -m {backend.__name__} greets with {GREETING!r}"
 
 
 def settings() -> Iterator[str]:

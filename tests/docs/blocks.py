@@ -3,8 +3,8 @@
 The line before each block of shell commands says how to run it, or why it is not run:
 
     <!-- run: kube -->          with KUBECONFIG for the administrator of a real API server
-    <!-- run: cluster -->       only on a cluster with kubelets (tests/cluster)
-    <!-- run: migration -->     on an API server that a test has prepared (tests/installers)
+    <!-- run: cluster -->       only on a cluster with kubelets (tests/e2e/cluster)
+    <!-- run: migration -->     on an API server that a test has prepared (tests/e2e/installers)
     <!-- run: here -->          on this machine, without a cluster
     <!-- not run: why -->
 """

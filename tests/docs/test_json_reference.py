@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from crier.cli import check
+from crier_cli.check import command as check
 from tests.docs.blocks import CHECKOUT, import_hack
 
 REFERENCE = import_hack("json_reference")
@@ -18,7 +18,7 @@ REFERENCE = import_hack("json_reference")
 
 def find_documents() -> Iterator[tuple[str, ast.expr]]:
     """Yield the kind and the content of each `command.document(...)` and `command.report(...)`."""
-    for file in (CHECKOUT / "crier" / "cli").rglob("*.py"):
+    for file in (CHECKOUT / "crier_cli").rglob("*.py"):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             match node:
                 case ast.Call(

@@ -10,7 +10,7 @@ from lab.cluster import Cluster, ClusterSettings
 from lab.host import netns, run_directory
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 REQUEST = b"GET /hostname HTTP/1.1\r\nHost: x\r\n\r\n"
 

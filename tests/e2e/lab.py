@@ -16,7 +16,7 @@ from typing import Any
 from lab.cluster import Cluster
 from lab.host import run_directory
 from lab.host.run_directory import Run, start_time
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 CRIER = Path(sys.executable).parent / "crier"
 DEMO_SECONDS = 300.0

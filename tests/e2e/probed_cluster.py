@@ -23,7 +23,7 @@ from lab.host.process import LabProcess
 from lab.lan import Host
 from lab.services import parse_services
 from tests.e2e.lab import remove_cluster
-from tests.waiting import PATIENCE, eventually, until
+from tests.tools.waiting import PATIENCE, eventually, until
 
 
 @dataclass(slots=True)

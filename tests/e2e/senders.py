@@ -15,7 +15,7 @@ from lab.outside.calls import Call, ask
 from lab.outside.network import SERVER
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 NODES = ("node-1", "node-2", "node-3")
 FAMILIES = ("IPv4", "IPv6")

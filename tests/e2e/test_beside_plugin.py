@@ -15,7 +15,7 @@ from lab.cluster import Cluster
 from lab.node.plugin.settings import PluginSettings
 from speaker.connections import state_file
 from tests.e2e.client import Client, open_client
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 CUT_TIME = 2.0

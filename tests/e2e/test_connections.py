@@ -10,7 +10,7 @@ import pytest
 from lab.host import netns
 from lab.node import datapath
 from tests.e2e.client import open_client
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

@@ -20,7 +20,7 @@ import pytest
 from lab.demo.report import SCENARIOS, STORY
 from lab.host import run_directory
 from tests.e2e.lab import CRIER, DEMO_SECONDS, demo, left_of, read_until, run_demo, run_of, sweep, vips
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 

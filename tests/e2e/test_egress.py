@@ -12,9 +12,9 @@ from lab.host import netns
 from lab.outside.calls import Call, ask
 from lab.outside.network import NARROW_MTU, NARROW_SERVER, SERVER, start_server
 from lab.outside.server import SERVING
+from tests.e2e.migration import releases
 from tests.e2e.senders import MAIL, NODES, SIP, SIP_PORT, open_senders
-from tests.migration import releases
-from tests.waiting import PATIENCE, eventually, wait_until
+from tests.tools.waiting import PATIENCE, eventually, wait_until
 
 pytestmark = pytest.mark.system
 

@@ -11,7 +11,7 @@ from speaker.connections.conntrack import is_tracked
 from speaker.connections.keys import PROTOCOLS, address_key
 from speaker.connections.layout import FlowKey
 from tests.e2e.senders import MAIL, open_senders
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

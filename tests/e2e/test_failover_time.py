@@ -6,7 +6,7 @@ from lab.cluster import Cluster, ClusterSettings
 from lab.host import run_directory
 from lab.services import CATALOGUE
 from tests.e2e.lab import remove_cluster
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

@@ -10,7 +10,7 @@ import trio
 from lab.host import netns
 from speaker.settings import DEFAULT_GOSSIP_PORT
 from tests.e2e.probed_cluster import Lab, open_lab, until_moved
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

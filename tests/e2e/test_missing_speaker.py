@@ -8,7 +8,7 @@ import trio
 from lab.node.kubelet import SYSTEM, speaker_pod
 from lab.services import NAMESPACE
 from tests.e2e.plain_cluster import STATUSES, open_cluster
-from tests.waiting import until
+from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system
 

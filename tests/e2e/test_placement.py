@@ -9,7 +9,7 @@ import pytest
 from lab.cluster import Cluster
 from lab.services import NAMESPACE
 from tests.e2e.plain_cluster import STATUSES, open_cluster
-from tests.waiting import until
+from tests.tools.waiting import until
 
 pytestmark = pytest.mark.system
 

@@ -12,7 +12,7 @@ from lab.cluster import API_PORT
 from lab.host import netns
 from lab.host.process import descendants
 from tests.e2e.probed_cluster import Lab, open_lab
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.system
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.senders import MAIL, NODES, open_senders
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = pytest.mark.system
 

@@ -16,7 +16,7 @@ from lab.outside.network import SERVER, start_server
 from lab.outside.server import PORT, SERVING
 from lab.services import LabService, ServicePort
 from tests.e2e.senders import FAMILIES, MAIL, NODES, open_senders
-from tests.waiting import PATIENCE, eventually, wait_until
+from tests.tools.waiting import PATIENCE, eventually, wait_until
 
 pytestmark = pytest.mark.system
 

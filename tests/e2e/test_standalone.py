@@ -19,7 +19,7 @@ from lab.host import netns, run_directory
 from lab.host.process import Processes
 from lab.lan import Lan
 from lab.standalone import VIP4, VIP6, StandaloneSpeakers, accepts
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 pytestmark = pytest.mark.system
 

@@ -23,7 +23,7 @@ from lab.lan import Lan
 from lab.node.kubelet import SYSTEM
 from lab.services import LabService, ServicePort
 from tests.e2e.lab import remove_cluster
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

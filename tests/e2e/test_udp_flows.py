@@ -17,7 +17,7 @@ from lab.host.process import entry_point
 from lab.services import NAMESPACE, LabService, ServicePort
 from tests.e2e.client import PatientCluster
 from tests.e2e.lab import remove_cluster
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
 

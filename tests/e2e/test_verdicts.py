@@ -1,4 +1,4 @@
-"""`crier why` agrees with what clients and pods get.  `tests/long/verdicts.py` tries random topologies."""
+"""`crier why` agrees with what clients and pods get.  `long/verdicts.py` tries random topologies."""
 
 from __future__ import annotations
 

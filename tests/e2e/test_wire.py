@@ -33,7 +33,7 @@ from tests.e2e.probed_cluster import (
     lost_nothing,
     until_moved,
 )
-from tests.waiting import PATIENCE, eventually, until
+from tests.tools.waiting import PATIENCE, eventually, until
 
 pytestmark = pytest.mark.system
 

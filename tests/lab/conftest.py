@@ -18,7 +18,7 @@ from kubernetes import client, config
 from lab.api import start_api_process
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import Accounts, install, install_crds
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 KINDS = ("embedded", "kube")
 """The API servers: `embedded`, and `kube` for the real one."""

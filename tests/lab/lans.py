@@ -13,7 +13,7 @@ from lab.host import netns, run_directory
 from lab.host.process import Processes
 from lab.host.run_directory import Run
 from lab.lan import Host, Lan
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 ECHO_PATIENCE = "30"
 

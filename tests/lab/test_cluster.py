@@ -17,7 +17,7 @@ from lab.host.run_directory import Run
 from lab.node.kubelet import Kubelet
 from lab.rest import Rest, RestError
 from tests.lab.lans import open_lan
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 
 @pytest.mark.netns

@@ -15,7 +15,7 @@ from lab.host import netns
 from lab.host.run_directory import Run
 from lab.lan import FABRIC4, FABRIC6, MAX_NODES, MIN_NODES, NETWORK4, NETWORK6, plan_hosts, render_faults
 from tests.lab.lans import inside, open_lan, pings, reaches
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 
 def _links() -> set[str]:

@@ -26,7 +26,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import Object
 from tests.allocator.fakes import Leads
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 NODE = "node-1"
 

@@ -11,7 +11,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from tests.docs.blocks import Shell, find_block, write_dist
 from tests.manifests import helm
 from tests.manifests.render import Document, find, kustomize
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = pytest.mark.usefixtures("helm_program")
 

@@ -30,7 +30,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from speaker.controlplane.status import configuration_state as configstate
 from speaker.controlplane.status import service_statuses
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 OWN, OTHER = "node-1", "node-2"
 

@@ -22,7 +22,7 @@ from memberlist.wire.gomsgpack import StructCodec, measure
 from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire, deflate
 from memberlist.wire.stream import Reader, encode_plain
-from tests.fuzzing import Fuzzer, Target
+from tests.tools.fuzzing import Fuzzer, Target
 
 HERE: Final = Path(__file__).parent
 KEY: Final = bytes(range(16))

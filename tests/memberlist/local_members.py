@@ -6,7 +6,7 @@ from typing import Any
 
 from memberlist import Config, Event, Member, Reachable, Refuted, Silent, Suspected, Unreachable
 from tests.memberlist.drivers import open_member
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 DELAYS = (Silent, Unreachable, Reachable, Suspected, Refuted)
 """Events that can come at any time: a busy machine delays a member's answer, or a member is closing."""

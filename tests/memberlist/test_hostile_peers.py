@@ -17,7 +17,7 @@ from memberlist.wire.messages import Ack, Ping, PushPull
 from memberlist.wire.packet import Wire
 from tests.memberlist.drivers import open_member, with_drivers
 from tests.memberlist.local_members import at, cluster, config, names, next_event
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 
 @with_drivers("trio", "asyncio")

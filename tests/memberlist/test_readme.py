@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from memberlist import Config, open_blocking_member
-from tests.places import loopback_network
-from tests.waiting import PATIENCE
+from tests.tools.places import loopback_network
+from tests.tools.waiting import PATIENCE
 
 PYTHON = os.environ.get("LIBRARY_PYTHON", sys.executable)
 README = Path(__file__).parents[2] / "memberlist" / "README.md"

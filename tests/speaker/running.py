@@ -17,7 +17,7 @@ import msgspec
 
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneMessage, VipChanges, VipStatuses
 from tests.speaker.lan import Station
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 FAKE_CONTROL_PLANE: Final = Path(__file__).with_name("fake_controlplane.py")
 

@@ -24,7 +24,7 @@ from tests.speaker.controlplane.lab import (
     statuses,
     wait_for_events,
 )
-from tests.waiting import until
+from tests.tools.waiting import until
 
 IP = "10.20.30.2"
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"

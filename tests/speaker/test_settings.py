@@ -16,7 +16,7 @@ from crier.ops.settings import common as common_settings
 from crier.ops.settings.flags import SettingsError
 from memberlist.failover_time import MAX_FAILOVER_TIME, MIN_FAILOVER_TIME
 from speaker.settings import BgpType, parse
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 MANIFEST: Mapping[str, str] = {
     "METALLB_NODE_NAME": "iris1",

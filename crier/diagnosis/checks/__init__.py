@@ -9,5 +9,5 @@ To add a check, write a function with the decorator `survey.check` in the module
 - Name its subjects, or let `join` do that.  `crier why` shows only findings about the Service, its addresses
   and its nodes.  With `explains`, the finding becomes the cause of such symptoms there.
 - Add a new module to `diagnose.RULES`.
-- Test it in `tests/diagnosis/test_checks.py`: change the healthy `cluster()`, and call `examine`.
+- Test it in `tests/crier/diagnosis/test_checks.py`: change the healthy `cluster()`, and call `examine`.
 """

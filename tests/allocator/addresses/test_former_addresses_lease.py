@@ -16,7 +16,7 @@ from crier.kube.resources import LEASES, SERVICES
 from crier.kube.watch import Mirror, watch
 from tests.allocator.clusters import SYSTEM, open_controller
 from tests.allocator.conftest import Opened
-from tests.waiting import until
+from tests.tools.waiting import until
 
 
 async def test_a_deleted_service_gets_its_address_from_the_next_controller(opened: Opened) -> None:

@@ -19,8 +19,8 @@ from crier.kube.model.states import NODE_SUBNETS_ANNOTATION
 from crier.kube.model.taken_addresses import TAKEN_TIME, Taken, format_taken, parse_taken
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 PRINTER = "02:00:00:00:00:3c"
 FIRST, SECOND, THIRD = "192.0.2.1", "192.0.2.2", "192.0.2.3"

@@ -12,8 +12,8 @@ from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.node_facts import NodeFacts, record_document
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 VIP = ip_address("192.0.2.0")
 NOW = 1_800_000_000.0

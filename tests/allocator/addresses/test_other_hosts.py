@@ -5,8 +5,8 @@ from __future__ import annotations
 from crier.kube import resources
 from crier.kube.model.node_facts import record_document
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 async def publish(cluster: Cluster, other_hosts: str) -> None:

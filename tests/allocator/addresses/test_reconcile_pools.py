@@ -11,7 +11,7 @@ from allocator.addresses.former import KEEP_WITHOUT_POOL, RESERVED_FOR
 from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.model.pool import PoolObject
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, service, simulate
-from tests.strict import ConfigError
+from tests.tools.strict import ConfigError
 
 SMALL = pool("small", "192.0.2.0/31")
 

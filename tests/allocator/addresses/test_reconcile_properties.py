@@ -27,7 +27,7 @@ from speaker.controlplane.l2.plan import PlannedService
 from tests.allocator.simulated_cluster import SimulatedCluster, make_placement, pool, service
 from tests.speaker.controlplane.builders import ad_object, configuration
 from tests.speaker.controlplane.simulated_speaker import SimulatedSpeaker
-from tests.strict import ConfigError, strict
+from tests.tools.strict import ConfigError, strict
 
 # Few names and addresses, so that conflicts are frequent.
 NAMES = st.sampled_from(["a", "b", "c", "d", "e", "f"])

@@ -13,7 +13,7 @@ from crier.kube.model.node_addresses import NodeAddress
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import MAX_SHARED_PORTS, Service, ServicePort
 from tests.allocator.simulated_cluster import SimulatedCluster, pool, pools, service, simulate
-from tests.strict import ConfigError
+from tests.tools.strict import ConfigError
 
 PAIR = pool("pair", "192.0.2.0/31")
 ONLY = pool("only", "192.0.2.0/32")

@@ -20,7 +20,7 @@ from crier.kube.model.states import CONFIGURATION_ERROR
 from crier.kube.resources import Resource
 from tests.allocator.clusters import SYSTEM
 from tests.allocator.simulated_cluster import pool
-from tests.strict import strict
+from tests.tools.strict import strict
 
 POOL_OBJECTS = (pool("p", "192.0.2.0/28"), pool("q", "198.51.100.0/24"))
 POOLS = PoolIndex(strict(read_pools(POOL_OBJECTS)))

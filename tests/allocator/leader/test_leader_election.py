@@ -29,7 +29,7 @@ from crier.kube.errors import NotFound, Unavailable
 from crier.kube.model.lease import Lease
 from crier.kube.resources import NAMESPACES
 from tests.allocator.clusters import open_cluster
-from tests.virtual import on_virtual_clock
+from tests.tools.virtual import on_virtual_clock
 
 
 def lease(holder: str, version: int = 1, *, duration: int = 6, transitions: int = 0) -> Lease:

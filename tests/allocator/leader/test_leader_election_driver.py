@@ -18,8 +18,8 @@ from crier.kube.model.lease import Lease
 from crier.kube.resources import LEASES, NAMESPACES
 from lab.api.faults import FaultRule
 from tests.allocator.clusters import SYSTEM, open_cluster
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 @on_virtual_clock

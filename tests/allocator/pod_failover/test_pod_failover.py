@@ -38,8 +38,8 @@ from crier.kube.watch import Mirror, watch
 from crier.ops.clock import unix_time
 from tests.allocator.clusters import SYSTEM, Cluster, open_cluster
 from tests.allocator.fakes import Leads, Mortal
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 NAMES = ("a", "b", "c", "d")
 DEAD = "d"

@@ -19,8 +19,8 @@ from crier.kube.model.wire import decode_meta
 from crier.kube.resources import DEPLOYMENTS, SECRETS
 from lab.api import FaultRule
 from tests.allocator.clusters import SYSTEM, open_cluster
-from tests.virtual import on_virtual_clock
-from tests.waiting import PATIENCE
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import PATIENCE
 
 
 def test_keys_are_22_characters_and_differ() -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from allocator.status.metrics import registry
 from crier.kube.resources import IP_ADDRESS_POOLS, SERVICES
 from tests.allocator.clusters import SYSTEM, open_cluster, open_controller
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 @on_virtual_clock

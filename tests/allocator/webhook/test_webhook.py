@@ -36,9 +36,9 @@ from crier.kube.client import Api
 from crier.kube.resources import IP_ADDRESS_POOLS, NAMESPACES
 from crier.ops.http.tls import load_pem
 from tests.allocator.clusters import SYSTEM
-from tests.virtual.api import open_embedded
-from tests.virtual.steady import on_steady_clock
-from tests.waiting import PATIENCE
+from tests.tools.virtual.api import open_embedded
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import PATIENCE
 
 pytestmark = on_steady_clock
 

@@ -27,8 +27,8 @@ from crier.ops.http.tls import Tls
 from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM, install
 from lab.rest import RestError
-from tests.places import free_port
-from tests.waiting import until
+from tests.tools.places import free_port
+from tests.tools.waiting import until
 
 POOLS = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/ipaddresspools"
 PROFILES = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/bfdprofiles"

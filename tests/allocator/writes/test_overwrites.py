@@ -23,7 +23,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import CONFIGURATION_STATES, SERVICES
 from tests.allocator.clusters import SYSTEM, Cluster, open_controller
 from tests.allocator.conftest import Opened
-from tests.waiting import until
+from tests.tools.waiting import until
 
 WRITE = ("default/s", ("192.0.2.0", "p"))
 """Name and content of a write."""

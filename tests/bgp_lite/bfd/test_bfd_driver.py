@@ -12,8 +12,8 @@ from bgp_lite.bfd import sockets
 from bgp_lite.bfd.driver import Driver, Peer, _ancillary
 from bgp_lite.bfd.session import Profile
 from tests.bgp_lite.loops import on_both_loops
-from tests.places import free_port
-from tests.waiting import PATIENCE
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE
 
 
 @on_both_loops

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.bgp_lite.rig import Frr, Rig, ip, rig
-from tests.waiting import eventually, wait_until
+from tests.tools.waiting import eventually, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

@@ -24,7 +24,7 @@ from bgp_lite.prefix import Family
 from bgp_lite.wire.codec import encode
 from bgp_lite.wire.messages import Capabilities, Keepalive, Notification, Open
 from tests.bgp_lite import fuzz
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 ETHER = Ether(src="02:00:00:00:00:01", dst="02:00:00:00:00:02")
 """Without addresses, scapy would ask the host's network for them, and wait for the answer."""

@@ -22,7 +22,7 @@ from bgp_lite.wire.codec import Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Notification, Open, Update
 from tests.bgp_lite.loops import on_both_loops
 from tests.bgp_lite.simulated_router import HIGH, ROUTER_OPEN
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 
 async def dial_loopback(port: int) -> Connection:

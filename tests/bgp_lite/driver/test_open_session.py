@@ -18,8 +18,8 @@ from bgp_lite.driver.blocking import BlockingDriver
 from bgp_lite.wire.codec import Framer, decode, encode
 from bgp_lite.wire.messages import Keepalive, Message, Notification, Update
 from tests.bgp_lite.simulated_router import ROUTER_OPEN
-from tests.places import free_port
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE, wait_until
 
 STOPPED = Notification(6, Cease.ADMIN_SHUTDOWN)
 Open: TypeAlias = Callable[[PeerConfig], AbstractContextManager[BlockingDriver]]

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.bgp_lite.rig import Announcer, Frr, Rig, ip, rig
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

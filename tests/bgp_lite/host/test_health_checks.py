@@ -19,7 +19,7 @@ from trio.testing import MockClock
 from bgp_lite.host.health_checks import CommandCheck, HttpCheck, TcpCheck, parse_check, repeat, run_once
 from crier.ops.http import selfsigned
 from tests.bgp_lite.loops import on_both_loops
-from tests.waiting import PATIENCE, eventually, until
+from tests.tools.waiting import PATIENCE, eventually, until
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.lab.conftest import ApiServer
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 MERGE = "application/merge-patch+json"
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"

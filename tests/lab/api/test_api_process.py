@@ -18,7 +18,7 @@ from lab.api import start_api_process
 from lab.api.listen import ListenError, parse_endpoint
 from lab.api.process import ApiStartError
 from lab.host import run_directory
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 COMMAND = (sys.executable, "-m", "lab.api")
 MAPS = "/api/v1/namespaces/default/configmaps"

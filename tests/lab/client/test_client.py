@@ -27,7 +27,7 @@ from lab.lan import Host
 from lab.node.datapath import Backend, Front, render
 from lab.services import CATALOGUE
 from tests.lab.lans import inside, open_lan, start_backend
-from tests.waiting import PATIENCE, eventually
+from tests.tools.waiting import PATIENCE, eventually
 
 VIP4 = IPv4Address("172.30.0.200")
 VIP6 = IPv6Address("fd00:c71e:7::200")

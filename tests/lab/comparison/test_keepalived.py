@@ -14,7 +14,7 @@ from lab.host import run_directory
 from lab.host.run_directory import Run
 from lab.lan import plan_hosts
 from tests.lab.lans import pings
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 
 def test_the_default_configuration_leaves_the_timing_to_keepalived() -> None:

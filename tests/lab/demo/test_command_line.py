@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from crier.cli import main
+from crier_cli import main
 from lab import lan, router
 from lab.demo import command_line as demo
 from lab.errors import NotPossible

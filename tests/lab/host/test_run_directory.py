@@ -13,7 +13,7 @@ import pytest
 from lab.errors import LabError
 from lab.host import netns, run_directory
 from lab.host.run_directory import Owner, Run, start_time
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 OWNER = """
 import sys, time

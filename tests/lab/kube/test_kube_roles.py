@@ -25,9 +25,9 @@ from lab.rest import Object, Rest
 from speaker.controlplane.cluster.bgp_passwords import PasswordSecrets
 from speaker.ipc.messages import NodeAddresses
 from tests.allocator.controller_process import Program, program
-from tests.places import free_port
 from tests.speaker.controlplane.lab import NODES, RealCluster, Speaker, running
-from tests.waiting import PATIENCE, until
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE, until
 
 CONTROLLER: Final = f"{SYSTEM}:controller"
 SPEAKER: Final = f"{SYSTEM}:speaker"

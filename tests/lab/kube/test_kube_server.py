@@ -16,7 +16,7 @@ from lab.kube import Kube, KubePrograms, start_kube
 from lab.kube.install import SYSTEM
 from lab.rest import RestError
 from tests.e2e.lab import run_demo
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.system
 

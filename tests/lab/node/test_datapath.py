@@ -19,7 +19,7 @@ from lab.lan import Lan
 from lab.node.conntrack import delete_udp_flows
 from lab.node.datapath import Backend, Front, lost_backends, plan, render
 from tests.lab.lans import ask_tcp, ask_udp, open_lan, start_backend
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 VIP4 = ip_address("172.30.0.200")
 VIP6 = ip_address("fd00:c71e:7::200")

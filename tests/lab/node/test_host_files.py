@@ -12,7 +12,7 @@ from lab.errors import LabError
 from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.pods import PodPlacement, Workloads
 from tests.lab.lans import open_lan
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 
 def find_source(host_path: dict[str, str], files: HostFiles, scratch: Path) -> Path:

@@ -22,7 +22,7 @@ from lab.lan import Host, Lan
 from lab.node.host_files import MOUNTED, HostFiles, seeing_mounts_of
 from lab.node.plugin.kernel import list_programs
 from tests.lab.lans import ask_udp, inside, open_lan, pings, start_backend
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
 

@@ -13,7 +13,7 @@ from lab.outside.calls import Call, ask
 from lab.outside.server import SERVING
 from lab.rest import Rest
 from tests.lab.lans import open_lan
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 pytestmark = pytest.mark.netns
 

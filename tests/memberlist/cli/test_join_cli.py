@@ -18,8 +18,8 @@ from memberlist.__main__ import main
 from memberlist.cli.join import describe, printable, show
 from memberlist.cli.options import parse_address
 from memberlist.errors import ConfigError
-from tests.places import loopback_network
-from tests.waiting import PATIENCE, eventually
+from tests.tools.places import loopback_network
+from tests.tools.waiting import PATIENCE, eventually
 
 PORT = 17460
 NODE = Node("n", "10.0.0.1", 7946, State.ALIVE, True, 3, b"\x01", 0.0)

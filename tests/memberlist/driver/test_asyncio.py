@@ -8,7 +8,7 @@ import pytest
 
 from memberlist import ConfigError, Member, open_member
 from tests.memberlist.local_members import at, config, names
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 
 def test_members_may_be_closed_by_other_tasks_and_in_any_order() -> None:

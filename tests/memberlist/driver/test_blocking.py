@@ -8,7 +8,7 @@ import pytest
 
 from memberlist import Event, Joined, MemberlistError, UsageError, open_blocking_member
 from tests.memberlist.local_members import DELAYS, at, config
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 
 def test_a_script_reads_events_and_its_observers_ask_for_the_members() -> None:

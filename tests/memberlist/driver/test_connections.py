@@ -11,7 +11,7 @@ from memberlist.driver.connections import Connections
 from memberlist.wire.messages import Ack, Address, Ping, StreamMessage
 from memberlist.wire.packet import Wire
 from tests.memberlist.local_members import config
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 
 def answer(message: StreamMessage) -> StreamMessage:

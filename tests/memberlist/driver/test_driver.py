@@ -35,7 +35,7 @@ from memberlist.wire.codec import MAX_USER_STATE
 from memberlist.wire.packet import MAX_PAYLOAD
 from tests.memberlist.drivers import open_member, with_drivers
 from tests.memberlist.local_members import DELAYS, at, cluster, config, names, next_event
-from tests.waiting import PATIENCE, eventually, until
+from tests.tools.waiting import PATIENCE, eventually, until
 
 # ------------------------------------------------------------------------------------------- joining
 

@@ -13,7 +13,7 @@ from memberlist.driver import host_pings
 from memberlist.driver.host_pings import HostPings
 from memberlist.failover_time import DEFAULT_HOST_TIMING, HostTiming
 from memberlist.watchers.host_monitor import HostReport, HostState
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 
 def usual(*addresses: str) -> dict[str, HostTiming]:

@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from memberlist.driver.poller import Poller, ScopePoller, TimerPoller, poller
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 LONG = 1000.0
 

@@ -11,8 +11,8 @@ from memberlist import JoinError, open_member
 from memberlist.driver.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_PAUSE, Reconnector, choose
 from memberlist.wire.messages import Address
 from tests.memberlist.local_members import at, config, names
-from tests.places import free_port
-from tests.waiting import PATIENCE, until
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE, until
 
 
 class Cluster:

@@ -16,7 +16,7 @@ from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
 from memberlist.wire.peer_forms import ALL, DOUBT, FIRST, MAX_PEERS, PeerForms
 from tests.memberlist.local_members import at, config, names
-from tests.waiting import PATIENCE, until
+from tests.tools.waiting import PATIENCE, until
 
 SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
 NONCE = bytes(NONCE_SIZE)

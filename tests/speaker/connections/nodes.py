@@ -15,7 +15,7 @@ from speaker.connections.installation import Installation
 from speaker.ipc.messages import LanLink
 from tests.speaker.connections.programs import IDLE_VIPS, NODES, PORT, VIPS, Loaded
 from tests.speaker.lan import lan
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 INSTALLATION = Installation("crier-test", "node", Path("/nonexistent"), Path("/nonexistent"))
 TRACKING = "table inet proxy { chain c { type filter hook prerouting priority 0; ct state new counter; }; }"

@@ -15,7 +15,7 @@ from tests.speaker.connections.nodes import wait_for_one
 from tests.speaker.connections.packets import both_versions, stray, to
 from tests.speaker.connections.played import MACS, PlayedConnection, make_frame, read_ttl
 from tests.speaker.connections.programs import PORT, VIPS
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = pytest.mark.netns
 LARGE = bytes(1000)

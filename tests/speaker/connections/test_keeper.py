@@ -36,7 +36,7 @@ from speaker.controlplane.connections.report import Report
 from speaker.controlplane.l2.plan import plan
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import ConnectionRules, Hello, LanLink, Members, MemberStatus, NodeAddresses
-from tests.image.image import CHECKOUT
+from tests.e2e.image.image import CHECKOUT
 from tests.speaker.connections.bpffs import open_bpffs
 from tests.speaker.connections.nodes import TRACKING, ask
 from tests.speaker.connections.programs import PORT, SMALL, VIPS
@@ -49,7 +49,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
-from tests.waiting import until
+from tests.tools.waiting import until
 
 pytestmark = pytest.mark.netns
 WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)

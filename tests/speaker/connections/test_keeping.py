@@ -13,7 +13,7 @@ from speaker.connections.layout import Signal
 from tests.speaker.connections.nodes import TRACKING, ask, follow, wait_for_one
 from tests.speaker.connections.packets import both_versions, stray, to, too_big
 from tests.speaker.connections.programs import IDLE_VIPS, NODES, PORT, VIPS
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.netns
 

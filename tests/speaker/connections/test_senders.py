@@ -23,7 +23,7 @@ from speaker.controlplane.egress.steering import plan_steering
 from tests.speaker.connections.packets import back, both_versions, to
 from tests.speaker.connections.played import DROP, GO_ON, MACS, make_frame
 from tests.speaker.connections.programs import PORT, VIPS
-from tests.speaker.egress.builders import records
+from tests.speaker.controlplane.egress.builders import records
 
 pytestmark = pytest.mark.netns
 OF_B, OF_C = 0x2000, 0x3000

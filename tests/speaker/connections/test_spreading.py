@@ -22,7 +22,7 @@ from speaker.ipc.messages import InterfaceAddress
 from tests.speaker.connections.nodes import ask, follow, wait_for_one
 from tests.speaker.connections.packets import both_versions, stray, too_big
 from tests.speaker.connections.programs import NODES, PORT, VIPS
-from tests.waiting import eventually
+from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.netns
 ALL = dict.fromkeys(NODES, 1)

@@ -15,7 +15,7 @@ from crier.kube.model.endpoints import Endpoint, EndpointSlice
 from crier.kube.model.node import EXCLUDE_LABEL, Node, parse_drain
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
-from tests.strict import strict
+from tests.tools.strict import strict
 
 SPACE = "metallb-system"
 

@@ -11,7 +11,7 @@ import pytest
 
 from speaker.controlplane.pages import health as probes
 from tests.speaker.controlplane.lab import Cluster, open_cluster, open_real
-from tests.virtual import SEEDS, use_virtual_clock
+from tests.tools.virtual import SEEDS, use_virtual_clock
 
 Opened: TypeAlias = Callable[[], AbstractAsyncContextManager[Cluster]]
 

@@ -40,11 +40,11 @@ from speaker.ipc.messages import (
     VipStatuses,
 )
 from speaker.settings import Settings
-from tests.places import free_port
-from tests.shared_api import at_rest, delete_all
-from tests.virtual import SEEDS
-from tests.virtual.api import Embedded, open_embedded
-from tests.waiting import eventually, until
+from tests.tools.places import free_port
+from tests.tools.shared_api import at_rest, delete_all
+from tests.tools.virtual import SEEDS
+from tests.tools.virtual.api import Embedded, open_embedded
+from tests.tools.waiting import eventually, until
 
 SPACE: Final = "metallb-system"
 NODES: Final = ("iris1", "iris2")

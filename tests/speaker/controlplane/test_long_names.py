@@ -11,7 +11,7 @@ from crier.kube import resources
 from crier.kube.model.names import NODE_ANNOTATION, fit_label, speaker_name
 from crier.kube.model.node_report import NodeReport, report_document
 from tests.speaker.controlplane.lab import SPACE, open_cluster, running
-from tests.virtual import on_virtual_clock
+from tests.tools.virtual import on_virtual_clock
 
 LABEL = re.compile(r"[a-z0-9]([-a-z0-9_.]{0,61}[a-z0-9])?")
 NAME = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")

@@ -27,7 +27,6 @@ from speaker.ipc.messages import (
     NodeAddresses,
     Vip,
 )
-from tests.places import free_port
 from tests.speaker.controlplane.lab import (
     NODES,
     SPACE,
@@ -42,8 +41,9 @@ from tests.speaker.controlplane.lab import (
     wait_for_events,
     with_status,
 )
-from tests.virtual import on_virtual_clock
-from tests.waiting import PATIENCE, until
+from tests.tools.places import free_port
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import PATIENCE, until
 
 # ----------------------------------------------------------------------------------- desired state
 

@@ -17,8 +17,8 @@ import pytest
 from lab.api.process import start_api_process
 from speaker.ipc import messages
 from speaker.ipc.messages import DesiredState, Hello
-from tests.places import free_port
-from tests.waiting import PATIENCE
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE
 
 ENVIRON = {
     "METALLB_NODE_NAME": "iris1",

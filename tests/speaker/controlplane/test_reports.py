@@ -34,7 +34,7 @@ from tests.speaker.controlplane.lab import (
     wait_for_events,
     with_status,
 )
-from tests.waiting import until
+from tests.tools.waiting import until
 
 
 async def test_the_owner_writes_a_status_and_an_event(cluster: Cluster) -> None:

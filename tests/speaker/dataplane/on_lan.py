@@ -16,7 +16,7 @@ from scapy.packet import Packet
 from speaker.ipc.messages import Members
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 V4, V6 = "10.77.0.100", "fd77::100"
 ALL = "ff:ff:ff:ff:ff:ff"

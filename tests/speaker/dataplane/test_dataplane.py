@@ -41,7 +41,7 @@ from tests.speaker.dataplane.on_lan import (
 )
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

@@ -18,8 +18,8 @@ from speaker.dataplane import supervisor
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.dataplane.supervisor import BACKOFF_MAX, BACKOFF_RESET_AFTER, HANG_TIMEOUT, Supervisor
 from speaker.ipc.messages import DataPlaneEvent, DataPlaneHealth, Hello, LazyControlPlaneMessage, Seeds
-from tests.virtual.steady import on_steady_clock
-from tests.waiting import until
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import until
 
 pytestmark = on_steady_clock
 

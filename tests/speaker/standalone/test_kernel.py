@@ -11,7 +11,7 @@ import pytest
 from crier.net import arp
 from crier.net.ethernet import ETH_P_ARP
 from tests.speaker.lan import Station, lan
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 pytestmark = pytest.mark.netns
 

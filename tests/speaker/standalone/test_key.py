@@ -9,7 +9,7 @@ import pytest
 from memberlist import Delegate, JoinError, Keyring, Node, metallb_key, open_member
 from speaker.standalone.key import begins_with_secret, derive
 from tests.memberlist.local_members import config
-from tests.waiting import PATIENCE
+from tests.tools.waiting import PATIENCE
 
 LONG = b"q83vEjRWeJCrze8SNFZ4kKvN7xI0VniQq83vEjRWeJA="
 COMMENT = b"# secret of the database VIP, keep it private\n"

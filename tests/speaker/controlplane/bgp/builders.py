@@ -16,7 +16,7 @@ from crier.kube.model.service import Service
 from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from tests.speaker.controlplane.builders import configuration, endpoint, node, service, slice_of, view
-from tests.strict import ConfigError
+from tests.tools.strict import ConfigError
 
 WEB4, WEB6 = "10.20.30.1", "fc00:f853:ccd:e799::1"
 ME = node("a")

@@ -17,7 +17,7 @@ from crier.kube.model.secret import Secret
 from speaker.controlplane.bgp.config import ActiveBgpConfig, BgpObjects, Fault
 from tests.speaker.controlplane.bgp.builders import ad, octets, peer
 from tests.speaker.controlplane.builders import configuration, node, pool_object, with_labels
-from tests.strict import strict
+from tests.tools.strict import strict
 
 POOLS = tuple(configuration().pools.pools.values())
 ME = node("a")

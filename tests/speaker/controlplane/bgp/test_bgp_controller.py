@@ -14,7 +14,7 @@ from lab.api.faults import FaultRule
 from speaker.controlplane.cluster import bgp_passwords as passwords
 from speaker.ipc.messages import BfdPeer, BfdStatus, BfdStatuses, Members, MemberStatus
 from tests.speaker.controlplane.lab import SPACE, Cluster, announcing, open_cluster, running
-from tests.waiting import until
+from tests.tools.waiting import until
 
 HERE = "127.0.0.1"
 

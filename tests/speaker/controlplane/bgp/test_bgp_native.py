@@ -24,8 +24,8 @@ from crier.kube.model.selector import Selector
 from speaker.controlplane.bgp.bfd import BfdChange
 from speaker.controlplane.bgp.native import NativeBackend, peer_config
 from speaker.controlplane.bgp.router_id import from_name, router_id
-from tests.virtual.steady import on_steady_clock
-from tests.waiting import until
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import until
 
 pytestmark = on_steady_clock
 

@@ -57,7 +57,7 @@ from tests.speaker.controlplane.builders import (
     view,
     with_labels,
 )
-from tests.strict import ConfigError
+from tests.tools.strict import ConfigError
 
 
 def shown(found: Routes, peer_name: str = "tor") -> dict[str, Path]:

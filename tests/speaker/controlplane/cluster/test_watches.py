@@ -19,8 +19,8 @@ from crier.kube.watch_events import Change
 from speaker.controlplane.cluster.watches import Watches
 from tests.speaker.controlplane.builders import endpoint, node
 from tests.speaker.controlplane.lab import NODES, SPACE, open_cluster, settings
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 
 def test_the_subnets_of_a_node_count_while_its_speaker_is_updated() -> None:

@@ -7,7 +7,7 @@ from crier.diagnosis.health import other_host
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import ASK_INTERVAL, MAX_ASKED, NodeMacs
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 MAC, PRINTER = "02:00:00:00:00:14", "02:00:00:00:00:3c"
 

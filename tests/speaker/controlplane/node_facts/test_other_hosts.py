@@ -11,8 +11,8 @@ from crier.kube import resources
 from speaker.controlplane.node_facts.other_hosts import read_url, reports_endpoints
 from speaker.ipc.messages import NodeAddresses, VipStatus, VipStatuses
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 VIP = "10.20.30.2"
 

@@ -10,8 +10,8 @@ from crier.kube.model.taken_addresses import TAKEN_ANNOTATION, parse_taken
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.messages import DataPlaneEvent, NodeAddresses
 from tests.speaker.controlplane.lab import SPACE, Cluster, open_cluster, running
-from tests.virtual import on_virtual_clock
-from tests.waiting import until
+from tests.tools.virtual import on_virtual_clock
+from tests.tools.waiting import until
 
 VIP, OTHER, MAC = "10.20.30.2", "10.20.30.3", "02:00:00:00:00:3c"
 

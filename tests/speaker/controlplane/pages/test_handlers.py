@@ -10,7 +10,7 @@ from crier.ops.http.server import REQUEST_TIMEOUT, Queried
 from speaker.controlplane.pages import handlers
 from speaker.controlplane.pages.service_check import DATAGRAM_TIMEOUT, LAN_TIMEOUT
 from tests.speaker.controlplane.lab import announcing, open_cluster
-from tests.waiting import until
+from tests.tools.waiting import until
 
 
 async def test_slow_answers_of_the_lan_leave_time_for_udp_ports(

@@ -23,10 +23,10 @@ from speaker.controlplane.pages.ping_requests import PingRequests
 from speaker.dataplane import gossip_pings
 from speaker.dataplane.gossip_pings import GossipPings, check_udp, has_other_key, ping_member
 from speaker.ipc.messages import MemberStatus, PingMember
-from tests.places import free_port
 from tests.speaker.controlplane.lab import settings
-from tests.virtual.steady import on_steady_clock
-from tests.waiting import PATIENCE
+from tests.tools.places import free_port
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import PATIENCE
 
 pytestmark = on_steady_clock
 

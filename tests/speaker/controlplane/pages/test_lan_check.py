@@ -13,7 +13,7 @@ from crier.inspect.lan_document import MAX_TARGETS
 from speaker.controlplane.pages.lan_check import find_targets
 from tests.speaker.controlplane.pages.builders import VIPS, planned
 from tests.speaker.lan import lan
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 
 def test_only_some_tcp_ports_of_addresses_in_a_pool_are_tested() -> None:

@@ -31,7 +31,7 @@ from speaker.controlplane.status.events import Event
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, AskLan, Hello, VipChanges, VipStatus, VipStatuses
 from tests.speaker.controlplane.builders import service
-from tests.virtual.steady import on_steady_clock
+from tests.tools.virtual.steady import on_steady_clock
 
 pytestmark = on_steady_clock
 

@@ -11,10 +11,10 @@ from crier.kube.model.node_report import ANNOTATION, PREFIX, NodeReport
 from speaker.controlplane.pod_failover.driver import connect
 from speaker.controlplane.pod_failover.lost_nodes import Answer, choose_nodes
 from speaker.ipc.messages import Members, MemberStatus
-from tests.places import free_port
 from tests.speaker.controlplane.lab import SPACE, Cluster, Speaker, open_cluster, running
-from tests.virtual.steady import on_steady_clock
-from tests.waiting import until
+from tests.tools.places import free_port
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import until
 
 pytestmark = on_steady_clock
 

@@ -15,7 +15,7 @@ from scapy.layers.l2 import ARP, Ether
 from speaker.ipc.messages import Members
 from tests.speaker.lan import Station, lan, run
 from tests.speaker.running import dataplane
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

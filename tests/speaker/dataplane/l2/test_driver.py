@@ -33,7 +33,7 @@ from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import VIP, apply, desired, sees
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)

@@ -9,7 +9,7 @@ import pytest
 from tests.speaker.dataplane.on_lan import EVERYTHING, V4, V6, ask, ask_v6, heard, vips, who_has, who_has_v6
 from tests.speaker.lan import lan
 from tests.speaker.running import dataplane
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

@@ -13,7 +13,7 @@ from speaker.dataplane.l2.answers import CloseLink, JoinGroup, Layer2, LeaveGrou
 from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS
 from speaker.dataplane.l2.links import Interfaces, Link
 from speaker.dataplane.l2.respond import Drop, Reply, respond_arp
-from tests.net.scapy_arp import oracle
+from tests.crier.net.scapy_arp import oracle
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
 ETH1 = Link(3, "eth1", b"\2\0\0\0\0\2", arp=True, ndp=True, carrier=True)

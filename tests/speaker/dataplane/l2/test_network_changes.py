@@ -1,7 +1,8 @@
 """Changes the networks of random nodes, and checks that a connected node answers for each VIP afterwards.
 
 Three nodes are on two LANs.  Their reports to the API, the plans of all speakers and the choice of the
-interfaces are those of the real programs.  `tests/long/network_changes.py` does the same on real networks.
+interfaces are those of the real programs.  `tests/e2e/long/network_changes.py` does the same on real
+networks.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from tests.speaker.dataplane.l2.link_tables import BROADCAST, LOOPBACK, PERMANEN
 from tests.speaker.dataplane.on_lan import V4, V6, ask, ask_v6, vips
 from tests.speaker.lan import Station, lan, run
 from tests.speaker.running import dataplane
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 NAMES = ("eth0", "eth1", "bond0")
 

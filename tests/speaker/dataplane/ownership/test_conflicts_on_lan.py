@@ -15,7 +15,7 @@ from speaker.ipc.messages import NodeAddresses
 from tests.speaker.dataplane.on_lan import ALL, V4, V6, arrived, vips, who_has, who_has_v6
 from tests.speaker.lan import Station, lan
 from tests.speaker.running import DataPlane, dataplane
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

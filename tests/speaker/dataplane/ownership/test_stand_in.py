@@ -14,7 +14,7 @@ from tests.speaker import lan
 from tests.speaker.dataplane.on_lan import V4, Prober, ask, ask_v6, three_nodes, who_has, who_has_v6
 from tests.speaker.lan import Station
 from tests.speaker.running import DataPlane
-from tests.waiting import PATIENCE, wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

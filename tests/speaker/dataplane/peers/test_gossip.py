@@ -7,8 +7,8 @@ import trio
 
 from memberlist import Config, Event, open_member
 from speaker.dataplane.peers.gossip import ADDRESS_TIMEOUT, Gossip
-from tests.places import free_port
-from tests.waiting import PATIENCE, until
+from tests.tools.places import free_port
+from tests.tools.waiting import PATIENCE, until
 
 
 class Hooks:

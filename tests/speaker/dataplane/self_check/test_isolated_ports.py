@@ -12,7 +12,7 @@ import pytest
 from tests.speaker.dataplane.on_lan import V4, sees, who_has
 from tests.speaker.lan import Station, lan, run
 from tests.speaker.running import DataPlane, dataplane
-from tests.waiting import wait_until
+from tests.tools.waiting import wait_until
 
 pytestmark = [pytest.mark.netns, pytest.mark.system]
 

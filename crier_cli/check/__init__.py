@@ -1,0 +1,1 @@
+"""`crier check`: validates manifests.  `preflight/` is `crier check --cluster`."""

@@ -1,0 +1,516 @@
+"""`crier check`: finds mistakes in manifests, with the rules of the controller and the speakers."""
+
+from __future__ import annotations
+
+import argparse
+import difflib
+import gc
+import re
+import sys
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict, dataclass, replace
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from allocator.addresses.choose import Choice, Refusal, RefusalReason, choose
+from allocator.addresses.external import resolve_external
+from allocator.addresses.request import AddressRequest, read_request
+from allocator.addresses.table import AllocationTable, Assignment
+from allocator.config.validation import LIKELY_MISTAKE, ConfigObjects, validate
+from allocator.status.document import OTHER_POOL
+from allocator.webhook import conversion
+from allocator.webhook.admission import DECODERS
+from crier.kube import resources as api
+from crier.kube.model.addresses import Family, family_of_all
+from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, OF_EGRESS
+from crier.kube.model.bgppeer import BASIC_AUTH, read_bgp_peers
+from crier.kube.model.common_mistakes import annotations_as_labels
+from crier.kube.model.egress import EgressMistake
+from crier.kube.model.errors import DecodeError
+from crier.kube.model.namespace import Namespace
+from crier.kube.model.node import Node
+from crier.kube.model.pool import Pool, PoolIndex, read_pools
+from crier.kube.model.secret import Secret
+from crier.kube.model.service import Service
+from crier.kube.model.wire import ConfigMetaWire
+from crier.ops.text import find_variable, printable
+from crier_cli.check.documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
+from crier_cli.check.egress import Senders, Workload, read_workload
+from crier_cli.check.preflight.command import check_cluster
+from crier_cli.check.without_effect import (
+    Remark,
+    find_misspelled_type,
+    find_old_configuration,
+    find_service_mistakes,
+    find_stray_annotations,
+    find_variables,
+    part,
+)
+from crier_cli.common.command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, complete, run_verb, verb_parser
+from crier_cli.common.output import MAX_TEXT, Output
+
+SUMMARY = "find mistakes in manifests; with --cluster, before a migration"
+_DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
+_OURS: Final = {resource.kind: resource for resource in DECODERS if resource.group == api.METALLB}
+_CORE: Final = {resource.kind: resource for resource in (api.SERVICES, api.NAMESPACES, api.NODES)}
+_NO_CONFIGURATION: Final = ("MetalLB", "ServiceL2Status", "ServiceBGPStatus", "ConfigurationState")
+_ENVELOPE: Final = {
+    "": ("apiVersion", "kind", "metadata", "spec", "status", "sops"),
+    "metadata.": (
+        *ConfigMetaWire.__struct_encode_fields__,
+        *("finalizers", "generateName", "selfLink", "deletionGracePeriodSeconds"),
+    ),
+}
+_WITHOUT_EFFECT: Final = ("spec.disableMP", "spec.passwordSecret.namespace")
+"""Fields that the CRDs have and the decoders skip."""
+_NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
+_EVERY_ADDRESS: Final = Pool(name="any", networks=(ip_network("0.0.0.0/0"), ip_network("::/0")))
+_CORRECT: Final = "correct the field; docs/configuration.md lists the valid values"
+_ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Finding:
+    file: str
+    line: int
+    severity: str
+    """`error` or `warning`."""
+    object: str
+    cause: str
+    fix: str
+
+
+@dataclass(slots=True)
+class _Source:
+    """An object of the input."""
+
+    file: str
+    document: Fields
+    title: str
+    decoded: Any = None
+    has_namespace: bool = True
+
+    @property
+    def place(self) -> str:
+        return f"{self.file}:{find_line(self.document, '')}"
+
+
+class Checker:
+    """Collects findings.  Call `read` for each file, then `finish`.  Does no I/O."""
+
+    def __init__(self, namespace: str = DEFAULT_NAMESPACE, lb_class: str = "") -> None:
+        self.checked = self.seen = 0
+        """The number of objects that concern Crier, and of all objects."""
+        self._namespace, self._lb_class = namespace, lb_class
+        self._findings: list[Finding] = []
+        self._sources: dict[api.Resource, dict[str, _Source]] = defaultdict(dict)
+        self._secrets: dict[str, Secret] = {}
+        self._unread: set[str] = set()
+        """The kinds of which an object may be missing because of an error."""
+        self._old_configurations: list[tuple[_Source, Remark]] = []
+        self._workloads: list[tuple[_Source, Workload]] = []
+
+    def read(self, file: str, data: bytes) -> None:
+        try:
+            for document in read_documents(data):
+                self._add(file, document)
+        except Unreadable as problem:
+            self._unread.update(_OURS)
+            self._findings.append(Finding(file, problem.line, "error", "", str(problem), problem.fix))
+
+    def finish(self) -> list[Finding]:
+        """Compare the objects with each other, and return all findings in the order of the lines."""
+        pools = self._check_pools()
+        self._check_configuration(pools)
+        self._check_services(pools)
+        self._check_labels(pools)
+        self._check_egress()
+        for source, (line, cause, fix) in self._old_configurations:  # beside pools, it is only a leftover
+            self._report(source, cause, fix, error=not self._sources[api.IP_ADDRESS_POOLS], line=line)
+        return sorted(set(self._findings))
+
+    def _report(self, source: _Source, cause: str, fix: str, *, error: bool = True, line: int = 0) -> None:
+        line, severity = line or find_line(source.document, cause), "error" if error else "warning"
+        self._findings.append(Finding(source.file, line, severity, source.title, cause, fix))
+
+    def _warn(self, source: _Source, remarks: Iterable[Remark]) -> None:
+        for line, cause, fix in remarks:
+            self._report(source, cause, fix, error=False, line=line)
+
+    def _decoded(self, resource: api.Resource) -> tuple[Any, ...]:
+        return tuple(source.decoded for source in self._sources[resource].values())
+
+    def _has_all(self, resource: api.Resource) -> bool:
+        """Return whether the input defines this kind.  If it has no such object, they are elsewhere."""
+        return bool(self._sources[resource]) and resource.kind not in self._unread
+
+    def _add(self, file: str, document: Any) -> None:
+        if isinstance(document, list):
+            for item in document:
+                self._add(file, item)
+        if not isinstance(document, Fields):
+            return
+        kind, version = str(document.get("kind") or ""), str(document.get("apiVersion") or "")
+        name = part(document, "metadata").get("name") or ""
+        source = _Source(file, document, printable(f"{kind} {name}".strip()))
+        self.seen += bool(kind or version)
+        if line := _find_second_object(document):
+            self._unread.update(_OURS)
+            self._report(source, "a second object starts here", "put a line with --- before it", line=line)
+        elif kind.endswith("List") and "items" in document:
+            self._add(file, document["items"])
+        else:
+            self._add_object(source, kind, version)
+
+    def _add_object(self, source: _Source, kind: str, version: str) -> None:
+        self._warn(source, find_stray_annotations(source.document))
+        self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
+        if re.match("metal+i?b", version.lower()) or (kind in _OURS and "." not in version):
+            self._warn(source, find_variables(source.document))
+            self._add_ours(source, kind, version)
+        elif (version, kind) == ("v1", "Secret"):
+            self._add_secret(source.document)
+        elif (version, kind) == ("v1", "Service"):
+            self._add_service(source)
+        elif version == "v1" and kind in _CORE:
+            self._decode(source, _CORE[kind], "default")
+        elif workload := read_workload(kind, source.document):
+            self._workloads.append((source, workload))
+        else:
+            self._warn(source, find_misspelled_type(source.document, (*_CORE.values(), *_OURS.values())))
+
+    def _add_secret(self, document: Fields) -> None:
+        # Only the keys count, because tools such as SOPS encrypt the values.
+        keys = dict.fromkeys(part(document, "data") | part(document, "stringData"), b"")
+        meta = part(document, "metadata")
+        namespace, name = str(meta.get("namespace") or self._namespace), str(meta.get("name"))
+        secret = Secret(namespace=namespace, name=name, type=str(document.get("type")), data=keys)
+        self._secrets[secret.key] = secret
+
+    def _add_service(self, source: _Source) -> None:
+        spec = part(source.document, "spec")
+        if (spec.get("loadBalancerClass") or "") != self._lb_class:
+            return
+        self._warn(source, find_service_mistakes(source.document))
+        if spec.get("type") == "LoadBalancer":
+            self._warn(source, find_variables(source.document))
+            self._decode(source, api.SERVICES, "default")
+
+    def _add_ours(self, source: _Source, kind: str, version: str) -> None:
+        if kind not in _OURS:
+            if kind not in _NO_CONFIGURATION:
+                self._report(source, "kind: Crier has no such kind", f"write one of {', '.join(_OURS)}")
+            return
+        resource = _OURS[kind]
+        if version not in (resource.api_version, conversion.OLD):
+            fix = f"write {resource.api_version}"
+            self._report(source, f"apiVersion: {version or 'nothing'} is no version of {kind}", fix)
+        if not self._decode(source, resource, self._namespace):
+            return
+        if source.decoded.namespace != self._namespace:
+            cause = f"metadata.namespace: Crier reads only {self._namespace}, not {source.decoded.namespace}"
+            self._report(source, cause, f"write {self._namespace}, or name Crier's namespace with -n")
+        self._check_fields(source, source.document, "", None)
+        self._check_fields(source, source.document["metadata"], "metadata.", None)
+        spec = source.document.get("spec")
+        self._check_fields(source, spec, "spec.", source.decoded.spec)
+        if spec and resource is api.BGP_PEERS and version == conversion.OLD:
+            old = conversion.convert({**source.document, "apiVersion": conversion.NEW}, version)["spec"]
+            for key in (spec.keys() - old.keys()) & {*source.decoded.spec.__struct_encode_fields__}:
+                self._report(source, f"spec.{key}: {version} has no such field", f"use {conversion.NEW}")
+
+    def _decode(self, source: _Source, resource: api.Resource, namespace: str) -> bool:
+        """Decode and keep an object, and return whether that worked.  `namespace`: the default."""
+        self.checked += 1
+        source.has_namespace = bool(part(source.document, "metadata").get("namespace"))
+        document = self._complete(source.document, resource, namespace)
+        try:
+            source.decoded = _DECODERS[resource](msgspec.json.encode(document))
+        except DecodeError as problem:
+            self._unread.add(resource.kind)
+            self._report(source, *_explain_decode_error(str(problem)))
+            return False
+        name = source.decoded.name
+        if not _NAME.fullmatch(name):
+            self._unread.add(resource.kind)
+            self._report(source, "metadata.name: the name is invalid", "use only a-z, 0-9, - and .")
+            return False
+        key = source.decoded.key if resource is api.SERVICES else name
+        first = self._sources[resource].setdefault(key, source)
+        if first is not source and resource.namespaced and first.decoded.key == source.decoded.key:
+            fix = "rename one; if it is a patch, check the result: kustomize build | crier check -"
+            error = source.has_namespace or resource is not api.SERVICES  # each can get another namespace
+            self._report(source, f"metadata.name: {first.place} defines the same object", fix, error=error)
+        return True
+
+    def _complete(self, given: Fields, resource: api.Resource, namespace: str) -> dict[str, Any]:
+        """Return an object as the API server would store it."""
+        meta = dict(part(given, "metadata"))
+        # In a conflict, the older object is right.  Here, it is the earlier one.
+        meta.update(creationTimestamp=f"{self.checked:09}", managedFields=None)
+        meta["namespace"] = meta.get("namespace") or namespace
+        for field in meta.keys() & {"labels", "annotations"}:
+            if isinstance(meta[field], dict):  # the API server reads an empty value as ""
+                meta[field] = {key: "" if value is None else value for key, value in meta[field].items()}
+        document = {"metadata": meta, "spec": given.get("spec")}
+        is_old = resource is api.BGP_PEERS and given.get("apiVersion") == conversion.OLD
+        if is_old and isinstance(document["spec"], dict):
+            return conversion.convert(given | document, conversion.NEW)
+        return document
+
+    def _check_fields(self, source: _Source, value: Any, path: str, decoded: Any) -> None:
+        """Find keys that are there twice, and fields that the decoder has skipped."""
+        if isinstance(value, list):
+            for index, (entry, inner) in enumerate(zip(value, decoded, strict=True)):
+                self._check_fields(source, entry, f"{path[:-1]}[{index}].", inner)
+        if not isinstance(value, Fields):
+            return
+        for key, line in value.repeated:
+            self._report(source, f"{path}{_shown(key)}: the key is there twice", "remove one", line=line)
+        if isinstance(decoded, dict):
+            return
+        known = _ENVELOPE.get(path) or decoded.__struct_encode_fields__
+        for key, entry in value.items():
+            if key not in known and path + key not in _WITHOUT_EFFECT:
+                similar = difflib.get_close_matches(key[:100], known, n=1)
+                fix = f"write {similar[0]}" if similar else "correct its indentation, or remove it"
+                self._report(
+                    source, f"{path}{_shown(key)}: there is no such field", fix, line=value.lines[key]
+                )
+            elif key in known and decoded is not None:
+                inner = getattr(decoded, decoded.__struct_fields__[known.index(key)])
+                self._check_fields(source, entry, f"{path}{key}.", inner)
+
+    def _check_pools(self) -> tuple[Pool, ...]:
+        sources = self._sources[api.IP_ADDRESS_POOLS]
+        pools, problems = read_pools(self._decoded(api.IP_ADDRESS_POOLS))
+        for problem in problems:
+            name, _, cause = problem.partition(": ")
+            fix = _CORRECT
+            if (other := OTHER_POOL.search(cause)) and other[1] in sources:
+                fix = f"remove these addresses here or at {sources[other[1]].place}"
+            else:
+                self._unread.add(api.IP_ADDRESS_POOLS.kind)
+            self._report(sources[name], cause, fix)
+        return pools
+
+    def _check_configuration(self, pools: tuple[Pool, ...]) -> None:
+        objects = ConfigObjects(
+            pools=self._decoded(api.IP_ADDRESS_POOLS),
+            l2_advertisements=self._decoded(api.L2_ADVERTISEMENTS),
+            bgp_advertisements=self._decoded(api.BGP_ADVERTISEMENTS),
+            peers=self._decoded(api.BGP_PEERS),
+            profiles=self._decoded(api.BFD_PROFILES),
+            communities=self._decoded(api.COMMUNITIES),
+            # Advertisements contradict each other only on a node that both select.
+            nodes=self._decoded(api.NODES) or (Node(name="any"),),
+        )
+        for found in validate(objects, PoolIndex(pools)):
+            source = self._sources[found.resource][found.name]
+            if kind := found.missing:
+                error = self._has_all(_OURS[kind])
+                fix = f"correct the name, or add the {kind}" if error else _ELSEWHERE
+                self._report(source, found.text, fix, error=error)
+            else:
+                self._report(source, found.text, _CORRECT, error=found.reason != LIKELY_MISTAKE)
+        for peer in read_bgp_peers(objects.peers, {}, self._secrets)[0]:
+            if peer.blocked and f"{self._namespace}/{peer.password_secret}" in self._secrets:
+                cause = f"spec.passwordSecret: {peer.waiting[-1].splitlines()[0].strip()}"
+                fix = f"give the Secret the type {BASIC_AUTH} and the key password"
+                self._report(self._sources[api.BGP_PEERS][peer.name], cause, fix)
+
+    def _check_services(self, pools: tuple[Pool, ...]) -> None:
+        """Give addresses to the Services that ask for an address or a pool, as the controller does."""
+        table = AllocationTable()
+        table.configure(pools or (_EVERY_ADDRESS,))
+        sources = self._sources[api.SERVICES].values()
+        requests = [(self._read_request(each, table, bool(pools)), each) for each in sources]
+        for request, source in sorted(requests, key=lambda pair: not pair[0].addresses):
+            for warning in request.warnings:
+                line = find_line(source.document, f"metadata.annotations[{warning.split()[1]}]")
+                self._report(source, warning, "correct or remove the annotation", error=False, line=line)
+            if not (request.addresses or request.pool or request.invalid):
+                continue
+            # A refusal describes each pool.  That is slow with thousands, and not shown here.
+            is_offered = (
+                any(map(table.pools.containing, request.addresses)) or request.pool in table.pools.pools
+            )
+            choice = choose(request, table if is_offered else AllocationTable())
+            if isinstance(choice, Choice):
+                table.assign(
+                    Assignment(request.service, choice.pool, choice.addresses, request.ports, request.key)
+                )
+            else:
+                self._report_refusal(source, request, choice, table)
+
+    def _report_refusal(
+        self, source: _Source, request: AddressRequest, refusal: Refusal, table: AllocationTable
+    ) -> None:
+        """Report why a Service gets no address.  It is only a warning if other files can change that."""
+        error = True
+        if refusal.reason in (RefusalReason.UNKNOWN_POOL, RefusalReason.NOT_ALLOWED):
+            error = self._has_all(api.IP_ADDRESS_POOLS)
+        elif refusal.reason is RefusalReason.NOT_COMPATIBLE:
+            allocation = table.pools.pools[refusal.faulty_pool].allocation
+            needs_labels = allocation is not None and allocation.namespace_selectors
+            has_labels = request.namespace in self._sources[api.NAMESPACES]
+            error = source.has_namespace and (has_labels or not needs_labels)
+        cause = refusal.text
+        if refusal.reason is RefusalReason.NOT_ALLOWED and not refusal.hint:
+            cause += ": no pool offers it"
+        line = _find_request(source.document, request)
+        self._report(source, cause, refusal.hint or refusal.reason.value, error=error, line=line)
+
+    def _check_labels(self, pools: tuple[Pool, ...]) -> None:
+        for source in self._sources[api.SERVICES].values():
+            for label in annotations_as_labels(source.decoded, pools):
+                cause = f"metadata.labels[{label}]: it has no effect as a label"
+                is_error = not label.endswith(ADDRESS_POOL)  # a pool in another file may select by this one
+                self._report(source, cause, "move it to metadata.annotations", error=is_error)
+
+    def _check_egress(self) -> None:
+        senders = Senders()
+        for source in self._sources[api.SERVICES].values():
+            try:
+                senders.add(source.decoded)
+            except EgressMistake as mistake:
+                self._report_egress(source, mistake)
+        for source, workload in self._workloads:
+            self._warn(source, senders.find_mistakes(workload))
+
+    def _report_egress(self, source: _Source, mistake: EgressMistake) -> None:
+        """Report a wrong annotation as an error.  A wrong spec is a warning: a patch can add a selector."""
+        is_annotation = mistake.field in OF_EGRESS
+        key = mistake.field if is_annotation else EGRESS_ANNOTATION
+        if not find_variable(source.decoded.annotations[key]):  # that has a warning of its own
+            line = find_line(source.document, f"metadata.annotations[{key}]")
+            self._report(source, mistake.cause, mistake.fix, error=is_annotation, line=line)
+
+    def _read_request(self, source: _Source, table: AllocationTable, has_pools: bool) -> AddressRequest:
+        """Read a Service's request.  Assume that the cluster's IP families fit."""
+        service: Service = source.decoded
+        namespace = self._sources[api.NAMESPACES].get(service.namespace)
+        labels = {**(namespace.decoded.labels if namespace else {})}
+        labels["kubernetes.io/metadata.name"] = service.namespace
+        request = read_request(replace(service, cluster_ips=("192.0.2.1",)), labels)
+        request = resolve_external(request, table) if has_pools else replace(request, pool="")
+        policy, addresses = service.ip_family_policy, request.addresses
+        if policy == "PreferDualStack":
+            family = family_of_all(addresses) if addresses else Family.DUAL
+            return replace(request, family=family, prefer_dual=True)
+        if policy == "RequireDualStack" or len(service.ip_families) > 1:
+            return replace(request, family=Family.DUAL)
+        if service.ip_families:
+            return replace(request, family=request.primary)
+        if addresses:
+            return replace(request, family=family_of_all(addresses[:1]))
+        return replace(request, family=Family.DUAL, prefer_dual=True)
+
+
+def _explain_decode_error(cause: str) -> tuple[str, str]:
+    """Return the cause with the whole path of its field, and the fix."""
+    if cause.startswith("["):  # these two fields of a Service have their own decoders
+        cause = ("spec.ports" if cause[1].isdigit() else "metadata.labels") + cause
+    if re.search(r"expected `str`, got `(int|float|bool)`", cause):
+        return cause, "put the value in quotes"
+    if cause.startswith("metadata.annotations") and "expected `str`, got `array`" in cause:
+        return cause, "write the list as one text, with commas between its entries"
+    if re.search(r"expected `(int|bool)`, got `str`", cause):
+        return cause, "write a number, true or false without quotes"
+    return cause, _CORRECT
+
+
+def _find_second_object(document: Fields) -> int:
+    """Return the line at which another object begins without `---`; 0 if there is none."""
+    again = [line for key, line in document.repeated if key in ("apiVersion", "kind")]
+    if len(again) > 1:
+        return document.repeated[0][1]
+    return again[0] if again else 0
+
+
+def _shown(key: str) -> str:
+    """Return a key without what follows a colon: `{password:secret}` is one key."""
+    return printable(re.split("[:= ]", key, maxsplit=1)[0], 100)
+
+
+def _find_request(service: Fields, request: AddressRequest) -> int:
+    """Return the line in which a Service asks for its address or pool."""
+    ending = "/loadBalancerIPs" if request.addresses or request.invalid else "/address-pool"
+    annotations = part(service["metadata"], "annotations")
+    paths = [f"metadata.annotations[{key}]" for key in annotations if key.endswith(ending)]
+    paths += [f"spec.{key}" for key in ("loadBalancerIP", "externalIPs") if service["spec"].get(key)]
+    return find_line(service, paths[0] if paths else "")
+
+
+def _find_files(path: Path) -> Iterator[Path]:
+    """Yield a file, or the manifests below a directory.  Raises OSError."""
+    if not path.is_dir():
+        yield path
+        return
+    for each in sorted(path.iterdir()):
+        is_manifest = each.suffix.lower() in (".yaml", ".yml", ".json") and each.is_file()
+        if not each.name.startswith(".") and (is_manifest or (each.is_dir() and not each.is_symlink())):
+            yield from _find_files(each)
+
+
+def _read_all(checker: Checker, names: list[str]) -> None:
+    """Raises OSError."""
+    files = {file.resolve(): file for name in names if name != "-" for file in _find_files(Path(name))}
+    for file in files.values():
+        with file.open("rb") as stream:
+            checker.read(str(file), stream.read(MAX_BYTES + 1))
+    if "-" in names and sys.stdin:
+        checker.read("-", sys.stdin.buffer.read(MAX_BYTES + 1))
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("check", SUMMARY)
+    flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
+    flags.add_argument(
+        "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"
+    )
+    flags.add_argument(
+        "--lb-class", metavar="NAME", help="the controller's --lb-class; default with --cluster: MetalLB's"
+    )
+    complete(flags)
+    options = flags.parse_intermixed_args(argv)
+    if options.cluster == bool(options.files):
+        flags.error("give either FILE|DIR|- or --cluster")
+    if options.cluster:
+        return run_verb(options, flags.prog, check_cluster)
+    if options.kubeconfig or options.context:
+        flags.error("--kubeconfig and --context have no effect without --cluster")
+    return _check_files(flags, options)
+
+
+def _check_files(flags: Parser, options: argparse.Namespace) -> int:
+    checker = Checker(options.namespace, options.lb_class or "")
+    gc.disable()  # it would search the objects again and again, and find nothing to free
+    try:
+        _read_all(checker, options.files)
+        findings = checker.finish()
+    except OSError as error:
+        flags.error(f"cannot read {error.filename or '-'}: {error.strerror}")
+    finally:
+        gc.enable()
+    if not checker.seen and not findings:  # in a pipe, the shell hides that the first command has failed
+        fix = "check the path, or the command that prints the manifests"
+        findings = [Finding(options.files[0], 1, "error", "", "there is no Kubernetes object", fix)]
+    counts = Counter(finding.severity for finding in findings)
+    out = Output(sys.stdout)
+    if options.json:
+        result = {"objects": checker.checked, "errors": counts["error"], "warnings": counts["warning"]}
+        document = {"apiVersion": VERSION, "kind": "Check", **result, "findings": [*map(asdict, findings)]}
+        out.document(document, as_yaml=options.yaml)
+    else:
+        for each in findings:
+            parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)
+            out.write(f"{printable(': '.join(filter(None, parts)), MAX_TEXT)}\n  -> {printable(each.fix)}\n")
+        out.say(
+            f"objects checked: {checker.checked}, errors: {counts['error']}, warnings: {counts['warning']}"
+        )
+    return Exit.WRONG if counts["error"] else Exit.OK

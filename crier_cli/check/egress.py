@@ -1,0 +1,72 @@
+"""Finds pods in manifests that cannot send from the address of their Service.  For `crier check`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from crier.kube.model.annotations import ALLOW_SHARED_IP, EGRESS_ANNOTATION
+from crier.kube.model.egress import read_egress
+from crier.kube.model.selector_index import SelectorIndex
+from crier.kube.model.service import Service
+from crier.ops.text import some
+from crier_cli.check.documents import Fields
+from crier_cli.check.without_effect import Remark, part
+
+_TEMPLATES: Final = {
+    **dict.fromkeys(("DaemonSet", "Deployment", "Job", "ReplicaSet", "StatefulSet"), ("spec", "template")),
+    "CronJob": ("spec", "jobTemplate", "spec", "template"),
+    "Pod": (),
+}
+"""The kinds that make pods, each with the path to their template."""
+
+
+class Workload(NamedTuple):
+    namespace: str
+    labels: Mapping[str, str]
+    """The labels of its pods."""
+    labels_line: int
+    host_network_line: int
+    """The line with `hostNetwork: true`; 0 if there is none."""
+
+
+def read_workload(kind: str, document: Fields) -> Workload | None:
+    """Return None if the object makes no pods with labels."""
+    if kind not in _TEMPLATES:
+        return None
+    template = part(document, *_TEMPLATES[kind])
+    meta, spec = part(template, "metadata"), part(template, "spec")
+    labels = {key: value for key, value in part(meta, "labels").items() if isinstance(value, str)}
+    if not labels:
+        return None
+    namespace = str(part(document, "metadata").get("namespace") or "default")
+    host_network_line = spec.lines["hostNetwork"] if spec.get("hostNetwork") is True else 0
+    return Workload(namespace, labels, meta.lines["labels"], host_network_line)
+
+
+class Senders:
+    """The Services whose pods send from their addresses."""
+
+    def __init__(self) -> None:
+        self._services: SelectorIndex[Service] = SelectorIndex()
+
+    def add(self, service: Service) -> None:
+        """Keep the Service if it asks for egress.  Raises EgressMistake."""
+        if request := read_egress(service):
+            self._services.add(service.namespace, request.selector, service)
+
+    def find_mistakes(self, workload: Workload) -> Iterator[Remark]:
+        selecting = self._services.find(workload.namespace, workload.labels)
+        names = sorted(each.name for each in selecting)
+        sharing_keys = {each.annotation(ALLOW_SHARED_IP) for each in selecting}
+        may_share = len(sharing_keys) == 1 and all(sharing_keys)  # as a TCP and a UDP Service do
+        if names and workload.host_network_line:
+            cause = f"hostNetwork: its pods send from the node's address, not from that of Service {names[0]}"
+            fix = f"remove hostNetwork, or {EGRESS_ANNOTATION} of the Service"
+            yield Remark(workload.host_network_line, cause, fix)
+        elif len(names) > 1 and not may_share:
+            cause = (
+                f"the Services {some(names)} have {EGRESS_ANNOTATION} and match its pods; "
+                "the pods send only from the address of the oldest"
+            )
+            yield Remark(workload.labels_line, cause, "keep the annotation on one of these Services")

@@ -1,0 +1,100 @@
+"""Asks the LAN which hosts have an address, by ARP and neighbor discovery from this machine's interface."""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Iterable
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Any, Final
+
+import trio
+
+from crier.net.lan_client import hardware_address, own_address
+from crier_cli.common.command import CliError, Exit
+
+QUERIES: Final = 2
+TIMEOUT: Final = 0.3
+"""Seconds to wait for answers after each query."""
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The hosts that answered for one address."""
+
+    address: str
+    macs: tuple[str, ...]
+    problem: str = ""
+    """Why the query could not be sent; "" if it was."""
+    nodes: tuple[str, ...] = ()
+    """The node of each MAC address; "" for another host."""
+
+
+def check_interface(interface: str | None) -> None:
+    """Check that `interface` can send queries, unless it is None.  Raises CliError if it cannot."""
+    if interface:
+        try:
+            hardware_address(interface)
+        except PermissionError:
+            raise CliError(Exit.FORBIDDEN, "--lan: raw sockets need root or CAP_NET_RAW") from None
+        except OSError:
+            raise CliError(Exit.NOT_FOUND, f"--lan: this machine has no interface {interface}") from None
+
+
+def may_send_frames(interface: str) -> bool:
+    """Return whether this process may send Ethernet frames there.  A VPN's interface has no MAC address."""
+    try:
+        return hasattr(socket, "AF_PACKET") and len(hardware_address(interface)) == 6
+    except OSError:
+        return False
+
+
+async def query_all(interface: str, addresses: Iterable[str]) -> tuple[Answer, ...]:
+    """Ask the LAN for each address in turn.  Raises CliError if the interface cannot send queries."""
+    check_interface(interface)
+    return tuple([await query(interface, address) for address in addresses])
+
+
+async def query(interface: str, address: str) -> Answer:
+    """Return all hosts that answer.  The kernel's own query would report only the first."""
+    try:
+        macs = await trio.to_thread.run_sync(_ask, interface, ip_address(address))
+    except ImportError:
+        return Answer(address, (), "no query was sent, because scapy is not installed")
+    except OSError as error:
+        return Answer(address, (), error.strerror or str(error))
+    return Answer(address, tuple(sorted(macs)))
+
+
+def _ask(interface: str, address: IPv4Address | IPv6Address) -> set[str]:
+    """Raises OSError, and ImportError in Crier's image, which has no scapy."""
+    logging.getLogger("scapy").setLevel(logging.ERROR)
+    from scapy.sendrecv import srp  # slow to import
+
+    frame = _build_query(hardware_address(interface).hex(":"), str(own_address(interface, address)), address)
+    macs: set[str] = set()
+    for _ in range(QUERIES):
+        answered, _ = srp(frame, iface=interface, timeout=TIMEOUT, multi=True, promisc=False, verbose=False)
+        macs.update(_read_mac(reply) for _, reply in answered)
+    return macs
+
+
+def _build_query(mac: str, source: str, address: IPv4Address | IPv6Address) -> Any:
+    """Name all addresses, because scapy would ask the LAN for those that are missing."""
+    from scapy.layers.inet6 import ICMPv6ND_NS, ICMPv6NDOptSrcLLAddr, IPv6
+    from scapy.layers.l2 import ARP, Ether
+
+    if isinstance(address, IPv4Address):
+        return Ether(src=mac, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=mac, psrc=source, pdst=str(address))
+    group = IPv6Address("ff02::1:ff00:0") + int.from_bytes(address.packed[-3:])  # RFC 4291 §2.7.1
+    head = Ether(src=mac, dst=f"33:33:{group.packed[-4:].hex(':')}") / IPv6(src=source, dst=str(group))
+    return head / ICMPv6ND_NS(tgt=str(address)) / ICMPv6NDOptSrcLLAddr(lladdr=mac)
+
+
+def _read_mac(reply: Any) -> str:
+    """Return the MAC address that a client learns.  A stand-in sends the answer from another one."""
+    if reply.haslayer("ARP"):
+        return str(reply["ARP"].hwsrc)
+    option = reply.getlayer("ICMPv6NDOptDstLLAddr")
+    return str(reply.src if option is None else option.lladdr)

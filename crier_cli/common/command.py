@@ -1,0 +1,327 @@
+"""Runs the verbs of `crier` that need a cluster: common flags, connections, error messages, exit status."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Any, Final, NoReturn, TypeVar
+
+import msgspec
+import trio
+
+from crier.inspect.pod_client import PodClient, Via
+from crier.kube.client import Api
+from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
+from crier.kube.transport import NoCluster, Transport
+from crier_cli.common.names import find_crier
+from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
+
+DEFAULT_NAMESPACE: Final = "metallb-system"
+SLOW_AFTER: Final = 2.0
+"""Seconds after which `crier`, on a terminal, names the pods that have not answered yet."""
+WATCH_INTERVAL: Final = 5.0
+"""Seconds between the end of one round of --watch and the start of the next."""
+FLAGS_WITH_VALUE: Final = frozenset(
+    {"-o", "--output", "--kubeconfig", "--context", "-n", "--namespace", "--via", "--timeout"}
+)
+"""The flags of `verb_parser` that take the next word, which therefore is not the verb."""
+VERSION: Final = "crier.dev/v1"
+"""`apiVersion` of the JSON documents."""
+
+T = TypeVar("T")
+
+
+class Exit(IntEnum):
+    """Exit status of `crier`, as in docs/cli.md."""
+
+    OK = 0
+    WRONG = 1
+    """The verb found a problem in the cluster."""
+    USAGE = 2
+    NOT_FOUND = 3
+    """The Service, node, pool or interface does not exist."""
+    NO_CLUSTER = 4
+    """There is no configuration, or the API server does not answer."""
+    FORBIDDEN = 5
+    PARTIAL = 6
+    """No problem was found, but a speaker did not answer or a resource could not be read."""
+    INTERRUPTED = 130
+
+
+class CliError(Exception):
+    """Ends a verb with a one-line message and an exit status."""
+
+    def __init__(self, status: Exit, text: str) -> None:
+        super().__init__(text)
+        self.status = status
+
+
+class Parser(argparse.ArgumentParser):
+    def error(self, message: str) -> NoReturn:
+        """Print one line that names the flag and the mistake, and exit."""
+        Output(sys.stderr).say(f"{self.prog}: {message}")
+        raise SystemExit(Exit.USAGE)
+
+    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+        complete(self)
+        return super().parse_args(args, namespace)
+
+
+class Completing(BaseException):
+    """Ends a verb as soon as it has its parser, and gives this parser to `crier_cli.completion`."""
+
+    def __init__(self, flags: argparse.ArgumentParser) -> None:
+        self.flags = flags
+
+
+def complete(flags: argparse.ArgumentParser) -> None:
+    """Raise Completing if a shell has started this process to complete a word.
+
+    A verb that does not use `Parser.parse_args` must call this before it does anything.
+    """
+    if "_ARGCOMPLETE" in os.environ:
+        raise Completing(flags)
+
+
+class _Format(argparse.Action):
+    """Reads -o.  `json` then says whether a document is printed, and `yaml` in which form."""
+
+    def __call__(self, _: Any, options: argparse.Namespace, value: Any, __: Any = None) -> None:
+        options.json, options.yaml = value != "wide", value == "yaml"
+        if value == "wide":
+            options.all = True
+
+
+def usual_namespace() -> str:
+    """Return where Crier runs, unless -n says otherwise."""
+    return os.environ.get("METALLB_NAMESPACE") or DEFAULT_NAMESPACE
+
+
+def add_basic_flags(flags: Parser) -> None:
+    """Add the flags that need no cluster: the form of the output, and the namespace."""
+    flags.add_argument(
+        "-o",
+        "--output",
+        dest="yaml",
+        default=False,
+        action=_Format,
+        choices=("json", "yaml", "wide"),
+        help="print one document instead of text; wide: text with all details",
+    )
+    flags.add_argument("--json", action="store_true", help="the same as -o json")
+    flags.add_argument(
+        "-n",
+        "--namespace",
+        default=usual_namespace(),
+        metavar="NAMESPACE",
+        help=f"where Crier runs; default: METALLB_NAMESPACE, then {DEFAULT_NAMESPACE}. "
+        "For why and events also that of the Service",
+    )
+
+
+def verb_parser(verb: str, summary: str, *, epilog: str = "", watch: bool = False) -> Parser:
+    """Return a parser with the flags that all verbs share.  `watch`: the verb only reads, and may repeat."""
+    flags = Parser(
+        prog=f"crier {verb}",
+        description=summary,
+        epilog=epilog,
+        allow_abbrev=False,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        conflict_handler="resolve",  # --output of support-bundle names a file
+    )
+    add_basic_flags(flags)
+    flags.set_defaults(watch=False)
+    if watch:
+        flags.add_argument(
+            "-w", "--watch", action="store_true", help=f"repeat every {WATCH_INTERVAL:g} s, until Ctrl-C"
+        )
+    flags.add_argument("--no-color", action="store_true", help="print without colours")
+    flags.add_argument("--kubeconfig", metavar="FILE", help="default: KUBECONFIG, then ~/.kube/config")
+    flags.add_argument("--context", metavar="NAME", help="default: the kubeconfig's current context")
+    flags.add_argument(
+        "--via",
+        choices=[via.value for via in Via],
+        default=Via.PROXY.value,
+        help="connect to the speakers through the API server (proxy, the default) or directly (node)",
+    )
+    flags.add_argument(
+        "--timeout", type=parse_seconds, default=10.0, metavar="SECONDS", help="for each request; default: 10"
+    )
+    return flags
+
+
+def parse_seconds(text: str) -> float:
+    try:
+        number = float(text)
+    except ValueError:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds") from None
+    if not 0 < number <= 86400:
+        raise argparse.ArgumentTypeError(f"{text} is not between 0 and 86400 seconds")
+    return number
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """A running verb: its options, its connections and its output."""
+
+    options: argparse.Namespace
+    api: Api
+    pods: PodClient
+    out: Output
+    """Text for the user.  It goes to standard output, or to standard error if a document is printed."""
+    scope: str = ""
+    """The namespace of Services that -n selects; "" for all."""
+
+    @property
+    def namespace(self) -> str:
+        return str(self.options.namespace)
+
+    def document(self, kind: str, document: Any) -> None:
+        """Print the verb's document."""
+        head = {"apiVersion": VERSION, "kind": kind}
+        plain = msgspec.to_builtins(document, enc_hook=tuple)
+        Output(sys.stdout).document({**head, **plain}, as_yaml=self.options.yaml)
+
+    def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
+        """Print the result of the verb: with `show`, or as the document that -o asks for."""
+        if self.options.json:
+            self.document(kind, result)
+        else:
+            show(self, result)
+
+    def say(self, *parts: str | Styled) -> None:
+        self.out.say(*parts)
+
+    def table(self, table: Table) -> None:
+        self.out.table(table)
+
+
+def run_verb(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:
+    """Connect to the cluster, run `work`, print its error if it fails, and return the exit status."""
+    try:
+        return trio.run(_run, options, work)
+    except* (CliError, NoCluster, CannotWrite, ApiError, KeyboardInterrupt) as group:
+        text, status = _describe(_first(group))
+    if text:
+        Output(sys.stderr).say(f"{prog}: {text}")
+    return status
+
+
+async def _run(options: argparse.Namespace, work: Callable[[Command], Awaitable[Exit]]) -> int:
+    api = connect(options)
+    out = Output(sys.stderr if options.json else sys.stdout, color=not options.no_color)
+    try:
+        scope = await _apply_namespace(api, options)
+        with closing(PodClient(api, options.namespace, Via(options.via), options.timeout)) as pods:
+            command = Command(options, api, pods, out, scope)
+            async with trio.open_nursery() as nursery:
+                if sys.stderr.isatty():
+                    nursery.start_soon(report_slow_pods, pods, Output(sys.stderr))
+                status = await (repeat(command, work) if options.watch else work(command))
+                nursery.cancel_scope.cancel()
+    except* Unavailable as group:
+        raise CliError(Exit.NO_CLUSTER, _explain_outage(api.transport.host, str(_first(group)))) from None
+    finally:
+        api.close()
+    return status
+
+
+async def _apply_namespace(api: Api, options: argparse.Namespace) -> str:
+    """Decide what -n means to a verb with the argument `service`, and return `Command.scope`.
+
+    As for kubectl, it is the Service's namespace, unless Crier runs there.
+    """
+    given = str(options.namespace)
+    if "service" not in options or given == usual_namespace():
+        return ""
+    home = await find_crier(api, (given, usual_namespace()))
+    if not home:
+        Output(sys.stderr).say(f"Crier has no speakers in namespace {given}; set METALLB_NAMESPACE.")
+    if home in ("", given):
+        return ""
+    options.namespace = home
+    if options.service and "/" not in options.service:
+        options.service = f"{given}/{options.service}"
+    return given
+
+
+async def repeat(command: Command, work: Callable[[Command], Awaitable[Exit]]) -> Exit:
+    """Run `work` again and again, also while the API server is away, until the output has no reader."""
+    while has_reader(sys.stdout):
+        if not command.options.json:
+            command.out.turn_page()
+        try:
+            await work(command)
+        except* Unavailable as group:
+            command.say(_explain_outage(command.api.transport.host, str(_first(group))))
+        await trio.sleep(WATCH_INTERVAL)
+    return Exit.OK
+
+
+async def report_slow_pods(pods: PodClient, out: Output) -> None:
+    """Print the name of each pod that has not answered after `SLOW_AFTER` seconds.  Runs until cancelled."""
+    reported: set[str] = set()
+    while True:
+        await trio.sleep(SLOW_AFTER / 4)
+        slow = pods.awaited(trio.current_time() - SLOW_AFTER) - reported
+        if slow:
+            out.say(f"waiting for {', '.join(sorted(slow))}, at most {pods.patience:g} s")
+            reported |= slow
+
+
+def connect(options: argparse.Namespace) -> Api:
+    """Connect to the cluster that the flags or the environment select.  Raises NoCluster."""
+    if not (options.kubeconfig or options.context):
+        return Api.connect(timeout=options.timeout)
+    from crier.kube.kubeconfig import from_kubeconfig  # slow to import
+
+    try:
+        access = from_kubeconfig(options.kubeconfig or os.environ.get("KUBECONFIG") or None, options.context)
+    except NoCluster as problem:
+        flag = f"--kubeconfig {options.kubeconfig}" if options.kubeconfig else f"--context {options.context}"
+        raise NoCluster(f"{flag}: {problem}") from None
+    return Api(Transport(access), timeout=options.timeout)
+
+
+def _explain_outage(host: str, reason: str) -> str:
+    """Return the text for an API server that does not answer.  `reason`: that of the HTTP library."""
+    if found := re.search(r"\[Errno -?\d+\] ([^)]+)", reason):
+        reason = found[1]
+    elif "timed out" in reason:
+        reason = "it accepts connections, but it may hang"
+    return (
+        f"the Kubernetes API at {host} does not answer: {reason}. Addresses keep working. Check "
+        "kube-apiserver there, or use --kubeconfig or --context for another cluster"
+    )
+
+
+def _describe(problem: BaseException) -> tuple[str, Exit]:
+    match problem:
+        case KeyboardInterrupt():
+            return "", Exit.INTERRUPTED
+        case CliError():
+            return str(problem), problem.status
+        case NoCluster():
+            return str(problem), Exit.NO_CLUSTER
+        case Forbidden(status=401):
+            return f"the API server does not accept your credentials: {problem.message}", Exit.FORBIDDEN
+        case Forbidden():
+            return f"no permission: {problem.message}", Exit.FORBIDDEN
+        case Unavailable():
+            return f"the Kubernetes API does not answer: {problem.message}", Exit.NO_CLUSTER
+        case NotFound():
+            return problem.message, Exit.NOT_FOUND
+    return str(problem), Exit.WRONG
+
+
+def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    problem: BaseException = group
+    while isinstance(problem, BaseExceptionGroup):
+        problem = problem.exceptions[0]
+    return problem

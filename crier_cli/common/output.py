@@ -1,0 +1,242 @@
+"""Writes lines, tables and documents to standard output or standard error.
+
+Only this module of `crier_cli` writes to a terminal.  Most of what a verb prints comes from the cluster, so
+every text passes `printable`, and rich never reads a text as markup.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import sys
+import time
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, TextIO
+
+import yaml
+from rich.cells import cell_len
+from rich.console import Console, RenderableType
+from rich.padding import Padding
+from rich.table import Table as RichTable
+from rich.text import Text
+
+from crier.ops.remedies import Remedy
+from crier.ops.text import printable
+
+PLAIN_WIDTH: Final = 132
+"""Width of tables, in characters, if the output is not a terminal."""
+PIPE_WIDTH: Final = 4 * PLAIN_WIDTH
+"""Greatest width of a table that is written to a file or a pipe."""
+GAP: Final = 2
+"""Number of spaces between two columns."""
+STATE_WIDTH: Final = 8
+"""Width of a state such as "warning" before a finding."""
+MAX_TEXT: Final = 16384
+"""Longest cell or line, in characters."""
+CLEAR_SCREEN: Final = "\x1b[H\x1b[2J"
+
+
+class CannotWrite(Exception):
+    """The output could not be written, for example because the disk is full."""
+
+
+@dataclass(frozen=True, slots=True)
+class Styled:
+    """A text with a rich style, such as "bold red"."""
+
+    text: str
+    style: str = ""
+
+
+class Table:
+    """A table without borders.  Long cells continue on the next line, but no word is ever broken.
+
+    On a terminal that is too narrow for that, each row becomes a paragraph.
+    """
+
+    def __init__(self, *columns: str, title: str = "", rows: Iterable[Iterable[str | Styled]] = ()) -> None:
+        self.columns = columns
+        self.title = title
+        self.rows = [[_text(cell) for cell in row] for row in rows]
+
+    def add_row(self, *cells: str | Styled) -> None:
+        self.rows.append([_text(cell) for cell in cells])
+
+    def fit(self, available: int) -> list[int] | None:
+        """Return the width of each column, or None if the table does not fit."""
+        cells = [[Text(head), *column] for head, *column in zip(self.columns, *self.rows, strict=True)]
+        widest = [max(cell.cell_len for cell in column) for column in cells]
+        least = [max(_longest_word(cell.plain) for cell in column) for column in cells]
+        available -= GAP * (len(cells) - 1)
+        if sum(least) > available:
+            return None
+
+        def grow(limit: int) -> list[int]:
+            return [max(word, min(limit, width)) for word, width in zip(least, widest, strict=True)]
+
+        limits = range(max(widest, default=0) + 1)
+        return grow(bisect_right(limits, available, key=lambda limit: sum(grow(limit))) - 1)
+
+
+class Output:
+    """Writes to one stream.
+
+    When the reader closes the pipe (`crier status | head`), the rest is discarded without an error.  A verb
+    that changes the cluster, such as `drain`, must not stop halfway because of that.
+    """
+
+    def __init__(self, stream: TextIO, *, color: bool = True) -> None:
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(errors="backslashreplace")  # for terminals without UTF-8
+        self._stream = stream
+        self._is_new_page = False
+        is_terminal = stream.isatty()
+        self._console = Console(
+            file=stream if is_terminal else io.StringIO(),  # rich writes to it, although it only renders
+            no_color=not color,
+            highlight=False,
+            width=None if is_terminal else PLAIN_WIDTH,
+        )
+
+    @property
+    def terminal_width(self) -> int | None:
+        """Width of the terminal in characters, or None if the stream is not a terminal."""
+        return self._console.width if self._stream.isatty() else None
+
+    def say(self, *parts: str | Styled, indent: int = 0) -> None:
+        """Write one line."""
+        line = Text.assemble(*(_text(part) for part in parts))
+        self._render(Padding(line, (0, 0, 0, indent)) if indent else line, soft_wrap=not indent)
+
+    def finding(self, state: Styled, text: str, remedy: Remedy) -> None:
+        """Write what is wrong, and below it the remedy."""
+        grid = RichTable.grid(padding=(0, 1, 0, 0))
+        grid.add_column(width=STATE_WIDTH, no_wrap=True)
+        grid.add_column(overflow="fold")
+        grid.add_row(_text(state), _text(text))
+        self._render(grid)
+        self.remedy(remedy, indent=STATE_WIDTH + 1)
+
+    def remedy(self, remedy: Remedy, *, indent: int = 0) -> None:
+        """Write a remedy.  Its command is alone on a line that is never broken, so people can paste it."""
+        words, command = remedy
+        if words:
+            line = Text.assemble(("-> ", "bold"), _text(f"{words}:" if command else words))
+            self._render(Padding(line, (0, 0, 0, indent)))
+        if command:
+            self.say(Styled(" " * (indent + 3) + command, "bold"))
+
+    def table(self, table: Table) -> None:
+        """Write a table and an empty line."""
+        widths = table.fit(self._console.width)
+        if widths is None and not self._stream.isatty():
+            widths = table.fit(PIPE_WIDTH)
+        if widths is None:
+            self._paragraphs(table)
+        else:
+            self._render(_render_table(table, widths))
+        self.write("\n")
+
+    def _paragraphs(self, table: Table) -> None:
+        """Write each row of a table as a paragraph.  Only between two cells there is a line break."""
+        if table.title:
+            self.say(Styled(table.title, "bold"))
+        for row in table.rows:
+            line = Text()
+            for number, (head, cell) in enumerate(zip(table.columns, row, strict=True)):
+                if cell.plain in ("", "-"):
+                    continue
+                part = Text.assemble((f"{head.lower()} " if head and number else "", "dim"), cell)
+                if line and line.cell_len + GAP + part.cell_len > self._console.width:
+                    self._render(line)
+                    line = Text("  ")
+                line = Text.assemble(line, "  " if line.plain.strip() else "", part)
+            self._render(line)
+
+    def document(self, document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
+        """Write a document as JSON on one line, or as YAML.  Both escape all control characters."""
+        text = json.dumps(document)
+        self.write(
+            yaml.safe_dump(json.loads(text), sort_keys=False, explicit_start=True) if as_yaml else text + "\n"
+        )
+
+    def turn_page(self) -> None:
+        """Begin the next text with the time, on an empty screen.  The old text stays until then."""
+        self._is_new_page = True
+
+    def write(self, text: str) -> None:
+        """Write `text` unchanged.  The caller must have removed control characters.
+
+        Raises CannotWrite, but not for standard error.
+        """
+        if self._is_new_page:
+            self._is_new_page = False
+            text = f"{CLEAR_SCREEN if self._stream.isatty() else ''}--- {time.strftime('%H:%M:%S')}\n{text}"
+        try:
+            self._stream.write(text)
+            self._stream.flush()
+        except BrokenPipeError:
+            _discard(self._stream)
+        except OSError as error:
+            _discard(self._stream)
+            if self._stream is sys.stderr:
+                return  # there is no other place for the error
+            raise CannotWrite(f"cannot write the output: {error.strerror}") from None
+
+    def _render(self, renderable: RenderableType, *, soft_wrap: bool = False) -> None:
+        with self._console.capture() as capture:
+            self._console.print(renderable, soft_wrap=soft_wrap)
+        text = capture.get()
+        if not self._stream.isatty():
+            text = "".join(f"{line.rstrip()}\n" for line in text.splitlines())  # rich fills lines with spaces
+        self.write(text)
+
+
+def has_reader(stream: TextIO) -> bool:
+    """Return False if the stream leads to /dev/null, as it does after its reader has closed the pipe."""
+    try:
+        return not os.path.samestat(os.fstat(stream.fileno()), os.stat(os.devnull))
+    except io.UnsupportedOperation:  # not a file
+        return True
+
+
+def replace_closed_streams() -> None:
+    """Replace standard streams that the caller closed (`crier status >&-`), which Python sets to None."""
+    for name in ("stdout", "stderr"):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115
+
+
+def _text(part: str | Styled) -> Text:
+    styled = part if isinstance(part, Styled) else Styled(part)
+    return Text(printable(styled.text, MAX_TEXT), style=styled.style)
+
+
+def _longest_word(text: str) -> int:
+    return max(map(cell_len, text.split()), default=0)
+
+
+def _render_table(table: Table, widths: list[int]) -> RichTable:
+    rich = RichTable(
+        title=table.title or None,
+        title_justify="left",
+        title_style="bold",
+        box=None,
+        pad_edge=False,
+        show_header=any(table.columns),
+    )
+    for column, width in zip(table.columns, widths, strict=True):
+        rich.add_column(Text(column, style="dim"), overflow="fold", width=width)
+    for row in table.rows:
+        rich.add_row(*row)
+    return rich
+
+
+def _discard(stream: TextIO) -> None:
+    """Send what `stream` still buffers, and everything after it, to /dev/null."""
+    null = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null, stream.fileno())
+    os.close(null)

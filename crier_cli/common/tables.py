@@ -1,0 +1,133 @@
+"""Builds the tables that several verbs print."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from crier.diagnosis.health import since
+from crier.diagnosis.history import Move
+from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
+from crier.diagnosis.vips import VipLine
+from crier.kube.model.timestamps import parse_time
+from crier.ops.text import some
+from crier_cli.common.output import Styled, Table
+
+# colour only repeats the meaning of the word, because some readers cannot see it
+STYLES: Final = {"good": "green", "warn": "yellow", "bad": "bold red", "info": "cyan", "plain": "dim"}
+BAR: Final = 10
+
+
+def mark(word: str) -> Styled:
+    """Return a state such as "ok" or "dead" in its colour, for example green or red."""
+    return Styled(word or "-", STYLES.get(TONES.get(word, ""), ""))
+
+
+def listed(items: Iterable[str], nothing: str = "-") -> str:
+    return ", ".join(items) or nothing
+
+
+def bar(percent: float) -> Styled:
+    full = round(BAR * percent / 100)
+    colour = "bold red" if percent >= 100 else "yellow" if percent >= 80 else "green"
+    return Styled("█" * full + "░" * (BAR - full), colour)
+
+
+def nodes_table(nodes: Iterable[NodeLine], *, details: bool = False) -> Table:
+    """`details`: also show the speakers, and how soon a failure of the node is noticed."""
+    more = ("TIMEOUT", "SPEAKER", "VERSION", "DELAY") if details else ()
+    table = Table("NODE", "GOSSIP", "REACHED BY", "VIPS", *more, "NOTE", title="Nodes")
+    for node in nodes:
+        reached = f"{node.reachable_for}/{node.asked}" if node.asked else "-"
+        late = f"{node.loop_late_ms:g} ms" if node.responding else "-"
+        timeout = f"{node.failure_timeout_ms:g} ms" if node.failure_timeout_ms else "-"
+        values = (timeout, node.speaker or "-", node.version or "-", late) if details else ()
+        state = mark("away" if node.away else node.state)
+        table.add_row(node.name, state, reached, str(node.vips), *values, node.note)
+    return table
+
+
+def pools_table(pools: Iterable[PoolLine]) -> Table:
+    """Return a table with a row for each address family of each pool."""
+    table = Table("POOL", "FAMILY", "USED", "", "ASSIGNED", "FREE", "ADDRESSES", "AUTO", title="Pools")
+    for pool in pools:
+        automatic = "yes" if pool.auto_assign else "no"
+        if not pool.families:
+            table.add_row(pool.name, "-", "-", "", "-", "-", listed(pool.addresses), automatic)
+        for family in pool.families:
+            table.add_row(
+                pool.name,
+                family.name,
+                f"{family.used_percent:g}%",
+                bar(family.used_percent),
+                str(family.assigned),
+                count_text(family.available),
+                listed(family.addresses),
+                automatic,
+            )
+    return table
+
+
+def vips_table(vips: Iterable[VipLine]) -> Table:
+    table = Table("VIP", "SERVICE", "POOL", "PROTOCOL", "OWNER", "HEALTH", "NOTE", title="VIPs")
+    for vip in vips:
+        notes = [vip.note] if vip.note else []
+        if vip.bgp_nodes:
+            notes.append(f"route sent by {some(vip.bgp_nodes)}; the router can refuse it")
+        table.add_row(
+            vip.address,
+            listed(vip.services),
+            vip.pool or "-",
+            listed(vip.protocols),
+            vip.owner or "-",
+            mark(vip.health),
+            "; ".join(notes),
+        )
+    return table
+
+
+def vip_groups_table(vips: Iterable[VipLine]) -> Table:
+    """Return the numbers of VIPs by pool, protocol and health."""
+    groups: dict[tuple[str, str, str], list[VipLine]] = {}
+    for vip in vips:
+        groups.setdefault((vip.pool or "-", listed(vip.protocols), vip.health), []).append(vip)
+    table = Table("POOL", "PROTOCOL", "HEALTH", "VIPS", "FIRST", "LAST", title="VIPs")
+    for (pool, protocols, health), found in sorted(
+        groups.items(), key=lambda item: (item[0][2] == "ok", item[0])
+    ):
+        first, last = found[0].address, found[-1].address
+        table.add_row(pool, protocols, mark(health), str(len(found)), first, last)
+    return table
+
+
+def controllers_table(controllers: Iterable[ControllerLine]) -> Table:
+    rows = (
+        (
+            each.pod,
+            each.node or "-",
+            mark("yes" if each.ready else "no"),
+            mark("yes" if each.leading else "no"),
+            each.version or "-",
+            each.error,
+        )
+        for each in controllers
+    )
+    return Table("CONTROLLER", "NODE", "READY", "LEADER", "VERSION", "NOTE", title="Controllers", rows=rows)
+
+
+def versions_table(versions: Iterable[VersionLine]) -> Table:
+    rows = ((line.version or "unknown", str(line.speakers), str(line.controllers)) for line in versions)
+    return Table("VERSION", "SPEAKERS", "CONTROLLERS", title="Versions", rows=rows)
+
+
+def moves_table(moves: Iterable[Move]) -> Table:
+    rows = ((m.at, m.service, m.node, m.before or "-", m.protocol, m.why or "-") for m in moves)
+    return Table("WHEN", "SERVICE", "TO", "FROM", "PROTOCOL", "WHY", title="Moves", rows=rows)
+
+
+def ago(at: str, now: float) -> str:
+    """Format the age of an RFC 3339 time.  Return `at` unchanged if it is not a time."""
+    try:
+        return since(max(0.0, now - parse_time(at)))
+    except (ValueError, OverflowError):
+        return at

@@ -1,0 +1,84 @@
+"""`crier completion SHELL`: prints the script that lets a shell complete verbs, flags and names.
+
+At each Tab, the script runs `crier` with the line in the environment, as argcomplete defines it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from contextlib import closing
+from typing import Any, Final
+
+import argcomplete
+import trio
+from argcomplete.completers import FilesCompleter
+from argcomplete.lexers import split_line
+
+from crier.kube import resources
+from crier.kube.errors import ApiError
+from crier.kube.transport import NoCluster
+from crier_cli.common.command import Completing, Exit, Parser, connect, usual_namespace, verb_parser
+from crier_cli.common.names import list_names
+from crier_cli.common.output import Output
+from crier_cli.main import module_of, split_verb, verbs
+
+SUMMARY = "print the script that completes subcommands, flags and names in bash, zsh or fish"
+KINDS: Final = {
+    "[NAMESPACE/]SERVICE": resources.SERVICES,
+    "[NAMESPACE/]NAME": resources.SERVICES,
+    "NAMESPACE": resources.NAMESPACES,
+    "NODE": resources.NODES,
+    "POOL": resources.IP_ADDRESS_POOLS,
+}
+"""The objects that an argument names, by its placeholder in the help."""
+TIMEOUT: Final = 2.0
+"""Seconds for which a Tab waits for the API server."""
+
+
+def main(argv: list[str]) -> int:
+    flags = Parser(prog="crier completion", description=SUMMARY)
+    flags.add_argument("shell", choices=("bash", "zsh", "fish"))
+    Output(sys.stdout).write(argcomplete.shellcode(["crier"], shell=flags.parse_args(argv).shell))
+    return Exit.OK
+
+
+def complete_line() -> None:
+    """Print the choices for the word at the cursor, and exit."""
+    line = os.environ["COMP_LINE"][: int(os.environ["COMP_POINT"])]
+    verb, _ = split_verb(split_line(line)[3][1:])
+    if verb in verbs():  # its parser does not know the verb itself
+        line = re.sub(rf"\s{verb}(?=\s)", "", line, count=1)
+        os.environ.update(COMP_LINE=line, COMP_POINT=str(len(line)))
+        try:
+            module_of(verb).main([])
+        except Completing as stopped:
+            offer(stopped.flags)
+    else:
+        flags = verb_parser("", "")
+        flags.add_argument("verb", choices=verbs())
+        offer(flags)
+
+
+def offer(flags: argparse.ArgumentParser) -> None:
+    """Print the choices that this parser has for the word at the cursor, and exit."""
+    argcomplete.autocomplete(flags, always_complete_options=False, default_completer=_choices)  # type: ignore[arg-type]
+
+
+def _choices(prefix: str, action: argparse.Action, parsed_args: argparse.Namespace, **_: Any) -> list[str]:
+    kind = KINDS.get(str(action.metavar))
+    if kind is None:
+        return list(FilesCompleter()(prefix)) if "FILE" in str(action.metavar or action.dest).upper() else []
+    if "kubeconfig" not in parsed_args:  # the verb needs no cluster
+        return []
+    parsed_args.timeout = TIMEOUT
+    given = parsed_args.namespace
+    scope = given if kind is resources.SERVICES and given != usual_namespace() else None
+    try:
+        with closing(connect(parsed_args)) as api:
+            names = trio.run(list_names, api, kind, scope)
+    except (NoCluster, ApiError):
+        return []
+    return [f"{each.namespace}/{each.name}" if "/" in prefix else each.name for each in names]

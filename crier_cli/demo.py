@@ -1,0 +1,24 @@
+"""`crier demo`: runs the failover demo of the package `lab`."""
+
+from __future__ import annotations
+
+import sys
+
+from crier_cli.common.command import Exit, complete
+from crier_cli.common.output import Output
+
+SUMMARY = "run the failover demo on a LAN of network namespaces; needs root"
+
+
+def main(argv: list[str]) -> int:
+    """Run the demo.  Return 2 if the package `lab` is not installed, as in the production image."""
+    try:
+        from lab.demo.command_line import main as run_demo
+        from lab.demo.command_line import parser
+    except ModuleNotFoundError as error:
+        if error.name != "lab":
+            raise
+        Output(sys.stderr).say("crier demo: the demo is not in this image; run `make demo` in a checkout")
+        return Exit.USAGE
+    complete(parser())
+    return run_demo(argv)

@@ -1,0 +1,184 @@
+"""`crier doctor`: checks the cluster for common mistakes, and says how to correct them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import msgspec
+import trio
+
+from crier.diagnosis.checks.nodes import without_pod_failover
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding, State
+from crier.inspect.cluster import SOURCES, ClusterState, ReadOptions
+from crier.inspect.pod_client import VIEWER
+from crier.kube import resources
+from crier.kube.errors import ApiError
+from crier.ops.remedies import Remedy
+from crier_cli.common import tables
+from crier_cli.common.cluster import is_partial, read_what_is_there
+from crier_cli.common.command import Command, Exit, run_verb, verb_parser
+from crier_cli.common.output import Table
+
+SUMMARY = "check for common mistakes, and say how to correct them"
+EPILOG: Final = """\
+Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
+"""
+ORDER: Final = ("fail", "warn", "skipped", "ok")
+
+
+@dataclass(frozen=True, slots=True)
+class Permission:
+    """A permission that a verb of `crier` needs."""
+
+    verb: str
+    resource: resources.Resource
+    ours: bool
+    """True if it is needed only in Crier's namespace; False if it is needed in the whole cluster."""
+    needed_by: str
+    subresource: str = ""
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.verb} {self.resource.plural}" + (f"/{self.subresource}" if self.subresource else "")
+
+
+PERMISSIONS: Final = (
+    *(
+        Permission("list", each.resource, each.ours, "every subcommand")
+        for each in SOURCES
+        if not each.optional
+    ),
+    Permission("list", resources.NETWORK_POLICIES, False, "doctor"),
+    Permission("list", resources.PODS, True, "every subcommand that asks speakers"),
+    Permission("get", resources.PODS, True, "every subcommand that asks speakers", "proxy"),
+    Permission(
+        "create", resources.SERVICE_ACCOUNTS, True, "every subcommand that asks speakers", "token", VIEWER
+    ),
+    Permission("get", resources.PODS, True, "support-bundle", "log"),
+    Permission("patch", resources.NODES, False, "drain, undrain"),
+    Permission("patch", resources.SERVICES, False, "rebalance", "status"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A `Finding` in the JSON of `crier doctor` and `crier verify`."""
+
+    name: str
+    state: State
+    text: str
+    advice: str = ""
+    command: str = ""
+    grade: str = ""
+
+    @classmethod
+    def of(cls, finding: Finding) -> Check:
+        fix = finding.remedy
+        return cls(finding.check, finding.state, str(finding), str(fix), fix.command, finding.shown_grade)
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The result of `crier doctor`."""
+
+    checks: tuple[Check, ...]
+    counts: dict[str, int]
+    """Number of checks by state."""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("doctor", SUMMARY, epilog=EPILOG)
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster = await read_what_is_there(command, ReadOptions(host=True, ask_lan=True))
+    report = await examine(command, cluster)
+    command.report("Doctor", report, print_checks)
+    if report.counts["fail"]:
+        return Exit.WRONG
+    return Exit.PARTIAL if is_partial(cluster) else Exit.OK
+
+
+def print_checks(command: Command, report: Report) -> None:
+    """Print what is wrong with its remedy, then the other checks, and how many there are in each state."""
+    findings: dict[tuple[State, str, Remedy], list[str]] = {}
+    table = Table("", "CHECK", "FINDING")
+    for check in sorted(report.checks, key=lambda check: ORDER.index(check.state)):
+        if check.state in ("fail", "warn"):
+            findings.setdefault(
+                (check.state, check.text, Remedy.read(check.advice, check.command)), []
+            ).append(check.name)
+        else:
+            is_note = check.state == "ok" and check.grade  # it has found something that needs no action
+            table.add_row(tables.mark("note" if is_note else check.state), check.name, check.text)
+    for (state, text, advice), names in findings.items():
+        command.out.finding(tables.mark(state), f"{', '.join(names)}: {text}", advice)
+    if findings:
+        command.say()
+    if table.rows:
+        command.table(table)
+    command.say(", ".join(f"{count} {state}" for state, count in report.counts.items() if count))
+
+
+async def examine(command: Command, cluster: ClusterState) -> Report:
+    """Run all checks.  `cluster` must have been read with `host=True`."""
+    found = (replace(each, check="permissions") for each in await check_permissions(command))
+    checks = tuple(map(Check.of, (*found, *diagnose(cluster), *without_pod_failover(cluster))))
+    return Report(checks, count_states(checks))
+
+
+def count_states(checks: Iterable[Check]) -> dict[str, int]:
+    counts = Counter(check.state for check in checks)
+    return {state: counts[state] for state in ORDER}
+
+
+async def check_permissions(command: Command) -> list[Finding]:
+    """Check that the user has all `PERMISSIONS`, with one SelfSubjectAccessReview for each."""
+    allowed: dict[Permission, bool] = {}
+    errors: list[str] = []
+
+    async def review(permission: Permission) -> None:
+        try:
+            allowed[permission] = await _is_allowed(command, permission)
+        except ApiError as problem:
+            if not problem.status:
+                raise
+            errors.append(problem.message)
+
+    async with trio.open_nursery() as nursery:
+        for permission in PERMISSIONS:
+            nursery.start_soon(review, permission)
+    missing = sorted((permission for permission, granted in allowed.items() if not granted), key=str)
+    if errors:
+        return [Finding("skipped", f"the API server does not review them: {errors[0]}")]
+    advice = Remedy("bind the roles crier-viewer or crier-operator (docs/cli.md)")
+    return [
+        Finding("warning", f"you may not {right}, which {right.needed_by} needs", advice, grade="seen")
+        for right in missing
+    ] or [Finding("ok", "you have every permission that crier needs")]
+
+
+async def _is_allowed(command: Command, permission: Permission) -> bool:
+    kind = resources.SELF_SUBJECT_ACCESS_REVIEWS
+    body = {
+        "apiVersion": kind.api_version,
+        "kind": kind.kind,
+        "metadata": {},
+        "spec": {
+            "resourceAttributes": {
+                "verb": permission.verb,
+                "group": permission.resource.group,
+                "resource": permission.resource.plural,
+                "subresource": permission.subresource,
+                "namespace": command.namespace if permission.ours else "",
+                "name": permission.name,
+            }
+        },
+    }
+    answer = msgspec.json.decode(await command.api.create(kind, body), type=dict[str, Any])
+    return bool((answer.get("status") or {}).get("allowed"))

@@ -1,0 +1,1 @@
+"""`crier drain`.  `undrain` and `rebalance` move VIPs with the same `steps.py`."""

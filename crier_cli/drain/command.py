@@ -1,0 +1,259 @@
+"""`crier drain NODE`: moves all addresses off a node, and checks each move before the next one."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.inspect.cluster import ClusterState
+from crier.inspect.pod_client import Unreachable
+from crier.kube.errors import Forbidden
+from crier.kube.model.node import ALL_ADDRESSES, EXCLUDE_LABEL
+from crier_cli.common.address_query import check_interface
+from crier_cli.common.cluster import FOR_ELECTION, check_node, check_speakers, read_cluster
+from crier_cli.common.command import Command, Exit, parse_seconds, run_verb, verb_parser
+from crier_cli.common.output import Output
+from crier_cli.drain import routes, steps
+from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
+from crier_cli.simulate import Shift, simulate
+
+SUMMARY = "move all addresses off a node, one by one, and check each move"
+CONNECTIONS_TIMEOUT: Final = 300.0
+EPILOG: Final = f"""\
+When all addresses have moved, the node gets the label
+{EXCLUDE_LABEL},
+which MetalLB's speakers know, too.  After an interruption, run the command again: it continues.
+`crier undrain NODE` lets the node have addresses again.  Pods stay on the node; `kubectl drain` moves those.
+The node goes on serving its open connections, and the command says how many there are.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Drained:
+    """The result of `crier drain`."""
+
+    node: str
+    complete: bool
+    moved: tuple[Moved, ...]
+    stuck: tuple[Stuck, ...]
+    """Addresses that are still on the node, and why."""
+    connections: int | None = None
+    """Number of open connections that still need the node.  None if the drain is not complete, the node keeps
+    no connections, or its speaker does not answer."""
+    outgoing_connections: int = 0
+    """Number of connections that the node's pods have open from the address of their Service."""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("drain", SUMMARY, epilog=EPILOG)
+    flags.add_argument("node", metavar="NODE")
+    steps.add_flags(flags)
+    flags.add_argument(
+        "--force",
+        action="store_true",
+        help="also take away addresses that no other node can serve; clients lose them",
+    )
+    flags.add_argument(
+        "--wait-for-connections", action="store_true", help="wait until no open connection needs the node"
+    )
+    flags.add_argument(
+        "--connections-timeout",
+        type=parse_seconds,
+        metavar="SECONDS",
+        help=f"for --wait-for-connections; default: {CONNECTIONS_TIMEOUT:g}",
+    )
+    options = flags.parse_args(argv)
+    if options.connections_timeout is None:
+        options.connections_timeout = CONNECTIONS_TIMEOUT
+    elif not options.wait_for_connections:
+        warning = "--connections-timeout has no effect without --wait-for-connections"
+        Output(sys.stderr).say(f"{flags.prog}: warning: {warning}")
+    return run_verb(options, flags.prog, run)
+
+
+async def run(command: Command) -> Exit:
+    node: str = command.options.node
+    check_interface(command.options.lan)  # before anything changes
+    cluster = await read_cluster(command, FOR_ELECTION)
+    check_node(cluster, node)
+    if not command.options.force:
+        check_speakers(cluster)
+    result = await _Drain(command, cluster, node).run()
+    status = Exit.WRONG
+    if result.complete:
+        connections, status = await report_connections(command, cluster, node)
+        result = replace(result, connections=connections, outgoing_connections=count_outgoing(cluster, node))
+    if command.options.json:
+        command.document("Drain", result)
+    elif result.complete:
+        command.say(f"{node} is drained: {len(result.moved)} moved.  `crier undrain {node}` ends this.")
+    else:
+        command.say(
+            f"{node} is not drained: {len(result.stuck)} could not move, see above.  --force takes them "
+            "away, and clients lose them."
+        )
+    return status
+
+
+async def report_connections(command: Command, cluster: ClusterState, node: str) -> tuple[int | None, Exit]:
+    """Say how many connections still need a drained node, and wait for them if the user wants that.
+
+    Return `Drained.connections` and the exit status.
+    """
+    waits: bool = command.options.wait_for_connections
+    speaker = next((each for each in cluster.speakers if each.node == node), None)
+    patience = command.options.connections_timeout if waits else 0.0
+    if outgoing := count_outgoing(cluster, node):
+        command.say(f"outgoing connections of pods on {node}: {outgoing}; they end when these pods stop")
+    try:
+        count = await steps.count_connections(command, speaker, patience) if speaker else None
+    except Unreachable as problem:
+        command.say(f"connections were not counted: {problem}")
+        return None, Exit.PARTIAL if waits else Exit.OK
+    if count:
+        more = f" after {patience:g} s" if waits else "; --wait-for-connections waits for them"
+        command.say(f"open connections that still need {node}: {count}{more}")
+    elif count == 0:
+        command.say(f"no {'incoming' if outgoing else 'open'} connection needs {node}")
+    elif waits:
+        command.say(f"{node} keeps no connections, so there are none to wait for")
+    return count, Exit.WRONG if waits and count else Exit.OK
+
+
+def count_outgoing(cluster: ClusterState, node: str) -> int:
+    """Count the egress connections of a node's pods.  Of an older speaker, count the source ports in use."""
+    document = cluster.documents.get(node)
+    services = document.egress.services if document else ()
+    addresses = {each.address: each for service in services for each in service.addresses}
+    return sum(
+        each.used_ports if each.connections is None else each.connections for each in addresses.values()
+    )
+
+
+class _Drain:
+    def __init__(self, command: Command, cluster: ClusterState, node: str) -> None:
+        self._command, self._cluster, self._node = command, cluster, node
+        self._speakers = cluster.speakers
+        self._plan = {shift.service: shift for shift in simulate(cluster, "drain", node).shifts}
+        self._force = bool(command.options.force)
+        self._patience: float = command.options.move_timeout
+
+    async def run(self) -> Drained:
+        """Move the addresses off the node, one group after the other.  Raises ApiError and CliError."""
+        groups = address_groups(self._cluster)
+        owners = await steps.read_owners(self._command, self._speakers, self._cluster.vips)
+        moved: list[Moved] = []
+        stuck: list[Stuck] = []
+        for group in groups:
+            if not self._is_here(group, owners):
+                continue
+            if reason := self._obstacle(group):
+                if self._force:
+                    self._command.say(f"{group} is lost: {reason}")
+                    await self._hand_over(group)
+                else:
+                    stuck.append(self._stuck(group, f"stays: {reason}", reason))
+                continue
+            outcome = await self._move(group)
+            if isinstance(outcome, Moved):
+                moved.append(outcome)
+                continue
+            stuck.append(outcome)
+            if not self._force:
+                break  # the next move would probably fail, too
+        if not stuck or self._force:
+            await steps.change_mark(self._command, self._node, _drain_all)
+            stuck += await self._wait_for_withdrawal([group for group in groups if self._is_routed(group)])
+        return Drained(self._node, not stuck or self._force, tuple(moved), tuple(stuck))
+
+    async def _move(self, group: AddressGroup) -> Moved | Stuck:
+        if self._is_routed(group) and not self._force:
+            state = await routes.read_announcements(self._command, self._speakers, group.addresses)
+            if not state.errors and not state.others(group, self._node):
+                reason = f"no other node announces {', '.join(group.addresses)} to a BGP peer now"
+                return self._stuck(group, f"stays: {reason}", reason)
+        await self._hand_over(group)
+        after, fault, seconds = result = await steps.wait(partial(self._check, group), self._patience)
+        if not result.failed:
+            move = Moved(group.addresses, group.services, self._node, after, round(seconds, 2), fault)
+            if self._is_in_layer2(group):
+                # The controller does this, too, after a few seconds.  `crier undrain` may run before.
+                with suppress(Forbidden):
+                    await steps.place(self._command, group.services, after)
+                self._command.say(f"{group}: {self._node} -> {after} {move.how}")
+            else:
+                self._command.say(f"{group}: BGP peers now prefer {after or 'other nodes'}, {move.how}")
+            return move
+        if self._force:
+            return self._stuck(group, f"not verified: {fault}", fault)
+        await steps.change_mark(self._command, self._node, lambda mark: mark.without(group))
+        return self._stuck(group, f"moved back, because within {self._patience:g} s {fault}", fault)
+
+    async def _check(self, group: AddressGroup) -> Result:
+        """Check that one other node answers for the group, and that BGP peers prefer other nodes."""
+        owner = Result()
+        if self._is_in_layer2(group):
+            owner = await steps.check_owner(self._command, self._speakers, group, off=self._node)
+        if owner.fault or not self._is_routed(group):
+            return owner
+        result = await routes.check_last_resort(self._command, self._speakers, group, self._node)
+        return result._replace(names=owner.names or result.names)
+
+    async def _hand_over(self, group: AddressGroup) -> None:
+        def add(mark: DrainMark) -> DrainMark:
+            return mark if mark.is_complete else replace(mark, drained=mark.drained | {*group.addresses})
+
+        await steps.change_mark(self._command, self._node, add)
+
+    async def _wait_for_withdrawal(self, groups: Sequence[AddressGroup]) -> list[Stuck]:
+        """Wait until the node has withdrawn its BGP routes, because it now has the label `EXCLUDE_LABEL`."""
+        addresses = tuple(address for group in groups for address in group.addresses)
+        if not addresses:
+            return []
+        check = partial(routes.check_withdrawn, self._command, self._speakers, addresses, self._node)
+        result = await steps.wait(check, self._patience)
+        if not result.fault:
+            self._command.say(f"{self._node} has withdrawn its BGP routes")
+            return []
+        self._command.say(f"{self._node} should withdraw its BGP routes; not verified: {result.fault}")
+        services = tuple(service for group in groups for service in group.services)
+        return [Stuck(addresses, services, result.fault)] if result.failed else []
+
+    def _stuck(self, group: AddressGroup, text: str, reason: str) -> Stuck:
+        self._command.say(f"{group} {text}")
+        return Stuck(group.addresses, group.services, reason)
+
+    def _is_here(self, group: AddressGroup, owners: steps.VipOwners) -> bool:
+        """Return True if the node answers for the group, should answer for it, or announces it by BGP."""
+        return any(
+            self._node in owners.answering.get(address, ()) or self._node in owners.owners.get(address, ())
+            for address in group.addresses
+        ) or any(
+            self._node == shift.before or self._node in shift.bgp_before for shift in self._shifts(group)
+        )
+
+    def _obstacle(self, group: AddressGroup) -> str:
+        """Return why no other node can serve the group; "" if one can."""
+        return "; ".join(
+            f"{shift.service}: {shift.why or 'no other node announces it by BGP'}"
+            for shift in self._shifts(group)
+            if shift.outcome == "lost"
+        )
+
+    def _is_routed(self, group: AddressGroup) -> bool:
+        return any(self._node in shift.bgp_before for shift in self._shifts(group))
+
+    def _is_in_layer2(self, group: AddressGroup) -> bool:
+        return any(shift.after or shift.before for shift in self._shifts(group))
+
+    def _shifts(self, group: AddressGroup) -> list[Shift]:
+        return [self._plan[service] for service in group.services if service in self._plan]
+
+
+def _drain_all(mark: DrainMark) -> DrainMark:
+    return DrainMark(frozenset({ALL_ADDRESSES}), steps.OUR_LABEL_VALUE if mark.label is None else mark.label)

@@ -1,0 +1,277 @@
+"""Moves VIPs between nodes one after the other, and checks each move before the next one.
+
+The node's annotation `crier.dev/drain` lists the addresses that it has handed over.  So `crier` can be
+interrupted at any time: the cluster stays in a valid state, and the next run continues.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
+
+import trio
+
+from crier.diagnosis.address_groups import AddressGroup
+from crier.inspect.cluster import Speaker
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.speaker_documents import SpeakerDocument
+from crier.kube.errors import Conflict, NotFound
+from crier.kube.model.annotations import NODE_ANNOTATION
+from crier.kube.model.node import ALL_ADDRESSES, DRAIN_ANNOTATION, EXCLUDE_LABEL, MAX_DRAINED, parse_drain
+from crier.kube.model.wire import decode_meta
+from crier.kube.resources import NODES, SERVICES
+from crier_cli.common import address_query
+from crier_cli.common.cluster import ask_all
+from crier_cli.common.command import CliError, Command, Exit, Parser, parse_seconds
+
+OUR_LABEL_VALUE: Final = "crier-drain"
+"""Value that `crier drain` gives the label `EXCLUDE_LABEL`.  Labels with another value were set by others."""
+POLL_INTERVAL: Final = 0.2
+"""Seconds between two requests to the speakers."""
+COUNT_INTERVAL: Final = 2.0
+"""Seconds between two counts of a node's connections.  Each one reads a table of its kernel."""
+MAX_CONFLICTS: Final = 8
+"""Number of attempts to change a Node while other programs change it."""
+MAX_MISSED_ANSWERS: Final = 2
+"""A wait ends early after this many requests in a row to which the required speaker did not answer."""
+INVISIBLE: Final = "FRR runs its BGP sessions, and Crier cannot see their routes"
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    addresses: tuple[str, ...]
+    services: tuple[str, ...]
+    before: str
+    after: str
+    """The node that answers after the move.  If the addresses are announced only by BGP: all nodes that
+    announce them."""
+    seconds: float
+    unverified: str = ""
+    """Why the move could not be checked; "" if it was checked."""
+
+    @property
+    def how(self) -> str:
+        return f"not verified: {self.unverified}" if self.unverified else f"in {self.seconds:.1f} s"
+
+
+@dataclass(frozen=True, slots=True)
+class Stuck:
+    """Addresses that did not move."""
+
+    addresses: tuple[str, ...]
+    services: tuple[str, ...]
+    why: str
+
+
+# ------------------------------------------------------------------------------------------- the Node
+
+
+@dataclass(frozen=True, slots=True)
+class DrainMark:
+    """The annotation and the label of a Node that make it hand over its addresses."""
+
+    drained: frozenset[str]
+    label: str | None
+    """Value of the label `EXCLUDE_LABEL`, or None if the node does not have it."""
+
+    @property
+    def is_complete(self) -> bool:
+        return ALL_ADDRESSES in self.drained
+
+    def without(self, group: AddressGroup) -> DrainMark:
+        return replace(self, drained=self.drained - {*group.addresses})
+
+
+async def change_mark(command: Command, node: str, change: Callable[[DrainMark], DrainMark]) -> DrainMark:
+    """Apply `change` to the annotation and the label of a Node, and return the result.
+
+    If another program has changed the Node meanwhile, read it and try again.  Raises ApiError and CliError.
+    """
+    for _ in range(MAX_CONFLICTS):
+        metadata = decode_meta(await command.api.get(NODES, node))
+        drained, _ = parse_drain((metadata.annotations or {}).get(DRAIN_ANNOTATION, ""))
+        before = DrainMark(drained, (metadata.labels or {}).get(EXCLUDE_LABEL))
+        after = change(before)
+        if after == before:
+            return after
+        if len(after.drained) > MAX_DRAINED:
+            raise CliError(Exit.WRONG, f"the annotation of one node can name at most {MAX_DRAINED} addresses")
+        patch = {
+            "metadata": {
+                "resourceVersion": metadata.resource_version,
+                "annotations": {DRAIN_ANNOTATION: ",".join(sorted(after.drained)) or None},
+                "labels": {EXCLUDE_LABEL: after.label},
+            }
+        }
+        try:
+            await command.api.patch(NODES, node, patch)
+        except Conflict:
+            continue
+        return after
+    raise CliError(Exit.WRONG, f"another program keeps changing node {node}; try again")
+
+
+async def place(command: Command, services: tuple[str, ...], node: str) -> bool:
+    """Write the node on which these Services belong into their annotation.  Raises ApiError.
+
+    Return False if all of them were deleted.
+    The subresource `status` is enough for annotations.  So users need no permission to change Services.
+    """
+    patch = {"metadata": {"annotations": {NODE_ANNOTATION: node}}}
+    exists = False
+    for service in services:
+        namespace, _, name = service.partition("/")
+        try:
+            await command.api.patch(SERVICES, name, patch, namespace=namespace, subresource="status")
+        except NotFound:
+            continue
+        exists = True
+    return exists
+
+
+# ------------------------------------------------------------------------------------------- the checks
+
+
+class Result(NamedTuple):
+    """The result of one check whether addresses have moved, or of the last check in a wait."""
+
+    names: str = ""
+    """The nodes that have the addresses, or the BGP peers that should have their routes."""
+    fault: str = ""
+    """Why the addresses have not moved yet; "" if they have, and `INVISIBLE` if nothing can show it."""
+    seconds: float = 0.0
+    """Duration of the wait."""
+
+    @property
+    def failed(self) -> bool:
+        return self.fault not in ("", INVISIBLE)
+
+
+async def wait(check: Callable[[], Awaitable[Result]], patience: float) -> Result:
+    """Repeat a check until it finds no fault, or until `patience` seconds have passed.
+
+    A check raises Unreachable if it needs a speaker that does not answer.  Then the wait ends early.
+    """
+    began, missed = trio.current_time(), 0
+    while True:
+        try:
+            result, missed = await check(), 0
+        except Unreachable as problem:
+            result, missed = Result(fault=str(problem)), missed + 1
+        seconds = trio.current_time() - began
+        if not result.failed or missed >= MAX_MISSED_ANSWERS or seconds >= patience:
+            return result._replace(seconds=seconds)
+        await trio.sleep(POLL_INTERVAL)
+
+
+async def check_owner(
+    command: Command, speakers: Iterable[Speaker], group: AddressGroup, *, to: str = "", off: str = ""
+) -> Result:
+    """Check that exactly one node answers for the group: `to` if it is given, and not `off`.
+
+    Raises Unreachable if the speaker on the node `to` does not answer.
+    """
+    owners = await read_owners(command, speakers, group.addresses)
+    if to and to in owners.errors:
+        raise no_answer(to, owners.errors[to])
+    node = owners.only_owner(group)
+    if not node or node == off or to not in ("", node):
+        return Result(fault=owners.describe(group))
+    return Result(node, await _query_lan(command, group))
+
+
+def no_answer(node: str, error: str) -> Unreachable:
+    return Unreachable(f"the speaker on {node} does not answer: {error}")
+
+
+@dataclass(frozen=True, slots=True)
+class VipOwners:
+    """The nodes that answer for some addresses at one moment, as the speakers report it."""
+
+    answering: Mapping[str, tuple[str, ...]]
+    owners: Mapping[str, frozenset[str]]
+    """The nodes that should answer.  There are several while the speakers disagree."""
+    errors: Mapping[str, str]
+    """Nodes whose speaker did not answer `crier`, and the reason."""
+
+    def only_owner(self, group: AddressGroup) -> str:
+        """Return the owner of all addresses of the group; "" if other nodes answer for them, too."""
+        found = {(self.answering.get(address, ()), self.owners.get(address)) for address in group.addresses}
+        nodes, owners = found.pop()
+        is_settled = not found and len(nodes) == 1 and owners == frozenset(nodes)
+        return nodes[0] if is_settled else ""
+
+    def describe(self, group: AddressGroup) -> str:
+        parts = [
+            f"{', '.join(self.answering.get(address, ())) or 'no node'} answers for {address}"
+            for address in group.addresses
+        ]
+        if self.errors:
+            parts.append(f"no answer from the speaker on {', '.join(sorted(self.errors))}")
+        return "; ".join(parts)
+
+
+async def read_owners(command: Command, speakers: Iterable[Speaker], addresses: Iterable[str]) -> VipOwners:
+    answering: dict[str, list[str]] = {address: [] for address in addresses}
+    owners: dict[str, set[str]] = {address: set() for address in answering}
+    documents, errors = await ask_all(command, speakers, "/status", SpeakerDocument)
+    for node, document in documents.items():
+        for vip in document.vips:
+            if vip.address in answering:
+                owners[vip.address].update([vip.owner] if vip.owner else [])
+                if vip.answering:
+                    answering[vip.address].append(node)
+    return VipOwners(
+        {address: tuple(sorted(nodes)) for address, nodes in answering.items()},
+        {address: frozenset(nodes) for address, nodes in owners.items()},
+        errors,
+    )
+
+
+async def count_connections(command: Command, speaker: Speaker, patience: float) -> int | None:
+    """Return the number of open connections that a node serves; None if it does not keep connections.
+
+    Wait up to `patience` seconds until there are none.  Raises Unreachable if the last request fails.
+    """
+    deadline, said = trio.current_time() + patience, None
+    while True:
+        documents, errors = await ask_all(command, [speaker], "/status?connections=now", SpeakerDocument)
+        is_late = trio.current_time() >= deadline
+        if errors and is_late:
+            raise no_answer(speaker.node, errors[speaker.node])
+        if not errors:
+            by_vip = documents[speaker.node].keeping.connections
+            count = sum(by_vip.values()) if by_vip is not None else None
+            if not count or is_late:
+                return count
+            if count != said:
+                command.say(f"waiting for open connections on {speaker.node}: {count}")
+                said = count
+        await trio.sleep(min(COUNT_INTERVAL, max(0.0, deadline - trio.current_time())))
+
+
+async def _query_lan(command: Command, group: AddressGroup) -> str:
+    """Check that exactly one host answers for each address, if --lan is given.  Return "" or the error."""
+    interface: str | None = command.options.lan
+    if not interface:
+        return ""
+    for answer in await address_query.query_all(interface, group.addresses):
+        if not answer.problem and len(answer.macs) != 1:
+            return f"on the LAN, {', '.join(answer.macs) or 'no host'} answers for {answer.address}"
+    return ""
+
+
+def add_flags(flags: Parser) -> None:
+    flags.add_argument(
+        "--move-timeout",
+        type=parse_seconds,
+        default=30.0,
+        metavar="SECONDS",
+        help="for another node to take over one address; default: 30",
+    )
+    flags.add_argument(
+        "--lan",
+        metavar="INTERFACE",
+        help="also check each move with ARP or NDP queries from this interface on the VIPs' LAN; needs root",
+    )

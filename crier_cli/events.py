@@ -1,0 +1,69 @@
+"""`crier events`: shows the Kubernetes Events of the controller and the speakers, the newest last."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from crier.inspect.cluster import ReadOptions
+from crier.inspect.objects import Event
+from crier_cli.common import tables
+from crier_cli.common.cluster import read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.output import Table
+
+SUMMARY = "show the Events of controller and speakers, the newest last"
+OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)
+WIDE: Final = 120
+"""Least width of a terminal, in characters, for a table with a column for the message.
+
+On a narrower terminal, each message is on a line of its own.
+"""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("events", SUMMARY)
+    flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
+    flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster = await read_cluster(command, OPTIONS)
+    if reason := cluster.gaps.get("events"):
+        raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, f"cannot read Events: {reason}")
+    about: str | None = command.options.service
+    events = [
+        event
+        for event in cluster.events
+        if (about is None or about in (event.about, event.about.partition("/")[2]))
+        and (about is not None or command.scope in ("", event.about.partition("/")[0]))
+        and (not command.options.warnings or event.type == "Warning")
+    ]
+    if command.options.json:
+        command.document("Events", {"events": events})
+    elif events:
+        render(command, events)
+    else:
+        command.say(f"No Events{f' about {about}' if about else ''}. The API server keeps them for an hour.")
+    return Exit.OK
+
+
+def render(command: Command, events: Sequence[Event]) -> None:
+    width = command.out.terminal_width
+    table = Table("LAST", "COUNT", "TYPE", "REASON", "ABOUT", "SOURCE", "MESSAGE")
+    now = time.time()
+    for event in events:
+        kind = tables.mark("warning" if event.type == "Warning" else "info")
+        source = event.host or event.component.removeprefix("metallb-")
+        about = event.about if event.about_kind == "Service" else f"{event.about_kind} {event.about}"
+        last = tables.ago(event.last, now)
+        if width is None or width >= WIDE:
+            table.add_row(last, str(event.count), kind, event.reason, about, source, event.message)
+            continue
+        times = f", {event.count} times" if event.count > 1 else ""
+        command.say(f"{last}{times}  ", kind, f"  {event.reason}  {about}  {source}")
+        command.out.say(event.message, indent=4)
+    if width is None or width >= WIDE:
+        command.table(table)

@@ -1,0 +1,116 @@
+"""Finds and runs the verb of `crier SUBCOMMAND ...`.
+
+Each verb has a `SUMMARY` and a `main(argv) -> int`, in its module or in the `command.py` of its folder.  Only
+the verb that runs is imported, so a verb may need packages that another installation does not have.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import sys
+from collections.abc import Mapping
+from itertools import chain, pairwise
+from typing import Any, Final
+
+from crier import __version__
+from crier.ops.settings.flags import restore_dashes
+from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
+from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
+
+GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
+    "Start here": ("status", "why", "verify"),
+    "When something is wrong": ("doctor", "events", "pools", "support-bundle"),
+    "Maintenance": ("simulate", "drain", "undrain", "rebalance"),
+    "Without a cluster": ("check", "demo", "manifest", "decode", "completion"),
+}
+"""The verbs in the order in which a user needs them."""
+
+
+def verbs() -> list[str]:
+    """Return the names of all verbs, sorted."""
+    return sorted(chain.from_iterable(GROUPS.values()))
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Run the command line, by default that of this process, and return the exit status."""
+    replace_closed_streams()
+    try:
+        status = _run(sys.argv[1:] if argv is None else argv)
+    except BrokenPipeError:  # from a verb that does not write with `Output`
+        status = Exit.OK
+    except KeyboardInterrupt:
+        status = Exit.INTERRUPTED
+    except CannotWrite as problem:
+        Output(sys.stderr).say(f"crier: {problem}")
+        status = Exit.WRONG
+    except SystemExit as end:  # argparse has printed its help, or an error
+        if not end.code:
+            raise SystemExit(_flush(Exit.OK)) from None
+        raise
+    return _flush(status)
+
+
+def _flush(status: int) -> int:
+    """Write what standard output still buffers, and return the exit status.
+
+    Otherwise Python prints a traceback at its end if the disk is full or the pipe is closed.
+    """
+    try:
+        Output(sys.stdout).write("")
+    except CannotWrite as problem:
+        if status == Exit.OK:
+            Output(sys.stderr).say(f"crier: {problem}")
+            return Exit.WRONG
+    return status
+
+
+def split_verb(arguments: list[str]) -> tuple[str, list[str]]:
+    """Return the verb, or "", and the other arguments.  As for kubectl, flags may stand before the verb."""
+    for place, (before, word) in enumerate(pairwise(["", *arguments])):
+        if not word.startswith("-") and before not in FLAGS_WITH_VALUE:
+            return word, arguments[:place] + arguments[place + 1 :]
+    return "", arguments
+
+
+def _run(arguments: list[str]) -> int:
+    if "_ARGCOMPLETE" in os.environ:
+        module_of("completion").complete_line()
+    verb, rest = split_verb(restore_dashes(arguments))
+    if arguments[:1] == ["--version"]:
+        Output(sys.stdout).say(__version__)
+        return Exit.OK
+    if not verb and {"-h", "--help"} & set(rest):
+        _usage(Output(sys.stdout))
+        return Exit.OK
+    if verb not in verbs():
+        errors = Output(sys.stderr)
+        if verb:
+            errors.say(f"crier: there is no subcommand {verb}")
+        _usage(errors)
+        return Exit.USAGE
+    return int(module_of(verb).main(rest))
+
+
+def module_of(verb: str) -> Any:
+    module = importlib.import_module(f"crier_cli.{verb.replace('-', '_')}")
+    is_package = hasattr(module, "__path__")
+    return importlib.import_module(".command", module.__name__) if is_package else module
+
+
+def _usage(out: Output) -> None:
+    out.say("usage: crier SUBCOMMAND [options]")
+    out.say()
+    out.say("`crier status` shows what is wrong in the cluster of your kubeconfig, and what to do.")
+    out.say("`crier why web` tests the Service web.")
+    for title, group in GROUPS.items():
+        out.say()
+        out.say(f"{title}:")
+        for verb in group:
+            out.say(f"  {verb:<16}{module_of(verb).SUMMARY}")
+    out.say()
+    out.say("crier SUBCOMMAND --help shows the options of a subcommand.")
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,206 @@
+"""`crier manifest`: prints the manifest or unit that runs the speaker without Kubernetes."""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from bgp_lite.host.health_checks import CommandCheck
+from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
+from crier_cli.common.command import Exit, Parser, complete
+from crier_cli.common.output import Output
+from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
+
+SUMMARY: Final = "print a static pod or a systemd unit that gives a machine's service an address (VIP)"
+API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
+API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
+SYSTEMD_KEY: Final = "/etc/crier/key"
+IMAGE_PYTHON: Final = "/usr/bin/python3.11"
+DESCRIPTION: Final = """
+api-server   a static pod for the nodes of a Kubernetes control plane
+systemd      a systemd unit for any other machine
+
+All other flags are those of the speaker (crier-speaker --vip= --help), such as
+--vip, --peers, --check and --key-file.
+"""
+
+
+def main(argv: list[str]) -> int:
+    parser = Parser(
+        prog="crier manifest",
+        description=f"{SUMMARY}\n{DESCRIPTION}",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    parser.add_argument("kind", choices=("api-server", "systemd"))
+    parser.add_argument("--image", help="image of the static pod; api-server needs it")
+    parser.add_argument(
+        "--program", default=str(Path(sys.executable).with_name("crier-speaker")), help="program of the unit"
+    )
+    complete(parser)
+    options, flags = parser.parse_known_args(restore_dashes(argv))
+    is_pod = options.kind == "api-server"
+    given = flag_names(argv)
+    if (other := "program" if is_pod else "image") in given:
+        Output(sys.stderr).say(f"crier manifest: --{other}: has no effect with {options.kind}; remove it")
+        return Exit.USAGE
+    try:
+        flags += _choose_defaults(flags, is_pod=is_pod)
+        settings, vips = parse(flags)
+        _check_paths(settings, options.program)
+        if is_pod:
+            _check_pod(vips, options.image)
+    except SettingsError as problem:
+        Output(sys.stderr).say(f"crier manifest: {problem}")
+        return Exit.USAGE
+    for warning in _find_mistakes(flags, settings, vips):
+        Output(sys.stderr).say(f"crier manifest: warning: {warning}")
+    if is_pod:
+        text = yaml.safe_dump(static_pod(options.image, flags, settings), sort_keys=False)
+    else:
+        text = systemd_unit(options.program, flags, settings, ", ".join(str(vip.address) for vip in vips))
+    Output(sys.stdout).write(text)
+    return Exit.OK
+
+
+def _choose_defaults(flags: Sequence[str], *, is_pod: bool) -> list[str]:
+    """Return the flags that the user has left out.  Raises SettingsError."""
+    settings, vips = parse(flags)
+    if why := explain_empty_check(vips):
+        raise SettingsError(why)
+    given, defaults = flag_names(flags), []
+    if is_pod and "check" not in given and (settings.vip or not all(vip.check for vip in vips)):
+        defaults.append(f"--check={API_SERVER_CHECK}")
+    if "key-file" not in given:
+        defaults.append(f"--key-file={API_SERVER_KEY if is_pod else SYSTEMD_KEY}")
+    return defaults
+
+
+def _find_mistakes(flags: Sequence[str], settings: Settings, vips: Sequence[VipSettings]) -> Iterator[str]:
+    given = flag_names(flags)
+    if "check" in given and settings.check is None:
+        yield "--check is empty, so a machine keeps the address although its service fails"
+    yield from find_without_effect(settings, vips)
+
+
+def _check_paths(settings: Settings, program: str) -> None:
+    """Raise SettingsError for a relative path.  The speaker starts in another directory or machine."""
+    paths = {"key-file": settings.key_file, "vips-file": settings.vips_file, "state-dir": settings.state_dir}
+    paths["program"] = Path(program) if "/" in program else None  # systemd looks for a bare name itself
+    for flag, path in paths.items():
+        if path is not None and not path.is_absolute():
+            raise SettingsError(f"--{flag}: {path} is relative; give the absolute path on the machines")
+
+
+def _check_pod(vips: Sequence[VipSettings], image: str | None) -> None:
+    """Raise SettingsError for a check that the static pod cannot run, or if it has no image."""
+    for vip in vips:
+        if isinstance(vip.check, CommandCheck) and (program := vip.check.command[0]) != IMAGE_PYTHON:
+            raise SettingsError(
+                f"the check of {vip.address}: the pod has no {program}, only {IMAGE_PYTHON}; use a URL or"
+                " tcp://HOST:PORT, or `crier manifest systemd`"
+            )
+    if not image:
+        raise SettingsError("--image: name an image of Crier that the nodes can pull")
+
+
+def static_pod(image: str, flags: Sequence[str], settings: Settings) -> dict[str, Any]:
+    """Return the manifest of a static pod, for the kubelet's directory `/etc/kubernetes/manifests`."""
+    files = {"key": settings.key_file, "vips": settings.vips_file, "state": settings.state_dir}
+    paths = {name: str(path) for name, path in files.items() if path is not None}
+    labels = {"app.kubernetes.io/name": "crier", "app.kubernetes.io/component": "vip"}
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "crier-vip", "namespace": "kube-system", "labels": labels},
+        "spec": {
+            "hostNetwork": True,
+            "priorityClassName": "system-node-critical",
+            "terminationGracePeriodSeconds": 5,
+            "securityContext": {
+                "runAsUser": 0,
+                "runAsGroup": 0,
+                "seccompProfile": {"type": "RuntimeDefault"},
+            },
+            "containers": [_container(image, flags, settings, paths)],
+            "volumes": [
+                {
+                    "name": name,
+                    "hostPath": {"path": path, "type": "DirectoryOrCreate" if name == "state" else "File"},
+                }
+                for name, path in paths.items()
+            ],
+        },
+    }
+
+
+def _container(
+    image: str, flags: Sequence[str], settings: Settings, paths: Mapping[str, str]
+) -> dict[str, Any]:
+    probe = {"host": str(settings.status_address), "path": "/healthz", "port": settings.status_port}
+    return {
+        "name": "crier",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",
+        "command": ["crier-speaker"],
+        "args": [flag.replace("$", "$$") for flag in flags],  # Kubernetes replaces $$ and $(NAME)
+        "livenessProbe": {
+            "httpGet": probe,
+            "initialDelaySeconds": 30,
+            "timeoutSeconds": 5,
+            "failureThreshold": 6,
+        },
+        "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}},
+        "securityContext": {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": {"drop": ["ALL"], "add": ["NET_ADMIN", "NET_RAW", "SYS_NICE"]},
+        },
+        "volumeMounts": [
+            {"name": name, "mountPath": path, "readOnly": name != "state"} for name, path in paths.items()
+        ],
+    }
+
+
+def systemd_unit(program: str, flags: Sequence[str], settings: Settings, vips: str) -> str:
+    """Return a systemd unit that runs the speaker with these flags.
+
+    The program, a check or a file may be in a home directory, for example if pipx installed Crier.
+    """
+    command = " ".join(_quote(word) for word in (program, *flags))
+    capabilities = "CAP_NET_ADMIN CAP_NET_RAW CAP_SYS_NICE"
+    if any(Path(file).resolve().is_relative_to("/home") for file in (program, sys.executable)):
+        capabilities += " CAP_DAC_READ_SEARCH"  # other users' home directories are closed to root without it
+    return f"""\
+[Unit]
+Description=Crier: virtual IP address {vips}
+Wants=network-online.target
+After=network-online.target
+StartLimitIntervalSec=0
+
+[Service]
+ExecStart={command}
+Restart=always
+RestartSec=1
+StateDirectory=crier
+ReadWritePaths=-{_quote(str(settings.state_dir))}
+CapabilityBoundingSet={capabilities}
+NoNewPrivileges=yes
+ProtectHome=read-only
+ProtectSystem=full
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def _quote(word: str) -> str:
+    """Quote a word for `ExecStart`, in which % and $ have a meaning (systemd.service(5))."""
+    word = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
+    word = word.replace("\n", "\\n")
+    return f'"{word}"' if set(word) & set(" \t'\"\\;") else word

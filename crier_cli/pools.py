@@ -1,0 +1,84 @@
+"""`crier pools`: shows how full the address pools are, and which Services use a pool."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from crier.diagnosis.lines import PoolLine, pool_lines
+from crier.diagnosis.survey import Survey
+from crier.diagnosis.vips import vip_lines
+from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.kube.model.taken_addresses import find_taken
+from crier_cli.common import tables
+from crier_cli.common.cluster import read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.output import Table
+
+SUMMARY = "show how full the address pools are"
+OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services", "leases"}), speakers=False)
+
+
+@dataclass(frozen=True, slots=True)
+class TakenLine:
+    """An address of a pool at which a probe has found another host."""
+
+    address: str
+    pool: str
+    mac: str
+    """The MAC address of this host."""
+    until: float
+    """Unix time until which the address is the pool's last choice."""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("pools", SUMMARY)
+    flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster = await read_cluster(command, OPTIONS)
+    name: str | None = command.options.pool
+    pools = pool_lines(cluster) if name is None else (_find_pool(cluster, name),)
+    vips = [vip for vip in vip_lines(cluster) if name is None or vip.pool == name]
+    taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
+    if command.options.json:
+        addresses = [{"address": vip.address, "pool": vip.pool, "services": vip.services} for vip in vips]
+        command.document(
+            "Pools", {"pools": pools, "addresses": addresses, "taken": taken, "gaps": cluster.gaps}
+        )
+    else:
+        command.table(tables.pools_table(pools))
+        if name is not None:
+            rows = ((vip.address, tables.listed(vip.services)) for vip in vips)
+            command.table(Table("ADDRESS", "SERVICE", rows=rows))
+        if taken:
+            command.table(_taken_table(taken, cluster.at))
+        for plural, reason in cluster.gaps.items():
+            command.say(f"cannot read {plural}: {reason}")
+    return Exit.PARTIAL if cluster.gaps else Exit.OK
+
+
+def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
+    taken, pools = find_taken((lease.taken for lease in cluster.leases), cluster.at), Survey(cluster).index
+    for address in sorted(taken, key=lambda address: (address.version, int(address))):
+        if (pool := pools.containing(address)) is not None:
+            yield TakenLine(str(address), pool.name, taken[address].mac, taken[address].until)
+
+
+def _taken_table(taken: list[TakenLine], now: float) -> Table:
+    rows = ((line.address, line.pool, line.mac, f"{(line.until - now) / 60:.0f} min") for line in taken)
+    return Table("ADDRESS", "POOL", "MAC ADDRESS", "AVOIDED FOR", rows=rows, title="Taken by other hosts")
+
+
+def _find_pool(cluster: ClusterState, name: str) -> PoolLine:
+    """Return the line of a pool.  Raises CliError if there is no such pool, or if pools cannot be read."""
+    for pool in pool_lines(cluster):
+        if pool.name == name:
+            return pool
+    if reason := cluster.gaps.get("ipaddresspools"):
+        raise CliError(Exit.FORBIDDEN if cluster.forbidden else Exit.WRONG, reason)
+    existing = ", ".join(sorted(cluster.pools)) or "none"
+    raise CliError(Exit.NOT_FOUND, f"there is no IPAddressPool {name}; existing pools: {existing}")

@@ -1,0 +1,137 @@
+"""`crier rebalance`: spreads the VIPs evenly over the nodes, and checks each move before the next one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import trio
+
+from crier.diagnosis.lines import node_lines
+from crier.diagnosis.spread import Relocation, uneven_vips
+from crier.diagnosis.vips import vip_lines
+from crier.inspect.cluster import ClusterState
+from crier_cli.common.address_query import check_interface
+from crier_cli.common.cluster import FOR_ELECTION, check_speakers, read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.election import has_metallb_election
+from crier_cli.common.output import Table
+from crier_cli.drain import steps
+from crier_cli.drain.steps import Moved, Stuck
+
+SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
+EPILOG: Final = """\
+Open connections survive a move, except on nodes for which `crier status` says that they are not kept, or
+with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
+After an interruption, run the command again: it continues.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Planned:
+    """A move that `crier rebalance` makes, or would make without --dry-run."""
+
+    addresses: tuple[str, ...]
+    services: tuple[str, ...]
+    before: str
+    after: str
+
+
+@dataclass(frozen=True, slots=True)
+class Rebalanced:
+    """The result of `crier rebalance`."""
+
+    complete: bool
+    planned: tuple[Planned, ...]
+    moved: tuple[Moved, ...]
+    stuck: tuple[Stuck, ...]
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("rebalance", SUMMARY, epilog=EPILOG)
+    steps.add_flags(flags)
+    flags.add_argument("--dry-run", action="store_true", help="only show the moves")
+    return run_verb(flags.parse_args(argv), flags.prog, run)
+
+
+async def run(command: Command) -> Exit:
+    check_interface(command.options.lan)  # before anything changes
+    cluster, moves = await _plan(command)
+    result = await rebalance(command, cluster, moves, dry_run=command.options.dry_run)
+    if command.options.json:
+        command.document("Rebalance", result)
+    return Exit.OK if result.complete or command.options.dry_run else Exit.WRONG
+
+
+async def _plan(command: Command) -> tuple[ClusterState, tuple[Relocation, ...]]:
+    """Read the cluster, and find the moves.  Raises ApiError and CliError.
+
+    A VIP moves when its first candidate changes.  After a failure that is still the failed node, so wait
+    until the annotation names the new owner.
+    """
+    deadline = trio.current_time() + command.options.move_timeout
+    while True:
+        cluster = await read_cluster(command, FOR_ELECTION)
+        check_speakers(cluster)
+        if has_metallb_election(cluster):
+            text = "nothing to do: the speakers choose the node of each VIP by hash, as MetalLB does"
+            raise CliError(Exit.WRONG, f"{text} (--metallb-election, or one of MetalLB's speakers)")
+        vips = vip_lines(cluster)
+        moves = uneven_vips(cluster, vips, node_lines(cluster, vips))
+        targets = {(address, move.after) for move in moves for address in move.group.addresses}
+        reports = (vip for document in cluster.documents.values() for vip in document.vips)
+        moving = {address for address, _ in targets}
+        first = {
+            (vip.address, vip.candidates[0]) for vip in reports if vip.address in moving and vip.candidates
+        }
+        waiting = {node for _, node in first & targets}
+        if not waiting or command.options.dry_run:
+            return cluster, moves
+        if trio.current_time() > deadline:
+            text = f"other nodes still keep the VIPs of {', '.join(sorted(waiting))} after a failure"
+            raise CliError(Exit.WRONG, f"{text}; try again")
+        await trio.sleep(steps.POLL_INTERVAL)
+
+
+async def rebalance(
+    command: Command, cluster: ClusterState, moves: tuple[Relocation, ...], *, dry_run: bool
+) -> Rebalanced:
+    """Make the moves one after the other, until one fails.  Raises ApiError."""
+    planned = tuple(
+        Planned(move.group.addresses, move.group.services, move.before, move.after) for move in moves
+    )
+    if not moves:
+        command.say("The VIPs are spread evenly.")
+        return Rebalanced(True, planned, (), ())
+    if dry_run:
+        rows = ((", ".join(p.addresses), ", ".join(p.services), p.before, p.after) for p in planned)
+        command.table(Table("ADDRESSES", "SERVICES", "FROM", "TO", title="Moves", rows=rows))
+        return Rebalanced(False, planned, (), ())
+    moved: list[Moved] = []
+    for move in moves:
+        outcome = await _move(command, cluster, move)
+        if isinstance(outcome, Stuck):
+            return Rebalanced(False, planned, tuple(moved), (outcome,))
+        if outcome is not None:
+            moved.append(outcome)
+    if moved:
+        command.say(f"The VIPs are spread evenly: {len(moved)} moved.")
+    return Rebalanced(True, planned, tuple(moved), ())
+
+
+async def _move(command: Command, cluster: ClusterState, move: Relocation) -> Moved | Stuck | None:
+    """Move some addresses.  Return None if their Services were deleted since the plan was made."""
+    group, patience = move.group, command.options.move_timeout
+    if not await steps.place(command, group.services, move.after):
+        command.say(f"{group}: deleted meanwhile")
+        return None
+    check = partial(steps.check_owner, command, cluster.speakers, group, to=move.after)
+    result = await steps.wait(check, patience)
+    if result.fault:
+        await steps.place(command, group.services, move.before)
+        command.say(f"{group} stays on {move.before}, because within {patience:g} s {result.fault}")
+        return Stuck(group.addresses, group.services, result.fault)
+    moved = Moved(group.addresses, group.services, move.before, move.after, round(result.seconds, 2))
+    command.say(f"{group}: {move.before} -> {move.after} {moved.how}")
+    return moved

@@ -1,0 +1,170 @@
+"""`crier simulate drain|fail NODE`: shows which addresses would move, and where.  It changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from crier.diagnosis.bgp_routes import planned_peers
+from crier.election.candidates import ServiceDecision
+from crier.inspect.cluster import ClusterState
+from crier_cli.common import tables
+from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.election import Election, drained, elect, without
+from crier_cli.common.output import Styled, Table
+
+SUMMARY = "show what would move where if a node was drained or failed"
+REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
+"""Kinds of API objects that the simulation needs.  If one cannot be read, `crier simulate` ends with an
+error."""
+
+Outcome: TypeAlias = Literal["stays", "moves", "lost", "none"]
+"""`lost`: clients can no longer reach the address.  `none`: no node announces the address, neither before nor
+after the drain or failure."""
+
+
+@dataclass(frozen=True, slots=True)
+class Shift:
+    """The effect of the drain or failure on the addresses of one Service."""
+
+    service: str
+    addresses: tuple[str, ...]
+    before: str
+    """The owner in layer 2 now; "" if there is none."""
+    after: str
+    outcome: Outcome
+    why: str
+    """The reason if there is no owner after the drain or failure, or if it cannot serve the address."""
+    bgp_before: tuple[str, ...]
+    """Nodes that announce the addresses to BGP peers now."""
+    bgp_after: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Simulation:
+    """The result of `crier simulate`."""
+
+    action: str
+    node: str
+    shifts: tuple[Shift, ...]
+    moves: int
+    lost: int
+    assumptions: tuple[str, ...]
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("simulate", SUMMARY)
+    flags.add_argument(
+        "action",
+        choices=("drain", "fail"),
+        help="hand over all addresses, or lose the node and its pods",
+    )
+    flags.add_argument("node", metavar="NODE")
+    flags.add_argument("--all", action="store_true", help="also show Services that do not move")
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster = await read_cluster(command, FOR_ELECTION)
+    node: str = command.options.node
+    check_node(cluster, node)
+    for plural in REQUIRED:
+        if plural in cluster.gaps:
+            raise CliError(Exit.FORBIDDEN, f"cannot read {plural}: {cluster.gaps[plural]}")
+    simulation = simulate(cluster, command.options.action, node)
+    command.report("Simulation", simulation, render)
+    return Exit.WRONG if simulation.lost else Exit.OK
+
+
+def simulate(cluster: ClusterState, action: str, node: str) -> Simulation:
+    """Compare the election of VIP owners now and after the node was drained or failed.  Does no I/O."""
+    before = elect(cluster)
+    after = without(before, node) if action == "fail" else drained(before, node)
+    announcing = planned_peers(cluster.bgp_statuses)
+    shifts = tuple(
+        _shift(decision, before, after, node, tuple(sorted(announcing.get(key, ()))))
+        for key, decision in sorted(before.plan.decisions.items())
+        if decision.addresses
+    )
+    assumptions = [f"configuration: {fault}" for fault in before.faults]
+    if not cluster.documents:
+        assumptions.append("no speaker answered; speakers whose pods are ready count as reachable")
+    if action == "drain":
+        assumptions.append("pods stay on the node; `kubectl drain` would move them, too")
+    return Simulation(
+        action,
+        node,
+        shifts,
+        sum(shift.outcome == "moves" for shift in shifts),
+        sum(shift.outcome == "lost" for shift in shifts),
+        tuple(assumptions),
+    )
+
+
+def _shift(
+    decision: ServiceDecision, before: Election, after: Election, node: str, bgp: tuple[str, ...]
+) -> Shift:
+    later = after.plan.decisions[decision.service]
+    old_owner, new_owner = before.owner(decision), after.owner(later)
+    bgp_after = tuple(name for name in bgp if name != node)
+    outcome: Outcome = "none"
+    why = after.why_no_owner(later) if old_owner or not bgp else ""
+    if old_owner:
+        outcome = _compare(old_owner, new_owner)
+        if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.restriction):
+            outcome, why = "lost", after.list_obstacles(later)
+    elif bgp:
+        outcome = _compare(bgp, bgp_after)
+        if outcome == "moves" and _breaks(before, bgp, bgp_after, None):
+            reasons = (f"{name}: {after.speakers.judge(name).value}" for name in bgp_after)
+            outcome, why = "lost", "; ".join(reasons)
+    return Shift(
+        service=decision.service,
+        addresses=decision.addresses,
+        before=old_owner,
+        after=new_owner,
+        outcome=outcome,
+        why=why,
+        bgp_before=bgp,
+        bgp_after=bgp_after,
+    )
+
+
+def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
+    if not after:
+        return "lost"
+    return "stays" if after == before else "moves"
+
+
+def _breaks(election: Election, before: Sequence[str], after: Sequence[str], restriction: int | None) -> bool:
+    """Return whether a node `before` may serve an address, and no node `after` is known to."""
+    judge = election.speakers.judge
+    may_work = any(judge(name, restriction).verdict is not False for name in before)
+    return may_work and not any(judge(name, restriction).verdict for name in after)
+
+
+def render(command: Command, simulation: Simulation) -> None:
+    event = "is drained" if simulation.action == "drain" else "fails"
+    command.say(
+        f"If {simulation.node} {event}: {simulation.moves} of {len(simulation.shifts)} Services move, "
+        f"{simulation.lost} lose their address."
+    )
+    shifts = [
+        shift for shift in simulation.shifts if command.options.all or shift.outcome in ("moves", "lost")
+    ]
+    if shifts:
+        table = Table("SERVICE", "ADDRESSES", "NOW", "THEN", "", "WHY")
+        for shift in shifts:
+            table.add_row(
+                shift.service,
+                tables.listed(shift.addresses),
+                shift.before or tables.listed(shift.bgp_before),
+                shift.after or tables.listed(shift.bgp_after, "no node"),
+                Styled(shift.outcome, {"moves": "green", "lost": "bold red"}.get(shift.outcome, "")),
+                shift.why,
+            )
+        command.table(table)
+    for text in simulation.assumptions:
+        command.say(f"({text})")

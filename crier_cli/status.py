@@ -1,0 +1,104 @@
+"""`crier status`: shows all problems with their remedies, then nodes, pools and VIPs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from crier.diagnosis.overview import Overview, Problem, overview
+from crier.inspect.cluster import ReadOptions
+from crier_cli.common import tables
+from crier_cli.common.cluster import is_partial, read_cluster
+from crier_cli.common.command import Command, Exit, run_verb, verb_parser
+from crier_cli.common.output import Styled
+
+SUMMARY = "show all problems with their remedies, then nodes, pools and addresses"
+MAX_PROBLEMS: Final = 6
+MAX_NODES: Final = 10
+MAX_VIPS: Final = 15
+"""If there are more VIPs, only their numbers are shown."""
+MAX_MOVES: Final = 3
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("status", SUMMARY, watch=True)
+    flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster = await read_cluster(command, ReadOptions(host=True, ask_lan=True))
+    summary = overview(cluster)
+    command.report("Status", summary, partial(render, everything=command.options.all))
+    if not summary.healthy:
+        return Exit.WRONG
+    return Exit.PARTIAL if is_partial(cluster) else Exit.OK
+
+
+def render(command: Command, summary: Overview, *, everything: bool = False) -> None:
+    """Print the overview.  Without `everything`, long lists are cut, and the last line says so."""
+    if not summary.controllers and not any(node.speaker for node in summary.nodes):
+        command.say(f"Crier has no pods in namespace {summary.namespace}; -n selects another namespace.")
+    hidden = _render_problems(command, summary, everything=everything)
+    hidden += _render_nodes(command, summary, everything=everything)
+    _render_programs(command, summary, everything=everything)
+    hidden += _render_addresses(command, summary, everything=everything)
+    if hidden:
+        command.say(f"`crier status --all` lists {', '.join(hidden)}.")
+
+
+def _render_problems(command: Command, summary: Overview, *, everything: bool) -> list[str]:
+    """Print the problems and the hints.  Return what was left out."""
+    shown = summary.problems if everything else summary.problems[:MAX_PROBLEMS]
+    if problems := [each for each in shown if each.severity != "info"]:
+        _render_findings(command, "Problems", problems)
+    else:
+        command.say(f"No problems found. {summary.limit or '`crier why SERVICE` also tests connections.'}")
+        command.say()
+    if hints := [each for each in shown if each.severity == "info"]:
+        _render_findings(command, "Hints", hints)
+    more = len(summary.problems) - len(shown)
+    return [f"{more} more findings"] if more else []
+
+
+def _render_findings(command: Command, title: str, findings: Sequence[Problem]) -> None:
+    command.say(Styled(title, "bold"))
+    for finding in findings:
+        command.out.finding(tables.mark(finding.severity), str(finding), finding.fix)
+    command.say()
+
+
+def _render_nodes(command: Command, summary: Overview, *, everything: bool) -> list[str]:
+    """Print the nodes, or the unusual ones of many.  Return what was left out."""
+    nodes = summary.nodes
+    hidden = []
+    if len(nodes) > MAX_NODES and not everything:
+        nodes = tuple(node for node in nodes if node.is_unusual)[:MAX_NODES]
+        hidden.append(f"{len(summary.nodes) - len(nodes)} nodes")
+    if nodes:
+        command.table(tables.nodes_table(nodes, details=everything))
+    return hidden
+
+
+def _render_programs(command: Command, summary: Overview, *, everything: bool) -> None:
+    """Print the versions during an update, and the controllers if none leads."""
+    known_versions = [line for line in summary.versions if line.version]
+    if len(known_versions) > 1:
+        command.table(tables.versions_table(summary.versions))
+    if everything or not any(each.leading for each in summary.controllers):
+        command.table(tables.controllers_table(summary.controllers))
+
+
+def _render_addresses(command: Command, summary: Overview, *, everything: bool) -> list[str]:
+    """Print the pools, the VIPs and their last moves.  Return what was left out."""
+    command.table(tables.pools_table(summary.pools))
+    hidden = []
+    if len(summary.vips) > MAX_VIPS and not everything:
+        command.table(tables.vip_groups_table(summary.vips))
+        hidden.append(f"{len(summary.vips)} VIPs")
+    else:
+        command.table(tables.vips_table(summary.vips))
+    if summary.moves:
+        command.table(tables.moves_table(summary.moves if everything else summary.moves[:MAX_MOVES]))
+    return hidden

@@ -1,0 +1,212 @@
+"""`crier support-bundle`: writes one file with everything a support request needs, without secrets."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+import tarfile
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+import trio
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import POD_SELECTORS, SOURCES, ReadOptions
+from crier.inspect.objects import ProgramPod
+from crier.kube import resources
+from crier.kube.errors import ApiError
+from crier.kube.model.timestamps import format_time
+from crier.kube.resources import Resource
+from crier.ops.logs import SECRET_TEXT
+from crier.ops.text import printable
+from crier_cli.common.cluster import read_what_is_there
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.doctor import examine
+
+SUMMARY = "write one file for a support request, without secrets"
+MAX_LOG: Final = 4 * 1024 * 1024
+LOG_LINES: Final = 5000
+REMOVED: Final = "(removed)"
+_SECRET_KEY: Final = re.compile(
+    r"password|passwd|secret|token|credential|private|auth|apikey|api_key", re.IGNORECASE
+)
+_ASSIGNMENT: Final = re.compile(
+    r"(?i)((?:password|passwd|secret|token|authorization)[\"']?\s*[=:]\s*[\"']?)[^\s\"',}]{4,}"
+)
+_LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"
+RESOURCES: Final[Mapping[Resource, bool]] = {
+    **{source.resource: source.ours for source in SOURCES if source.resource is not resources.EVENTS},
+    **dict.fromkeys((resources.BFD_PROFILES, resources.COMMUNITIES, resources.PODS), True),
+    **dict.fromkeys((resources.DAEMON_SETS, resources.DEPLOYMENTS), True),
+}
+"""The kinds of API objects in the bundle.  The value is True if only objects in Crier's namespace are
+included.  Secrets and ConfigMaps are never read."""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("support-bundle", SUMMARY)
+    flags.add_argument(
+        "--output", type=Path, metavar="FILE", help="default: crier-support-TIME.tar.gz in this directory"
+    )
+    options = flags.parse_args(argv)
+    return run_verb(options, flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    made_at = time.time()
+    name = time.strftime("crier-support-%Y%m%d-%H%M%S", time.gmtime(made_at))
+    target: Path = command.options.output or Path(f"{name}.tar.gz")
+    bundle = Bundle(command)
+    await bundle.collect()
+    files, gaps = bundle.files, dict(sorted(bundle.gaps.items()))
+    files["README.txt"] = _readme(made_at, gaps).encode()
+    try:
+        await trio.to_thread.run_sync(write, target, name, files, made_at)
+    except OSError as problem:
+        raise CliError(Exit.USAGE, f"--output: {target}: {problem.strerror}") from None
+    if command.options.json:
+        command.document("SupportBundle", {"file": str(target), "files": sorted(files), "gaps": gaps})
+    else:
+        command.say(f"{target}: {len(files)} files.  Read it before you share it.")
+        for missing, reason in gaps.items():
+            command.say(f"missing: {missing}: {reason}")
+    return Exit.PARTIAL if gaps else Exit.OK
+
+
+class Bundle:
+    """Collects the files of a bundle."""
+
+    def __init__(self, command: Command) -> None:
+        self._command = command
+        self.files: dict[str, bytes] = {}
+        self.gaps: dict[str, str] = {}
+        """The data that is missing in the bundle, each with the reason."""
+
+    async def collect(self) -> None:
+        command = self._command
+        cluster = await read_what_is_there(command, ReadOptions(why=True, host=True))
+        self.files["status.json"] = _encode(overview(cluster))
+        self.files["doctor.json"] = _encode(await examine(command, cluster))
+        self.files["events.json"] = _encode(cluster.events)
+        for speaker in cluster.speakers:
+            if speaker.document is None:
+                self.gaps[f"speaker {speaker.node or speaker.pod.name}"] = speaker.error
+                continue
+            self.files[f"speakers/{speaker.node}.json"] = _encode(
+                {"status": speaker.document, "why": speaker.why, "host": speaker.host, "skew": speaker.skew}
+            )
+        async with trio.open_nursery() as nursery:
+            for resource, ours in RESOURCES.items():
+                nursery.start_soon(self._add_objects, resource, ours)
+            for pod in (*(s.pod for s in cluster.speakers), *(c.pod for c in cluster.controllers)):
+                for log in logs_of(pod):
+                    nursery.start_soon(self._add_log, log)
+
+    async def _add_objects(self, resource: Resource, ours: bool) -> None:
+        objects: list[Any] = []
+        namespace = self._command.namespace if ours else None
+        try:
+            for selector in POD_SELECTORS if resource is resources.PODS else ("",):
+                pages = self._command.api.list_pages(resource, namespace=namespace, label_selector=selector)
+                async for page in pages:
+                    objects += [msgspec.json.decode(item) for item in page.items]
+        except ApiError as problem:
+            if not problem.status:
+                raise
+            self.gaps[resource.plural] = problem.message
+            return
+        self.files[f"objects/{resource.plural}.json"] = _encode(objects)
+
+    async def _add_log(self, log: Log) -> None:
+        path = resources.PODS.path(self._command.namespace, log.pod, f"log?{log.query}")
+        try:
+            data = await self._command.api.fetch(path, headers={"Accept": "*/*"})
+        except ApiError as problem:
+            if log.required:
+                self.gaps[log.file] = problem.message
+            return
+        self.files[log.file] = redact_text(data.decode("utf-8", "replace")).encode()
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """The log of one container, since its last restart or from before it."""
+
+    file: str
+    pod: str
+    query: str
+    required: bool
+    """False for the log from before a restart.
+
+    It may not exist, if another container of the pod restarted.
+    """
+
+
+def logs_of(pod: ProgramPod) -> list[Log]:
+    """Return the logs of a pod.  The API server requires the container's name if there are several."""
+    logs = []
+    for container in pod.containers or ("",):
+        file = f"logs/{pod.name}" + (f".{container}" if len(pod.containers) > 1 else "")
+        selected = f"&container={container}" if container else ""
+        query = f"tailLines={LOG_LINES}&limitBytes={MAX_LOG}{selected}"
+        logs.append(Log(f"{file}.log", pod.name, query, True))
+        if pod.restarts:
+            logs.append(Log(f"{file}.previous.log", pod.name, f"{query}&previous=true", False))
+    return logs
+
+
+def redact(value: Any) -> Any:
+    """Remove everything that looks like a secret from a JSON value.  Names of Secrets stay."""
+    if isinstance(value, dict):
+        kept = {}
+        for key, item in value.items():
+            if key in ("managedFields", _LAST_APPLIED):
+                continue  # the annotation repeats the whole object, including secrets, as text
+            if _SECRET_KEY.search(str(key)) and not isinstance(item, (dict, list, bool)):
+                kept[key] = item if key in ("secretName", "serviceAccountName") else REMOVED
+            else:
+                kept[key] = redact(item)
+        if _SECRET_KEY.search(str(value.get("name", ""))) and "value" in value:
+            kept["value"] = REMOVED  # an environment variable
+        return kept
+    if isinstance(value, list):
+        return [redact(item) for item in value]
+    return redact_text(value) if isinstance(value, str) else value
+
+
+def redact_text(text: str) -> str:
+    """Replace passwords, tokens and keys in a text."""
+    return _ASSIGNMENT.sub(rf"\g<1>{REMOVED}", SECRET_TEXT.sub(REMOVED, text))
+
+
+def write(target: Path, name: str, files: dict[str, bytes], at: float) -> None:
+    """Write the archive, with permissions that let only its owner read it.  Raises OSError."""
+    target.touch(mode=0o600)
+    if target.is_file():  # an existing file may be readable by others
+        target.chmod(0o600)
+    with tarfile.open(target, "w:gz") as bundle:
+        for path, data in sorted(files.items()):
+            info = tarfile.TarInfo(f"{name}/{path}")
+            info.size, info.mtime, info.mode = len(data), int(at), 0o600
+            bundle.addfile(info, io.BytesIO(data))
+
+
+def _encode(document: Any) -> bytes:
+    # longer lists of candidates follow from the rules of the VIPs
+    plain = msgspec.to_builtins(document, enc_hook=lambda nodes: tuple(nodes) if len(nodes) <= 16 else ())
+    return json.dumps(redact(plain), indent=1).encode() + b"\n"
+
+
+def _readme(at: float, gaps: dict[str, str]) -> str:
+    missing = "".join(f"  {name}: {printable(reason)}\n" for name, reason in gaps.items()) or "  nothing\n"
+    return (
+        f"Made by `crier support-bundle` at {format_time(at)}.\n\n"
+        "Secrets and ConfigMaps were not read.  Passwords, tokens and keys in other objects were removed.\n"
+        "It contains names and addresses of nodes, Services and pods.\n\n"
+        f"Missing:\n{missing}"
+    )

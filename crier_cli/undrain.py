@@ -1,0 +1,180 @@
+"""`crier undrain NODE`: lets a drained node have addresses again.
+
+Most addresses stay on their new nodes.  Those that belong to the node, for example because of
+`preferredNodeSelectors`, move back one after the other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from crier.diagnosis.address_groups import AddressGroup, address_groups
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.kube.model.node import EXCLUDE_LABEL, MAX_DRAINED
+from crier_cli.common.address_query import check_interface
+from crier_cli.common.cluster import FOR_ELECTION, check_node, read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.election import elect
+from crier_cli.drain import routes, steps
+from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
+
+SUMMARY = "let a drained node have addresses again"
+NONE: Final[frozenset[str]] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Undrained:
+    """The result of `crier undrain`."""
+
+    node: str
+    complete: bool
+    moved: tuple[Moved, ...]
+    stuck: tuple[Stuck, ...]
+    label: str | None
+    """Value of the label `EXCLUDE_LABEL` if the node keeps it, because `crier drain` did not set it."""
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("undrain", SUMMARY)
+    flags.add_argument("node", metavar="NODE")
+    steps.add_flags(flags)
+    flags.add_argument(
+        "--force",
+        action="store_true",
+        help="remove the excluding label even if `crier drain` did not set it, and let the node have "
+        "addresses even if its speaker does not answer",
+    )
+    return run_verb(flags.parse_args(argv), flags.prog, run)
+
+
+async def run(command: Command) -> Exit:
+    node: str = command.options.node
+    check_interface(command.options.lan)  # before anything changes
+    cluster = await read_cluster(command, FOR_ELECTION)
+    check_node(cluster, node)
+    error = _speaker_error(cluster, node)
+    if error and not command.options.force:
+        text = f"nothing was changed: {error}; --force lets the node have addresses without a check"
+        raise CliError(Exit.PARTIAL, text)
+    result = await undrain(command, cluster, node, verify=not error)
+    if command.options.json:
+        command.document("Undrain", result)
+    elif result.complete:
+        moves = f"not verified: {error}" if error else f"{len(result.moved)} moved to it"
+        command.say(f"{node} is no longer drained: {moves}.  `crier rebalance` spreads all addresses evenly.")
+    for stuck in result.stuck:
+        command.say(f"{', '.join(stuck.addresses)} did not move to {node}: {stuck.why}")
+    if result.label is not None:
+        command.say(
+            f"{node} keeps the label {EXCLUDE_LABEL}={result.label}, because `crier drain` did not set it; "
+            "--force removes it"
+        )
+    return Exit.OK if result.complete and result.label is None else Exit.WRONG
+
+
+def _speaker_error(cluster: ClusterState, node: str) -> str:
+    """Return why the speaker on the node cannot confirm a move; "" if it can."""
+    speakers = [speaker for speaker in cluster.speakers if speaker.node == node]
+    if not speakers:
+        return f"there is no speaker pod on {node}"
+    if any(speaker.document for speaker in speakers):
+        return ""
+    return str(steps.no_answer(node, speakers[0].error))
+
+
+async def undrain(command: Command, cluster: ClusterState, node: str, *, verify: bool) -> Undrained:
+    """Let the node have addresses again: one by one if `verify`, otherwise all at once.
+
+    Raises ApiError and CliError.
+    """
+    groups = address_groups(cluster)
+    vips = frozenset(address for group in groups for address in group.addresses)
+    if len(vips) > MAX_DRAINED:
+        vips = NONE  # the annotation cannot name them, so all move at once
+
+    def name_addresses(mark: DrainMark) -> DrainMark:
+        """Replace `*` (all addresses) in the drain annotation with the list of VIPs.
+
+        The node can then get the VIPs back one by one.  If there are more than `MAX_DRAINED`, the annotation
+        becomes empty instead, and the node gets all VIPs back at once.  Also remove the label `EXCLUDE_LABEL`
+        if `crier drain` has set it, or with --force.
+        """
+        removable = mark.label == steps.OUR_LABEL_VALUE or command.options.force
+        drained = vips if mark.is_complete else mark.drained & vips
+        return DrainMark(drained, None if removable else mark.label)
+
+    mark = await steps.change_mark(command, node, name_addresses)
+    moved: list[Moved] = []
+    stuck: list[Stuck] = []
+    if mark.label is None and verify:
+        cluster = await read_cluster(command, FOR_ELECTION)
+        own = _find_own_services(cluster, node)
+        remaining = set(mark.drained)
+        for group in groups:
+            if not set(group.addresses) & mark.drained:
+                continue
+            remaining -= set(group.addresses)
+            becomes_owner = not own.isdisjoint(group.services)
+            outcome = await _restore(
+                command, cluster.speakers, node, group, remaining, becomes_owner=becomes_owner
+            )
+            if isinstance(outcome, Moved):
+                moved.append(outcome)
+            elif outcome is not None:
+                stuck.append(outcome)
+                break
+    if not stuck:
+        await steps.change_mark(command, node, lambda mark: replace(mark, drained=NONE))
+    return Undrained(node, not stuck, tuple(moved), tuple(stuck), mark.label)
+
+
+async def _restore(
+    command: Command,
+    speakers: Sequence[Speaker],
+    node: str,
+    group: AddressGroup,
+    remaining: Collection[str],
+    *,
+    becomes_owner: bool,
+) -> Moved | Stuck | None:
+    """Make the node a candidate for the group again.  `remaining`: addresses that it gets back later.
+
+    Return None if nothing moves, because another node stays the owner.
+    """
+    owners_before = await steps.read_owners(command, speakers, group.addresses)
+    routes_before = await routes.read_announcements(command, speakers, group.addresses)
+    await steps.change_mark(command, node, lambda mark: mark.without(group))
+
+    async def check() -> Result:
+        if becomes_owner:
+            owner = await steps.check_owner(command, speakers, group, to=node)
+            if owner.fault:
+                return owner
+        return await routes.check_announced(command, speakers, group, node, remaining)
+
+    peers, fault, seconds = result = await steps.wait(check, command.options.move_timeout)
+    if result.failed:
+        return Stuck(group.addresses, group.services, fault)
+    if not becomes_owner and not peers:
+        return None
+    if becomes_owner:
+        before, after = ", ".join(owners_before.answering.get(group.addresses[0], ())) or "no node", node
+        text = f"{before} -> {node}"
+    else:
+        others = routes_before.others(group, node)
+        before, after = ", ".join(others) or "no node", ", ".join(sorted({node, *others}))
+        text = f"{node} announces it to {peers} again,"
+    move = Moved(group.addresses, group.services, before, after, round(seconds, 2), fault)
+    command.say(f"{group}: {text} {move.how}")
+    return move
+
+
+def _find_own_services(cluster: ClusterState, node: str) -> set[str]:
+    """Return the Services whose addresses belong to the node when it is no longer drained."""
+    drained = cluster.nodes[node]
+    labels = {name: value for name, value in drained.labels.items() if name != EXCLUDE_LABEL}
+    nodes = {**cluster.nodes, node: replace(drained, drained=NONE, labels=labels)}
+    election = replace(elect(replace(cluster, nodes=nodes)), owners={})  # a new first candidate gets its VIPs
+    return {key for key, decision in election.plan.decisions.items() if election.owner(decision) == node}

@@ -1,0 +1,129 @@
+"""The client of `crier verify`.  It runs in a pod on each node, and connects to the VIPs until it is deleted.
+
+    python -m crier.cli._verify.client [--lan] INTERVAL ADDRESS...
+
+Each second it writes a `Report` to its log.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from ipaddress import ip_address
+from typing import Final
+
+import msgspec
+import trio
+
+from crier.net.lan_client import LanAnswer, LanClient
+from crier_cli.verify.backend import GREETING, exit_on_sigterm
+from crier_cli.verify.reports import Report, VipReport
+from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
+
+PORT: Final = 80
+REPORT_INTERVAL: Final = 1.0
+CONNECT_TIMEOUT: Final = 2.0
+
+
+class Measurement:
+    """Collects the results of the connections to one VIP."""
+
+    def __init__(self) -> None:
+        self.error = "no connection was tried yet"
+        self._answers: list[LanAnswer] = []
+        self._last = trio.current_time()
+        self._gap = 0.0
+
+    def record(self, answer: LanAnswer, now: float) -> None:
+        """Record the result of one query on the LAN."""
+        self._answers.append(answer)
+        self._gap = max(self._gap, now - self._last)
+        if answer.connected:
+            self._last = now
+
+    def take(self) -> VipReport:
+        """Return the results since the last call."""
+        answers, gap = self._answers, self._gap
+        self._answers, self._gap = [], 0.0
+        return VipReport(
+            error=self.error,
+            macs=tuple(dict.fromkeys(mac for answer in answers for mac in answer.macs)),
+            queries=len(answers),
+            connected=sum(answer.connected for answer in answers),
+            gap=round(gap, 3),
+            served_by=tuple(sorted({answer.served_by for answer in answers} - {""})),
+        )
+
+
+async def connect_through_kernel(address: str, measurement: Measurement, interval: float) -> None:
+    """Connect to the VIP as a program on this node does.  Never returns."""
+    while True:
+        measurement.error = await _connect(address)
+        await trio.sleep(interval)
+
+
+async def _connect(address: str) -> str:
+    """Return "" if the backend greets, otherwise the error."""
+    with trio.move_on_after(CONNECT_TIMEOUT):
+        try:
+            family = trio.socket.AF_INET6 if ":" in address else trio.socket.AF_INET
+            with trio.socket.socket(family) as sock:
+                await sock.connect((address, PORT))
+                greeting = await sock.recv(len(GREETING))
+        except OSError as problem:
+            return problem.strerror or str(problem)
+        return "" if greeting == GREETING else "another server answers"
+    return f"no answer within {CONNECT_TIMEOUT:g} s"
+
+
+async def connect_through_lan(client: LanClient, measurement: Measurement, interval: float) -> None:
+    """Connect to the VIP as another host on the LAN does.  Never returns."""
+    while True:
+        started_at = trio.current_time()
+        answer = await client.ask()
+        measurement.record(answer, trio.current_time())
+        await trio.sleep_until(started_at + interval)
+
+
+def open_lan_client(address: str) -> LanClient:
+    """Raises OSError if this node cannot send queries for the address."""
+    route = find_route(ip_address(address), parse_routes(read_routes()))
+    if route is None:
+        raise OSError(f"the node has no route to {address}")
+    return LanClient(route.interface, address, PORT)
+
+
+async def run(addresses: tuple[str, ...], interval: float, *, lan: bool) -> None:
+    """Connect to the addresses, and write reports.  Never returns."""
+    measurements = {address: Measurement() for address in addresses}
+    clients: dict[str, LanClient] = {}
+    lan_error = "" if lan else "the client may not use packet sockets"
+    if lan:
+        for address in addresses:
+            try:
+                clients[address] = open_lan_client(address)
+            except OSError as problem:
+                lan_error = problem.strerror or str(problem)
+    macs = tuple(sorted({client.mac for client in clients.values()}))
+    async with trio.open_nursery() as nursery:
+        for address, measurement in measurements.items():
+            nursery.start_soon(
+                connect_through_kernel, address, measurement, max(interval, REPORT_INTERVAL / 2)
+            )
+            if address in clients:
+                nursery.start_soon(connect_through_lan, clients[address], measurement, interval)
+        while True:
+            await trio.sleep(REPORT_INTERVAL)
+            vips = {address: measurement.take() for address, measurement in measurements.items()}
+            sys.stdout.buffer.write(msgspec.json.encode(Report(vips, macs, lan_error)) + b"\n")
+            sys.stdout.buffer.flush()
+
+
+def main() -> None:
+    flags = argparse.ArgumentParser(description=__doc__)
+    flags.add_argument("--lan", action="store_true", help="also send queries on the LAN; needs NET_RAW")
+    flags.add_argument("interval", type=float, help="seconds between two connections to an address")
+    flags.add_argument("addresses", nargs="+")
+    options = flags.parse_args()
+    exit_on_sigterm()
+    trio.run(lambda: run(tuple(options.addresses), options.interval, lan=options.lan))

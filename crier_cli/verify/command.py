@@ -1,0 +1,159 @@
+"""`crier verify`: creates Services in a namespace of its own, and checks from every node that they work."""
+
+from __future__ import annotations
+
+import signal
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from crier.diagnosis.finding import Finding, step
+from crier.inspect.cluster import ReadOptions
+from crier.kube.errors import Forbidden
+from crier.ops.lifecycle import stop_on_signal
+from crier_cli.common.cluster import read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.doctor import Check, Report, count_states, print_checks
+from crier_cli.drain.routes import read_announcements
+from crier_cli.verify import failover, findings, objects
+from crier_cli.verify.findings import CheckedVip
+from crier_cli.verify.stage import Stage
+from crier_cli.why.command import explain
+
+SUMMARY = "create a Service for each pool, and check from every node that it works"
+EPILOG: Final = """\
+Everything that it creates is in a namespace of its own, which it deletes at the end.
+If it was killed, a run after five minutes deletes what is left.  It changes no other Service.
+"""
+ADDRESS_TIMEOUT: Final = 5.0
+CHECK_TIMEOUT: Final = 20.0
+"""Seconds from the start of the pods until all checks must have succeeded."""
+CHECK_INTERVAL: Final = 0.5
+SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+@dataclass(frozen=True, slots=True)
+class Verification(Report):
+    """The result of `crier verify`."""
+
+    seconds: float
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("verify", SUMMARY, epilog=EPILOG)
+    flags.add_argument(
+        "--pool", action="append", default=[], metavar="POOL", help="test only this pool; can be repeated"
+    )
+    flags.add_argument(
+        "--failover",
+        action="store_true",
+        help="also restart the speaker on the node that answers, and measure what clients notice",
+    )
+    flags.add_argument(
+        "--bgp", action="store_true", help="also compare the routes that BGP peers received with the plan"
+    )
+    return run_verb(flags.parse_args(argv), flags.prog, run)
+
+
+async def run(command: Command) -> Exit:
+    began = trio.current_time()
+    verifier = Verifier(command)
+    async with trio.open_nursery() as nursery:
+        # `Verifier.run` cleans up after the first signal; further ones have no effect
+        await nursery.start(stop_on_signal, lambda _: verifier.scope.cancel(), SIGNALS)
+        await verifier.run()
+        nursery.cancel_scope.cancel()
+    if verifier.scope.cancelled_caught:
+        return Exit.INTERRUPTED
+    checks, seconds = tuple(map(Check.of, verifier.checks)), round(trio.current_time() - began, 1)
+    result = Verification(checks, count_states(checks), seconds)
+    command.report("Verification", result, print_checks)
+    return Exit.WRONG if result.counts["fail"] else Exit.OK
+
+
+@dataclass(slots=True)
+class Verifier:
+    """One run.  `checks` has the results."""
+
+    command: Command
+    checks: list[Finding] = field(default_factory=list)
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """Cancel it to end the test early.  The test's objects are deleted in any case."""
+
+    async def run(self) -> None:
+        """Raises ApiError and CliError."""
+        stage = Stage(self.command.api, self.command.say)
+        with self.scope:
+            try:
+                await self._run(stage)
+            except Forbidden as problem:
+                text = "`crier verify` creates a namespace with Services and pods (docs/cli.md)"
+                raise CliError(Exit.FORBIDDEN, f"{problem.message}; {text}") from None
+            finally:
+                await stage.remove()
+
+    async def _run(self, stage: Stage) -> None:
+        cluster = await read_cluster(self.command, ReadOptions())
+        self.checks += findings.check_speakers(cluster)
+        targets, checks = objects.choose_targets(cluster, self.command.options.pool)
+        self.checks += checks
+        images = {
+            speaker.node: speaker.pod.image
+            for speaker in cluster.speakers
+            if speaker.document and speaker.pod.image
+        }
+        if not targets or not images:
+            return
+        await stage.create()
+        targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
+        self.checks += [step("address", "skipped", text) for text in refused]
+        vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
+        assigned = [vip for vip in vips if vip.address]
+        if assigned:
+            nodes = dict(list(images.items())[: objects.MAX_CLIENTS])
+            await stage.start_pods(nodes, tuple(vip.address for vip in assigned))
+        results = await self._check_until_ok(stage, vips)
+        self.checks += results
+        if self.command.options.failover:
+            if any(check.state == "fail" for check in self.checks):
+                text = "no speaker was restarted, because other checks fail"
+                self.checks.append(step("failover", "skipped", text))
+            else:
+                self.checks.append(await failover.restart_owner(self.command, stage, vips))
+
+    async def _check_until_ok(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
+        """Run all checks again and again until they succeed, or until `CHECK_TIMEOUT`."""
+        deadline = trio.current_time() + CHECK_TIMEOUT
+        if not any(vip.address for vip in vips):
+            deadline = 0.0
+        while True:
+            checks = await self._check(stage, vips)
+            failed = any(check.state == "fail" for check in checks)
+            if not failed or trio.current_time() >= deadline:
+                return checks
+            await trio.sleep(CHECK_INTERVAL)
+
+    async def _check(self, stage: Stage, vips: tuple[CheckedVip, ...]) -> list[Finding]:
+        if reason := await stage.explain_backend():
+            return [findings.check_backend(reason)]  # without it, all other checks fail, too
+        clients = await stage.read_clients()
+        checks = list(findings.check_clients(clients))
+        if checks:
+            return checks  # the pods are still starting, or they never will
+        cluster = await read_cluster(self.command, ReadOptions(why=True, why_only=f"{stage.name}/"))
+        for vip in vips:
+            service = cluster.services.get(f"{stage.name}/{vip.target.name}")
+            explanation = explain(cluster, service) if service else None
+            checks.append(findings.check_allocation(vip, explanation))
+            if not vip.address or explanation is None:
+                continue
+            checks.append(findings.check_announcement(vip, explanation))
+            checks.append(findings.check_service(vip, clients))
+            if findings.is_in_layer2(explanation):
+                checks.append(findings.check_lan(vip, clients, explanation.owner))
+                checks += filter(None, [findings.check_shares(vip, clients, explanation)])
+            if self.command.options.bgp:
+                routes = await read_announcements(self.command, cluster.speakers, [vip.address])
+                checks.append(findings.check_bgp(vip, cluster, routes))
+        return checks

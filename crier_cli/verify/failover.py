@@ -1,0 +1,127 @@
+"""Restarts the speaker on the node that answers for a VIP, and measures what clients notice."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.finding import Finding, step
+from crier.inspect.cluster import ReadOptions, Speaker
+from crier.kube.resources import PODS
+from crier.ops.remedies import Remedy, kubectl, shell
+from crier_cli.common.cluster import read_what_is_there
+from crier_cli.common.command import Command
+from crier_cli.drain.steps import read_owners
+from crier_cli.verify.backend import GREETING
+from crier_cli.verify.client import PORT
+from crier_cli.verify.findings import CheckedVip, longest_gap
+from crier_cli.verify.stage import Stage
+
+RESTART_TIMEOUT: Final = 30.0
+POLL_INTERVAL: Final = 0.5
+MEASURED_AFTER: Final = 2.0
+"""Seconds for which the clients measure after the new speaker answers."""
+LONG_GAP: Final = 1.0
+"""Seconds without connections that need an explanation."""
+COUNT: Final = 20
+"""Number of connections that this machine keeps open meanwhile."""
+OPEN_TIMEOUT: Final = 2.0
+SEND_INTERVAL: Final = 0.2
+_SPEAKERS: Final = ReadOptions(kinds=frozenset({"pods"}))
+
+
+async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, ...]) -> Finding:
+    """Restart the speaker of the first VIP that a node answers for in layer 2.  Raises ApiError."""
+    speakers = (await read_what_is_there(command, _SPEAKERS)).speakers
+    owners = await read_owners(command, speakers, [vip.address for vip in vips])
+    for vip in vips:
+        owner = owners.only_owner(AddressGroup((vip.address,), ()))
+        speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
+        if speaker is not None:
+            return await _restart(command, stage, vip, speaker)
+    return step("failover", "skipped", "no node answers for an address in layer 2")
+
+
+async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Speaker) -> Finding:
+    command.say(f"restarting the speaker on {speaker.node}, which answers for {vip.address}")
+    connections = Connections(vip.address)
+    async with trio.open_nursery() as nursery:
+        await connections.open(nursery)
+        earlier = {client.node: len(client.reports) for client in await stage.read_clients()}
+        await command.api.delete(PODS, speaker.pod.name, namespace=command.namespace)
+        is_back = await _wait_for_successor(command, speaker)
+        await trio.sleep(MEASURED_AFTER)
+        clients = await stage.read_clients()
+        ended = connections.ended
+        nursery.cancel_scope.cancel()
+    if not is_back:
+        text = f"{speaker.node} has no working speaker {RESTART_TIMEOUT:.0f} s after its restart"
+        return step(
+            "failover",
+            "error",
+            text,
+            Remedy("look at its pod", kubectl(command.namespace, "get", "pods", "-o", "wide")),
+            grade="possible",
+        )
+    gap, node = longest_gap(clients, vip.address, earlier)
+    parts = [
+        f"longest time without an answer {gap:.2f} s (asked from {node})" if node else "no node could ask"
+    ]
+    if connections.opened:
+        parts.append(f"{ended} of {connections.opened} connections from this machine ended")
+    text = f"{vip.address}: the speaker on {speaker.node} was restarted; {'; '.join(parts)}"
+    if gap > LONG_GAP or ended:
+        look = Remedy("see whether the address has moved, and why", shell("crier", "events"))
+        return step("failover", "warning", text, look, grade="possible")
+    return step("failover", "ok", text)
+
+
+async def _wait_for_successor(command: Command, before: Speaker) -> bool:
+    """Wait until another speaker answers on the same node.  Return False after `RESTART_TIMEOUT`."""
+    with trio.move_on_after(RESTART_TIMEOUT):
+        while True:
+            await trio.sleep(POLL_INTERVAL)
+            for speaker in (await read_what_is_there(command, _SPEAKERS)).speakers:
+                if speaker.node == before.node and speaker.pod.name != before.pod.name and speaker.pod.ready:
+                    return True
+    return False
+
+
+class Connections:
+    """Keeps `COUNT` TCP connections to a VIP open from this machine, and counts those that end."""
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self.opened = 0
+        self.ended = 0
+
+    async def open(self, nursery: trio.Nursery) -> None:
+        """Open the connections.  If this machine does not reach the VIP, `opened` stays 0."""
+        streams: list[trio.SocketStream] = []
+        with trio.move_on_after(OPEN_TIMEOUT):
+            try:
+                while len(streams) < COUNT:
+                    stream = await trio.open_tcp_stream(self._address, PORT)
+                    streams.append(stream)
+                    if await stream.receive_some(len(GREETING)) != GREETING:
+                        return
+            except (OSError, trio.BrokenResourceError):
+                return
+            self.opened = len(streams)
+            for stream in streams:
+                nursery.start_soon(self._use, stream)
+
+    async def _use(self, stream: trio.SocketStream) -> None:
+        """Send a line regularly and read the answer, until the connection ends."""
+        try:
+            async with stream:
+                while True:
+                    await stream.send_all(b".")
+                    if not await stream.receive_some(1):
+                        break
+                    await trio.sleep(SEND_INTERVAL)
+        except (OSError, trio.BrokenResourceError):
+            pass
+        self.ended += 1

@@ -1,0 +1,256 @@
+"""Draws the conclusions of `crier verify` from the reports of its clients.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from crier.diagnosis.checks.gossip import members
+from crier.diagnosis.checks.programs import balancing, speakers
+from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.health import DOCTOR
+from crier.diagnosis.survey import Survey
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import BgpPlacement
+from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.text import some
+from crier_cli.drain.routes import Announcements
+from crier_cli.verify.objects import BACKEND_PORT, Target
+from crier_cli.verify.reports import Report, VipReport
+from crier_cli.why.command import Explanation
+
+GUIDE: Final = "docs/operating.md"
+CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"
+NO_CONNECTION: Final = VipReport(error="no report")
+
+
+@dataclass(frozen=True, slots=True)
+class Client:
+    """A client on one node, and the reports in its log, oldest first."""
+
+    node: str
+    reports: tuple[Report, ...] = ()
+    error: str = ""
+    """Why there is no report."""
+
+    def last(self, address: str) -> VipReport:
+        return self.reports[-1].vips.get(address, NO_CONNECTION) if self.reports else NO_CONNECTION
+
+    @property
+    def asks_lan(self) -> bool:
+        return bool(self.reports) and not self.reports[-1].lan_error
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedVip:
+    """A Service of the test and the address that it got."""
+
+    target: Target
+    address: str
+    seconds: float
+    """Time until the Service had the address."""
+
+    def __str__(self) -> str:
+        return f"{self.address} ({self.target})"
+
+
+def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
+    """Check that each speaker answers and reaches the others, and takes part in balancing if one does."""
+    # `crier status` excuses speakers that are away or new, but this check must prove that they work
+    survey = Survey(cluster)
+    found = [each for rule in (speakers, members) for each in rule.run(survey) if each.is_problem]
+    absent = [
+        node.name
+        for node in survey.nodes
+        if node.speaker and not (node.responding and node.reachable_for == node.asked)
+    ]
+    if absent and not found:
+        found = [
+            step(
+                "speakers",
+                "error",
+                f"the speaker on {some(absent)} has not joined the others",
+                Remedy("look again in a minute", DOCTOR),
+                grade="possible",
+            )
+        ]
+    yield from (replace(each, severity="error", check="speakers") for each in found)
+    if not found:
+        yield step("speakers", "ok", f"all {len(survey.documents)} answer and reach each other")
+    yield from (each for each in balancing.run(survey) if each.is_problem)
+
+
+def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
+    if vip.address:
+        return step("address", "ok", f"{vip} after {vip.seconds:.1f} s")
+    text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
+    if explanation is None:
+        return step("address", "error", text, Remedy("run all checks", DOCTOR), grade="possible")
+    return step("address", "error", text, explanation.fix, grade=explanation.grade or "possible")
+
+
+def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
+    """Check that one node answers for the VIP, or that nodes announce it by BGP."""
+    if not explanation.healthy:
+        text = f"{vip}{_reason(explanation)}"
+        return step("announcement", "error", text, explanation.fix, grade=explanation.grade or "possible")
+    if is_in_layer2(explanation):
+        return step("announcement", "ok", f"{vip}: {explanation.owner} answers")
+    return step("announcement", "ok", f"{vip}: announced by BGP only")
+
+
+def is_in_layer2(explanation: Explanation) -> bool:
+    return any(each.step == "layer 2" and each.state == "ok" for each in explanation.steps)
+
+
+def _reason(explanation: Explanation | None) -> str:
+    failed = [each for each in explanation.steps if each.state == "fail"] if explanation else []
+    return f": {failed[0].step}: {failed[0].text}" if failed else ""
+
+
+def check_clients(clients: Sequence[Client]) -> Iterator[Finding]:
+    """Report the nodes from which nothing could be asked."""
+    for client in clients:
+        if not client.reports:
+            text = f"the test's pod on {client.node} does not run: {client.error}"
+            look = Remedy("check the node and its kubelet", shell("kubectl", "describe", "node", client.node))
+            yield step("nodes", "error", text, look, grade="possible")
+
+
+def check_backend(reason: str) -> Finding:
+    """Report that the test's own server does not run.  `reason`: the reason that Kubernetes gives."""
+    text = f"the server of the test does not run: {reason}"
+    advice = "remove this reason; the server is a normal pod with the image of the speakers"
+    return step("nodes", "error", text, Remedy(advice), grade="seen")
+
+
+def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
+    """Check that programs on all nodes can connect to the VIP."""
+    clients = [client for client in clients if client.reports]
+    errors = {client.node: error for client in clients if (error := client.last(vip.address).error)}
+    if errors:
+        text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
+        causes = CLUSTER_POLICY, "the pod network", "the node has no rule for the Service"
+        look = watch_packets("see where the packets end", next(iter(errors)), "port", str(BACKEND_PORT))
+        return Finding("error", text, look, grade="possible", causes=causes, check="service")
+    if not clients:
+        return step("service", "skipped", f"{vip}: no node could be asked")
+    return step("service", "ok", f"{vip}: answers on all {len(clients)} nodes")
+
+
+def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding:
+    """Check that exactly one host answers for the VIP on the LAN, and that it accepts connections.
+
+    The owner's own client is left out, because a node does not receive its own queries.
+    """
+    asking = [client for client in clients if client.node != owner and client.asks_lan]
+    if not asking:
+        errors = [client.reports[-1].lan_error for client in clients if client.reports]
+        reason = next(filter(None, errors), "there is no second node")
+        remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
+        return step("lan", "skipped", f"{vip}: {reason}", remedy)
+    reports = {client.node: client.last(vip.address) for client in asking}
+    return _judge_lan(vip, reports, node_names(clients), owner)
+
+
+def _judge_lan(
+    vip: CheckedVip, reports: Mapping[str, VipReport], names: Mapping[str, str], owner: str
+) -> Finding:
+    """`reports`: those of the nodes that have asked.  `names`: the node of each MAC address."""
+    hosts = sorted({names.get(mac, mac) for report in reports.values() for mac in report.macs})
+    silent = [node for node, report in reports.items() if not report.macs]
+    closed = [node for node, report in reports.items() if not report.connected]
+    if not closed and len(hosts) == 1:
+        return step(
+            "lan", "ok", f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}"
+        )
+    look = Remedy("run all checks", DOCTOR)
+    causes: tuple[str, ...] = ()
+    if silent:
+        text = (
+            f"no host answers {'ARP' if vip.target.family == 'IPv4' else 'NDP'} queries from {some(silent)}"
+        )
+        causes = "they are on another LAN", "the switch drops queries or answers"
+        look = watch_packets("see whether the queries arrive", owner, "arp", "or", "icmp6")
+    elif len(hosts) > 1:
+        text = f"several hosts answer: {some(hosts)}"
+    else:
+        text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(closed)}"
+        causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
+        look = watch_packets("see where the packets end", owner, "tcp", "and", "host", vip.address)
+    return Finding("error", f"{vip}: {text}", look, grade="possible", causes=causes, check="lan")
+
+
+def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explanation) -> Finding | None:
+    """Check that the answers of each node that serves the VIP reach other hosts.
+
+    Return None without layer 2 balancing.  At first some nodes are missing, because each gets only a part of
+    the connections.
+    """
+    asking = [client for client in clients if client.asks_lan]
+    # a client does not receive the answers of its own node
+    observers = {client.node for client in asking}
+    shares = {node.node for node in explanation.nodes if node.share and observers - {node.node}}
+    if not shares or not asking:
+        return None
+    serving = _find_serving(vip, asking, node_names(clients))
+    if missing := sorted(shares - serving):
+        return Finding(
+            "error",
+            f"{vip}: other hosts get no answer from {some(missing)}",
+            watch_packets("see whether its answers leave", missing[0], "src", "host", vip.address),
+            grade="possible",
+            causes=(f"a switch drops its answers ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
+            check="balancing",
+        )
+    return step("balancing", "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
+
+
+def _find_serving(vip: CheckedVip, clients: Sequence[Client], names: Mapping[str, str]) -> set[str]:
+    """Return the hosts that have accepted a connection of the clients."""
+    reports = (report.vips.get(vip.address, NO_CONNECTION) for client in clients for report in client.reports)
+    return {names.get(mac, mac) for report in reports for mac in report.served_by}
+
+
+def node_names(clients: Sequence[Client]) -> Mapping[str, str]:
+    """Return the node of each MAC address."""
+    return {mac: client.node for client in clients if client.reports for mac in client.reports[-1].macs}
+
+
+def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> Finding:
+    """Compare the routes that BGP peers received with those that the speakers should announce."""
+    key = next((key for key, service in cluster.services.items() if vip.address in service.ingress_ips), "")
+    placements = {node: plan.bgp for node, plan in cluster.placements(key).items()}
+    received = {node: routes.at(vip.address, node).peers for node in placements}
+    for node, placement in placements.items():
+        if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
+            text = f"{vip}: {node} should announce it to {some(sorted(lacking))}, and has not"
+            return step("bgp", "error", text, Remedy("check the sessions", DOCTOR), grade="possible")
+    if routes.errors:
+        return step("bgp", "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
+    if told := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:
+        return step("bgp", "ok", f"{vip}: announced by {'; '.join(told)}")
+    return _explain_unrouted(vip, placements.values())
+
+
+def _explain_unrouted(vip: CheckedVip, placements: Iterable[BgpPlacement]) -> Finding:
+    reason = next((placement.objection for placement in placements if placement.objection), "")
+    text = f"{vip}: no node announces it to a BGP peer{f': {reason}' if reason else ''}"
+    remedy = Remedy("create a BGPPeer and a BGPAdvertisement, or omit --bgp")
+    return step("bgp", "error", text, remedy, grade="follows")
+
+
+def longest_gap(clients: Sequence[Client], address: str, since: Mapping[str, int]) -> tuple[float, str]:
+    """Return the longest time in seconds without a connection through the LAN, and the client's node.
+
+    A node that answers for the VIP itself does not receive its own queries.  So the client with the shortest
+    gap counts.  `since`: the number of earlier reports of each node.  The node is "" if no client can ask.
+    """
+    gaps = [
+        (max(report.vips[address].gap for report in reports), client.node)
+        for client in clients
+        if client.asks_lan and (reports := client.reports[since.get(client.node, 0) :])
+        if all(address in report.vips for report in reports)
+    ]
+    return min(gaps, default=(0.0, ""))

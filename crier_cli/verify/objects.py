@@ -1,0 +1,187 @@
+"""Plans the Services and pods of `crier verify`.  Does no I/O."""
+
+from __future__ import annotations
+
+import random
+import re
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from crier.diagnosis.finding import Finding, step
+from crier.inspect.cluster import ClusterState
+from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
+from crier.kube.model.pool import read_pools
+from crier.kube.model.timestamps import parse_time
+from crier.ops.remedies import Remedy
+from crier_cli.verify.client import PORT
+
+MANAGED_BY: Final = "app.kubernetes.io/managed-by"
+LABELS: Final = {MANAGED_BY: "crier-verify"}
+"""Labels of the namespace and of everything in it.  A later run finds leftovers by them."""
+NAMESPACE_PREFIX: Final = "crier-verify-"
+LETTERS: Final = "bcdfghjklmnpqrstvwxz0123456789"
+"""Letters and digits of the random end of the namespace's name."""
+_NAMESPACE: Final = re.compile(rf"{NAMESPACE_PREFIX}[{LETTERS}]{{5}}")
+BACKEND: Final = "backend"
+BACKEND_PORT: Final = 8080
+MAX_TARGETS: Final = 16
+MAX_CLIENTS: Final = 16
+MAX_QUERIES: Final = 200.0
+"""Largest number of ARP and NDP queries that all clients together send in a second."""
+MIN_INTERVAL: Final = 0.05
+LIFETIME: Final = 300
+"""Seconds after which Kubernetes ends the pods, if `crier verify` was killed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One Service of the test, which gets an address of one family from one pool."""
+
+    pool: str
+    family: str
+    """`IPv4` or `IPv6`."""
+
+    @property
+    def name(self) -> str:
+        return f"{self.family.lower()}-{self.pool}"[:63].rstrip("-.").replace(".", "-")
+
+    def __str__(self) -> str:
+        return f"pool {self.pool}, {self.family}"
+
+
+def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[Target], list[Finding]]:
+    """Return a target for each pool and address family, and a check for each pool that cannot be tested.
+
+    `only`: the names of the pools to test; without a name, all of them.
+    """
+    valid = read_pools(cluster.pools.values())[0]
+    pools = [each for each in valid if not only or each.name in only]
+    checks = _check_pools(cluster, only)
+    if not pools and not checks:
+        remedy = Remedy("create one (docs/installation.md)")
+        return [], [step("pools", "error", "there is no IPAddressPool", remedy, grade="follows")]
+    targets = []
+    for each in pools:
+        if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
+            checks.append(
+                step("pools", "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
+            )
+            continue
+        families = sorted({f"IPv{network.version}" for network in each.networks})
+        targets += [Target(each.name, family) for family in families]
+    if len(targets) > MAX_TARGETS:
+        text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"
+        checks.append(step("pools", "skipped", text, Remedy("select others with --pool")))
+    return targets[:MAX_TARGETS], checks
+
+
+def _check_pools(cluster: ClusterState, only: Collection[str]) -> list[Finding]:
+    _, problems = read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)
+    remedy = Remedy("correct this IPAddressPool")
+    return [step("pools", "error", problem, remedy, grade="follows") for problem in problems]
+
+
+def choose_name() -> str:
+    """Return a name for the namespace of one run."""
+    return NAMESPACE_PREFIX + "".join(random.choices(LETTERS, k=5))
+
+
+def is_left_over(created: str | None, now: float) -> bool:
+    """Return whether the run that created a namespace has ended.  If its age is unknown, it may go on."""
+    try:
+        return now - parse_time(created or "") >= LIFETIME
+    except (ValueError, OverflowError):
+        return False
+
+
+def is_ours(namespace: str) -> bool:
+    """Return whether `crier verify` can have chosen this name.  Others may use its label, too."""
+    return _NAMESPACE.fullmatch(namespace) is not None
+
+
+def namespace(name: str, *, privileged: bool) -> dict[str, Any]:
+    """`privileged`: allow pods that use the node's network, if Pod Security admission is on."""
+    level = "privileged" if privileged else "restricted"
+    labels = {**LABELS, "pod-security.kubernetes.io/enforce": level}
+    return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}}
+
+
+def service(target: Target, lb_class: str) -> dict[str, Any]:
+    spec: dict[str, Any] = {
+        "type": "LoadBalancer",
+        "ipFamilyPolicy": "SingleStack",
+        "ipFamilies": [target.family],
+        "selector": {"app": BACKEND},
+        "ports": [{"port": PORT, "targetPort": BACKEND_PORT}],
+    }
+    if lb_class:
+        spec["loadBalancerClass"] = lb_class
+    annotations = {PREFIX + ADDRESS_POOL: target.pool}
+    metadata = {"name": target.name, "labels": LABELS, "annotations": annotations}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
+
+
+def network_policy() -> dict[str, Any]:
+    """Return the policy that admits the test's connections in a cluster that denies all by default."""
+    port = {"protocol": "TCP", "port": BACKEND_PORT}
+    spec = {"podSelector": {"matchLabels": {"app": BACKEND}}, "ingress": [{"ports": [port]}]}
+    metadata = {"name": BACKEND, "labels": LABELS}
+    return {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata, "spec": spec}
+
+
+def backend_pod(node: str, image: str) -> dict[str, Any]:
+    return _pod(BACKEND, node, image, ["crier.cli._verify.backend", str(BACKEND_PORT)], lan=False)
+
+
+def client_pod(
+    node: str, image: str, addresses: Iterable[str], interval: float, *, lan: bool
+) -> dict[str, Any]:
+    """`lan`: the client also sends queries on the node's network, which needs a privileged pod."""
+    arguments = ["crier.cli._verify.client", *(["--lan"] if lan else []), f"{interval:g}", *addresses]
+    return _pod(client_name(node), node, image, arguments, lan=lan)
+
+
+def client_name(node: str) -> str:
+    return f"client-{node}"
+
+
+def query_interval(clients: int, addresses: int) -> float:
+    """Return the seconds between two queries of one client for one address."""
+    return max(MIN_INTERVAL, clients * addresses / MAX_QUERIES)
+
+
+def _pod(name: str, node: str, image: str, module: list[str], *, lan: bool) -> dict[str, Any]:
+    user = 0 if lan else 65534
+    capabilities = {"drop": ["ALL"], **({"add": ["NET_RAW"]} if lan else {})}
+    container = {
+        "name": "verify",
+        "image": image,
+        "imagePullPolicy": "IfNotPresent",  # the node has it, because its speaker runs it
+        "command": ["python3.11", "-m", *module],
+        "securityContext": {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": capabilities,
+        },
+        "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
+    }
+    spec: dict[str, Any] = {
+        "nodeName": node,
+        "hostNetwork": lan,
+        "restartPolicy": "Never",
+        "activeDeadlineSeconds": LIFETIME,
+        "terminationGracePeriodSeconds": 1,
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "tolerations": [{"operator": "Exists"}],
+        "securityContext": {
+            "runAsNonRoot": not lan,
+            "runAsUser": user,
+            "runAsGroup": user,
+            "seccompProfile": {"type": "RuntimeDefault"},
+        },
+        "containers": [container],
+    }
+    metadata = {"name": name, "labels": {**LABELS, "app": BACKEND if name == BACKEND else "client"}}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}

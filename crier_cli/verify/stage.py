@@ -1,0 +1,181 @@
+"""Creates and deletes the objects of `crier verify`, and reads the reports of its clients."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from crier.kube.client import Api, decode_document
+from crier.kube.errors import ApiError, Forbidden, Invalid, NotFound, Unavailable
+from crier.kube.model.service import Service
+from crier.kube.model.wire import decode_meta
+from crier.kube.resources import NAMESPACES, NETWORK_POLICIES, PODS, SERVICES, Resource
+from crier_cli.verify import objects
+from crier_cli.verify.findings import CheckedVip, Client
+from crier_cli.verify.objects import BACKEND, LABELS, MANAGED_BY, Target
+from crier_cli.verify.reports import parse_log
+
+POLL_INTERVAL: Final = 0.2
+ACCOUNT_TIMEOUT: Final = 10.0
+"""Seconds until a new namespace has its service account, which every pod needs."""
+REMOVE_TIMEOUT: Final = 30.0
+MAX_LOG: Final = 1 << 20
+
+
+class Stage:
+    """The test's namespace."""
+
+    def __init__(self, api: Api, say: Callable[[str], None]) -> None:
+        self._api = api
+        self._say = say
+        self.name = objects.choose_name()
+        self._created = False
+        """True if the namespace may exist because of this run."""
+        self._clients: tuple[str, ...] = ()
+        self.lan_refused = ""
+        """Why the cluster refuses pods that use the node's network; "" if it allows them."""
+
+    async def create(self) -> None:
+        """Delete the leftovers of earlier runs, and create the namespace.  Raises ApiError."""
+        selector = f"{MANAGED_BY}={LABELS[MANAGED_BY]}"
+        async for page in self._api.list_pages(NAMESPACES, label_selector=selector):
+            for found in map(decode_meta, page.items):
+                if not objects.is_ours(found.name):
+                    continue
+                if not objects.is_left_over(found.creation_timestamp, time.time()):
+                    self._say(
+                        f"another run may still use the namespace {found.name}; if there is none, delete it: "
+                        f"kubectl delete namespace {found.name}"
+                    )
+                    continue
+                self._say(f"deleting {found.name}, which an earlier run has left")
+                await self._delete(found.name, found.uid or "")
+        with trio.CancelScope(shield=True):  # otherwise the API server could create it after `remove`
+            try:
+                await self._api.create(NAMESPACES, objects.namespace(self.name, privileged=True))
+            except Unavailable:
+                self._created = True  # there was no answer, so it may exist
+                raise
+            self._created = True
+
+    async def remove(self) -> None:
+        """Delete the namespace and everything in it, and wait until it is gone."""
+        if not self._created:
+            return
+        with trio.CancelScope(shield=True), trio.move_on_after(REMOVE_TIMEOUT):
+            try:
+                await self._delete(self.name)
+                while True:
+                    await self._api.get(NAMESPACES, self.name)
+                    await trio.sleep(POLL_INTERVAL)
+            except NotFound:
+                return
+            except ApiError as problem:
+                self._say(f"cannot delete namespace {self.name}: {problem.message}")
+                return
+        self._say(f"Kubernetes is still deleting namespace {self.name}")
+
+    async def _delete(self, name: str, uid: str = "") -> None:
+        with suppress(NotFound):
+            await self._api.delete(NAMESPACES, name, uid=uid)
+
+    # ------------------------------------------------------------------------------------ the Services
+
+    async def create_services(
+        self, targets: Iterable[Target], lb_class: str
+    ) -> tuple[list[Target], list[str]]:
+        """Create a Service for each target.  Return the targets, and the reason for each impossible one."""
+        created, refused = [], []
+        for target in targets:
+            try:
+                await self._create(SERVICES, objects.service(target, lb_class))
+            except Invalid as problem:  # the cluster has no Services of this address family
+                refused.append(f"{target}: {problem.message}")
+            else:
+                created.append(target)
+        return created, refused
+
+    async def wait_for_addresses(self, targets: Iterable[Target], patience: float) -> tuple[CheckedVip, ...]:
+        """Return a VIP for each target.  Its address is "" if there is none after `patience` seconds."""
+        began = trio.current_time()
+        vips: dict[Target, CheckedVip] = {}
+        waiting = list(targets)
+        while waiting:
+            seconds = trio.current_time() - began
+            for target in tuple(waiting):
+                service = Service.decode(await self._api.get(SERVICES, target.name, namespace=self.name))
+                address = next(filter(None, service.ingress_ips), "")
+                if address or seconds >= patience:
+                    vips[target] = CheckedVip(target, address, seconds)
+                    waiting.remove(target)
+            if waiting:
+                await trio.sleep(POLL_INTERVAL)
+        return tuple(vips.values())
+
+    # ---------------------------------------------------------------------------------------- the pods
+
+    async def start_pods(self, images: Mapping[str, str], addresses: tuple[str, ...]) -> None:
+        """Start the backend on the first node, and a client on each node.  `images`: each node's image."""
+        first, image = next(iter(images.items()))
+        with suppress(Forbidden, NotFound):  # most clusters need none
+            await self._create(NETWORK_POLICIES, objects.network_policy())
+        await self._create_pod(objects.backend_pod(first, image))
+        interval = objects.query_interval(len(images), len(addresses))
+        for node, image in images.items():
+            if not self.lan_refused:
+                try:
+                    await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=True))
+                    continue
+                except Forbidden as problem:
+                    self.lan_refused = problem.message
+            await self._create_pod(objects.client_pod(node, image, addresses, interval, lan=False))
+        self._clients = tuple(images)
+
+    async def _create_pod(self, pod: dict[str, Any]) -> None:
+        """Create a pod.  Try again while the namespace has no service account."""
+        deadline = trio.current_time() + ACCOUNT_TIMEOUT
+        while True:
+            try:
+                return await self._create(PODS, pod)
+            except Forbidden as problem:
+                if "serviceaccount" not in problem.message or trio.current_time() >= deadline:
+                    raise
+            await trio.sleep(POLL_INTERVAL)
+
+    async def _create(self, resource: Resource, body: dict[str, Any]) -> None:
+        await self._api.create(resource, body, namespace=self.name)
+
+    async def read_clients(self) -> tuple[Client, ...]:
+        """Return the reports of all clients."""
+        clients: dict[str, Client] = {}
+
+        async def read(node: str) -> None:
+            path = PODS.path(self.name, objects.client_name(node), f"log?limitBytes={MAX_LOG}")
+            try:
+                log = await self._api.fetch(path, headers={"Accept": "*/*"})
+            except ApiError as problem:
+                clients[node] = Client(node, error=problem.message)
+                return
+            reports, other = parse_log(log.decode("utf-8", "replace"))
+            clients[node] = Client(node, reports, other or "it has reported nothing yet")
+
+        async with trio.open_nursery() as nursery:
+            for node in self._clients:
+                nursery.start_soon(read, node)
+        return tuple(clients[node] for node in self._clients)
+
+    async def explain_backend(self) -> str:
+        """Return why the backend does not run; "" if it runs, or if it was not started."""
+        if not self._clients:
+            return ""
+        pod = decode_document(await self._api.get(PODS, BACKEND, namespace=self.name))
+        status = pod.get("status") or {}
+        if status.get("phase") == "Running":
+            return ""
+        states = [each.get("state") or {} for each in status.get("containerStatuses") or ()]
+        reasons = [detail.get("reason") for state in states for detail in state.values()]
+        return next(filter(None, reasons), None) or status.get("reason") or str(status.get("phase"))

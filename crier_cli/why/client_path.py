@@ -1,0 +1,373 @@
+"""Judges the tests that took a client's way: from other nodes, and from this machine.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain
+from typing import Final, TypeAlias
+
+import msgspec
+
+from crier.diagnosis.admission import Admissions
+from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.health import other_host
+from crier.diagnosis.vips import VipLine, find_addresses
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection
+from crier.kube.model.network_policy import is_within
+from crier.kube.model.service import Service
+from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.text import some
+from crier_cli.common.address_query import Answer
+from crier_cli.why.client_location import Place
+
+CHECK: Final = "client"
+HERE: Final = "this machine"
+SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
+IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
+IGNORES_NDP: Final = "/proc/sys/net/ipv6/conf/{}/drop_unsolicited_na"
+Tests: TypeAlias = Mapping[str, Sequence[LanConnection]]
+"""The connections by the node that sent them."""
+Results: TypeAlias = Mapping[str, LanConnection]
+"""The connections to one port of one node, by their sender."""
+
+
+@dataclass(frozen=True, slots=True)
+class OwnTest:
+    """The test of one address from this machine."""
+
+    address: str
+    place: Place
+    answer: Answer | None = None
+    """None if it sent no ARP or NDP query."""
+    connections: tuple[LanConnection, ...] = ()
+    only_frames_pass: frozenset[int] = frozenset()
+    """The ports that have accepted the SYNs in its own frames, but not the connections of its kernel."""
+    known_mac: str = ""
+    """The entry for the address in its neighbor table before the test; "" if there was none."""
+    is_past_handshake: bool = False
+    """True if the packets after the handshake were tested, too."""
+    stalled_ports: frozenset[int] = frozenset()
+    """The ports that have answered the handshake, but not the packet after it."""
+
+    @property
+    def open_ports(self) -> set[int]:
+        return {each.port for each in self.connections if 0 < each.sent == each.accepted}
+
+    @property
+    def closed_ports(self) -> set[int]:
+        return {each.port for each in self.connections if each.sent and not each.accepted}
+
+    @property
+    def is_open(self) -> bool:
+        """True if none of its connections has failed."""
+        return all(each.sent == each.accepted for each in self.connections)
+
+    @property
+    def other_hosts(self) -> list[str]:
+        """The MAC addresses that have answered its queries, but are those of no node."""
+        if self.answer is None:
+            return []
+        return [mac for mac, node in zip(self.answer.macs, self.answer.nodes, strict=True) if not node]
+
+
+def find_serving(vip: VipLine) -> set[str]:
+    """Return the nodes that serve new connections to an address."""
+    in_layer2 = [node for node, share in vip.shares.items() if share] or [vip.owner]
+    return {*in_layer2, *vip.bgp_nodes} - {""}
+
+
+def drop_disproved(
+    cluster: ClusterState, tests: Tests, own: Iterable[OwnTest]
+) -> tuple[ClusterState, list[Finding]]:
+    """Return the cluster without those failures of a node's own connections that clients do not have.
+
+    A node's connection to an address passes other rules than a packet from the LAN.  So it proves nothing if
+    the same port of this node accepts all connections of another host.  Return a step for each such failure.
+    """
+    accepting = _find_accepting(tests, own)
+    speakers, steps = list(cluster.speakers), []
+    for place, speaker in enumerate(cluster.speakers):
+        if speaker.why is None:
+            continue
+        kept = []
+        for tried in speaker.why.connections:
+            if (
+                tried.error
+                and tried.protocol == "TCP"
+                and (speaker.node, tried.address, tried.port) in accepting
+            ):
+                text = f"{speaker.node} cannot connect to port {tried.port} itself, but other hosts can"
+                steps.append(step("port", "skipped", f"{tried.address}: {text}"))
+            else:
+                kept.append(tried)
+        speakers[place] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
+    return replace(cluster, speakers=tuple(speakers)), steps
+
+
+def _find_accepting(tests: Tests, own: Iterable[OwnTest]) -> set[tuple[str, str, int]]:
+    """Return each node, address and port that has accepted all connections of another host."""
+    results = chain(*tests.values())
+    found = {(each.node, each.address, each.port) for each in results if 0 < each.sent == each.accepted}
+    for test in own:
+        if test.answer and len(test.answer.nodes) == 1:  # otherwise it is unknown which host has accepted
+            found.update((test.answer.nodes[0], test.address, port) for port in test.open_ports)
+    return found
+
+
+class ClientPath:
+    """Judges the tests of one address.  A failure counts only if a client's packet would have passed."""
+
+    def __init__(self, cluster: ClusterState, service: Service, vip: VipLine) -> None:
+        self._cluster, self._service, self._vip = cluster, service, vip
+        self._admission = Admissions(cluster).of(service)
+
+    def judge(self, tests: Tests, own: OwnTest | None = None) -> Iterator[Finding]:
+        """Yield the results.  Nodes without a test are `skipped`."""
+        tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
+        for sender, connections in tests.items():
+            for each in connections:
+                if each.sent and each.address == self._vip.address:
+                    tried.setdefault((each.node, each.port), {})[sender] = each
+        good = {target: results for target, results in sorted(tried.items()) if _works(results)}
+        if good:
+            yield self._describe_good(good)
+        for (node, port), results in sorted(tried.items()):
+            if (node, port) not in good:
+                yield self._judge_failed(node, port, results, own)
+        yield from self._find_untested({node for node, _ in tried})
+        if own is not None:
+            yield from self._judge_own(own, nodes_connect=bool(good))
+
+    def _describe_good(self, good: Mapping[tuple[str, int], Results]) -> Finding:
+        nodes, ports = some(node for node, _ in good), some(str(port) for _, port in good)
+        senders = some(sorted(name for each in good.values() for name in each if each[name].accepted))
+        text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
+        return step(CHECK, "ok", f"{self._vip.address}: {text}")
+
+    def _judge_failed(self, node: str, port: int, results: Results, own: OwnTest | None) -> Finding:
+        address = self._vip.address
+        if self._vip.health in ("conflict", "several"):  # they went to the host that answered first
+            return step(CHECK, "skipped", f"{address} port {port}: the SYNs may have gone to another host")
+        bars = {
+            sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
+            for sender in results
+        }
+        proofs = {sender: each for sender, each in results.items() if each.accepted or not bars[sender]}
+        if not proofs:
+            why = f"{some(bars.values())} may keep nodes away"
+            return step(CHECK, "skipped", f"{address} port {port}: not tested from the nodes, because {why}")
+        text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
+        fault = self._fault(port, [node], proofs.values(), text)
+        if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
+            return replace(fault, suspects=named("Node", *proofs))
+        if own and port in own.open_ports and not own.place.doubt and find_serving(self._vip) == {node}:
+            return step(CHECK, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client")
+        barrier = "a firewall or policy that admits clients, but no nodes"
+        if own and port in own.closed_ports:
+            barrier = "a firewall or policy"  # it keeps this machine out, too
+        return replace(fault, causes=("the node does not pass them on", barrier, SOURCE_GUARD))
+
+    def _find_untested(self, tried: set[str]) -> Iterator[Finding]:
+        if untested := sorted(find_serving(self._vip) - tried):
+            why = "only some nodes are tried" if tried else "no other speaker on its LAN has tried"
+            if not any(port.protocol == "TCP" for port in self._service.ports):
+                why = "only TCP ports must answer"
+            text = f"no connection went to {some(untested)} over the LAN: {why}"
+            yield step(CHECK, "skipped", f"{self._vip.address}: {text}")
+
+    def _judge_own(self, own: OwnTest, *, nodes_connect: bool) -> Iterator[Finding]:
+        address = self._vip.address
+        if own.place.obstacle:
+            yield step("here", "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
+        if self._had_old_mac(own):
+            yield self._explain_old_mac(own)
+        if own.answer is not None:
+            yield self._judge_answer(own.answer, own.other_hosts, own.place)
+        if own.open_ports:
+            yield step(
+                CHECK, "ok", f"{address}: port {some(map(str, sorted(own.open_ports)))} answers {HERE}"
+            )
+        for each in own.connections:
+            if each.accepted < each.sent:
+                yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
+
+    def _had_old_mac(self, own: OwnTest) -> bool:
+        """Return whether this machine's neighbor table had another host than the one that has the address."""
+        owner = self._cluster.hosts.get(self._vip.owner)
+        if not own.known_mac or (owner and own.known_mac in {each.mac for each in owner.interfaces}):
+            return False
+        if own.answer and own.answer.macs:
+            return own.known_mac not in own.answer.macs
+        # Without a query, the entry may be that of an access point that answers for the owner.
+        return owner is not None and bool(own.closed_ports) and not own.place.doubt
+
+    def _explain_old_mac(self, own: OwnTest) -> Finding:
+        hosts = self._cluster.hosts.items()
+        former = [node for node, host in hosts if own.known_mac in {each.mac for each in host.interfaces}]
+        who = some(former) or "a former owner"
+        text = f"{HERE} still had the MAC address of {who} ({own.known_mac}) in its neighbor table"
+        file = IGNORES_NDP if ":" in own.address else IGNORES_ARP
+        interfaces = filter(None, ("all", own.place.interface))
+        settings = shell("cat", *(file.format(each) for each in interfaces))
+        return Finding(
+            "error",
+            f"{text}, so it has missed the move to {self._vip.owner or 'another node'}",
+            Remedy("see whether it ignores announcements; then each failover fails for it", settings),
+            grade="possible",
+            about=own.address,
+            evidence="the query of this test may have corrected the entry" if own.answer else "",
+            causes=("it ignores gratuitous ARP or NDP", "a switch filters them", "a static entry"),
+            check="lan",
+        )
+
+    def _explain_stall(self, result: LanConnection, place: Place) -> Finding:
+        """Return the finding about connections that get no answer after their handshake."""
+        serving = sorted(find_serving(self._vip))
+        count = f"{result.sent - result.accepted} of {result.sent} connections"
+        text = f"it answers the handshake of {HERE}, but no packet after it ({count})"
+        fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
+        beside = [node for node in serving if self._is_attached(node, place.source)]
+        if not (place.gateway and beside):
+            return replace(fault, causes=("a stateful firewall that sees only one direction",))
+        return replace(
+            fault,
+            evidence=f"the SYN went to the router {place.gateway}, and the answer came straight from "
+            f"{some(beside)}, in the subnet of {HERE}",
+            causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
+        )
+
+    def _is_attached(self, node: str, client: str) -> bool:
+        """Return whether a node sends to a client without a router."""
+        routes = self._cluster.hosts[node].routes if node in self._cluster.hosts else ()
+        return is_within(client, [route.network for route in routes if not route.gateway])
+
+    def _judge_own_failure(self, result: LanConnection, own: OwnTest, *, nodes_connect: bool) -> Finding:
+        place = own.place
+        if result.port in own.stalled_ports:
+            return self._explain_stall(result, place)
+        if result.accepted:  # so this machine has a way there
+            place = replace(place, doubt="")
+        text = f"it {_describe([result])} from {HERE}"
+        fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
+        bar = "" if result.accepted else self._admission.find_blocking_policy([place.source], result.address)
+        is_far = place.doubt and not bar
+        if is_far and (nodes := self._find_without_route(place.source)):
+            return self._explain_no_route_back(fault, nodes, place.source)
+        if doubt := f"{bar} may keep it away" if bar else place.doubt:
+            return step("here", "skipped", f"{fault.about}: {text}, but {doubt}")
+        own_faults = (
+            f"an old MAC address, a route or a firewall on {HERE}",
+            f"the node's route back to {HERE}",
+        )
+        if result.port in own.only_frames_pass:
+            words = "see to which MAC address, and from which address, its packets go"
+            look = watch_packets(words, HERE, "host", result.address)
+            evidence = "it answers frames that bypass the kernel of this machine"
+            return replace(fault, remedy=look, evidence=evidence, causes=own_faults)
+        if nodes_connect and not result.accepted:
+            causes = "a firewall that admits only the cluster", *own_faults
+            return replace(fault, evidence="other nodes get answers", causes=causes)
+        return fault
+
+    def _find_without_route(self, client: str) -> list[str]:
+        """Return the nodes that serve the address, but have no route to a client in their main table."""
+        tables = {node: host.routes for node, host in self._cluster.hosts.items() if host.routes}
+        return [
+            node
+            for node in sorted(find_serving(self._vip) & tables.keys())
+            if client and not is_within(client, [route.network for route in tables[node]])
+        ]
+
+    def _explain_no_route_back(self, fault: Finding, nodes: Sequence[str], client: str) -> Finding:
+        """Return a guess, because a router may translate the address, and a node may have more tables."""
+        return replace(
+            fault,
+            severity="warning",
+            evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
+            remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
+            check="lan",
+            explains=Symptom.CLIENTS,
+        )
+
+    def _judge_answer(self, answer: Answer, others: Sequence[str], place: Place) -> Finding:
+        """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""
+        address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
+        if answer.problem:
+            return step("lan", "skipped", f"{address}: {answer.problem}")
+        if others and self._cluster.arp_proxies.issuperset(others):
+            return step(
+                "lan", "ok", f"{address}: a router ({some(others)}) answers {HERE} by local proxy ARP"
+            )
+        if nodes and others:
+            cluster = self._cluster
+            cause = other_host(
+                others[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
+            )
+            text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {HERE}"
+            return replace(cause, check="lan", about=address, text=text)
+        if len(nodes) == 1:
+            return step("lan", "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {HERE}")
+        if nodes:
+            look = Remedy("run all checks", shell("crier", "doctor"))
+            text = f"{address}: several nodes answer {HERE}: {some(nodes)}"
+            return Finding("error", text, look, grade="possible", check="lan", symptom=Symptom.SECOND_NODE)
+        return self._judge_other_hosts(others, place) if others else self._judge_silence(place)
+
+    def _judge_other_hosts(self, macs: Sequence[str], place: Place) -> Finding:
+        vip = self._vip
+        text = f"{vip.address}: {some(macs)} answers {HERE}"
+        if vip.is_only_routed or vip.owner not in self._cluster.hosts:  # a router, or a node that is silent
+            return step("lan", "ok", text)
+        causes = ["another host has the address", "a router or access point does proxy ARP"]
+        return Finding(
+            "warning",
+            f"{text}, and is no node",
+            self._watch_queries(),
+            grade="possible",
+            causes=("this machine is on another LAN", *causes) if place.doubt else tuple(causes),
+            check="lan",
+            explains=Symptom.CLIENTS,
+        )
+
+    def _judge_silence(self, place: Place) -> Finding:
+        text = f"{self._vip.address}: no host answers {HERE}"
+        if place.doubt:
+            return step("here", "skipped", f"{text}, but {place.doubt}")
+        causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
+        look = self._watch_queries()
+        return Finding(
+            "error", text, look, grade="possible", causes=causes, check="lan", symptom=Symptom.NO_ANSWER
+        )
+
+    def _watch_queries(self) -> Remedy:
+        address = self._vip.address
+        condition = ("icmp6",) if ":" in address else ("arp", "host", address)
+        return watch_packets("see whether its queries arrive", self._vip.owner or "a node", *condition)
+
+    def _fault(self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str) -> Finding:
+        """Return the finding about connections that fail."""
+        address = self._vip.address
+        condition = "host", address, "and", "port", str(port)
+        return Finding(
+            "warning" if any(each.accepted for each in results) else "error",
+            text,
+            watch_packets("see where the packets end", some(nodes) or "a node", *condition),
+            named("Node", *nodes),
+            grade="possible",
+            about=f"{address} port {port}",
+            check=CHECK,
+            symptom=Symptom.NO_PORT,
+        )
+
+
+def _works(results: Results) -> bool:
+    """Return whether all SYNs of one sender were accepted.  Then the others may have a fault of their own."""
+    return any(each.accepted == each.sent for each in results.values())
+
+
+def _describe(results: Collection[LanConnection]) -> str:
+    if accepted := sum(each.accepted for each in results):
+        return f"accepts only {accepted} of {sum(each.sent for each in results)} connections"
+    return "refuses connections" if any(each.refused for each in results) else "answers no connections"

@@ -1,0 +1,267 @@
+"""`crier why SERVICE`: explains how a Service gets its address, and which node answers for it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from crier.diagnosis.checks.egress import EGRESS
+from crier.diagnosis.finding import Finding, Grade, State
+from crier.diagnosis.vips import VipLine
+from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.kube.model.service import Service
+from crier.ops.remedies import Remedy, shell
+from crier_cli.common import tables
+from crier_cli.common.address_query import Answer
+from crier_cli.common.cluster import read_cluster
+from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
+from crier_cli.common.output import Styled, Table
+from crier_cli.why.client_path import CHECK, ClientPath, OwnTest, Tests, drop_disproved
+from crier_cli.why.conclusion import add_cause, conclude
+from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
+from crier_cli.why.local_probes import try_from_here
+from crier_cli.why.service_path import NodeRole, ServicePath
+from crier_cli.why.speaker_probes import check_service, connect_as_client
+
+SUMMARY = "test a Service, and say why it works or not, and what to do"
+MAX_EVENTS: Final = 5
+MAX_STEPS: Final = 6
+"""Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
+MAIN_STEPS: Final = ("allocation", "endpoints", "answer", "bgp", CHECK, "lan", "port", "here")
+"""The steps that the short form shows although nothing is wrong, the most important first."""
+MAX_SENDERS: Final = 10
+"""Number of nodes in the short form of the table of pods that send from the address."""
+NO_CLIENT_TEST: Final = "CRIER_NO_CLIENT_TEST"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A `Finding` in the JSON of `crier why`."""
+
+    step: str
+    state: State
+    text: str
+    remedy: str = ""
+    grade: str = ""
+    command: str = ""
+    """The command with which the remedy ends."""
+
+    @classmethod
+    def of(cls, finding: Finding) -> Step:
+        fix = finding.remedy
+        return cls(finding.check, finding.state, str(finding), str(fix), finding.shown_grade, fix.command)
+
+
+@dataclass(frozen=True, slots=True)
+class Explanation:
+    """The result of `crier why`."""
+
+    service: str
+    addresses: tuple[str, ...]
+    owner: str
+    steps: tuple[Step, ...]
+    nodes: tuple[NodeRole, ...]
+    """The nodes in election order, best first."""
+    vips: tuple[VipLine, ...]
+    answers: tuple[Answer, ...]
+    """The hosts that answered this machine's queries."""
+    events: tuple[str, ...]
+    conclusion: str = ""
+    """One sentence that says whether clients can use the Service, and whether its egress fails."""
+    remedy: str = ""
+    """The next step: it ends the fault or, if there is none, tests from elsewhere."""
+    command: str = ""
+    """The command with which the remedy ends."""
+    grade: Grade | Literal[""] = ""
+    """How well the cause in the conclusion is known; "" if it names no fault."""
+    untested: tuple[str, ...] = ()
+    """The parts of a client's way that no test has covered, if all tests have succeeded."""
+    egress: tuple[Sender, ...] = ()
+    """With `crier.dev/egress`: the nodes that have pods of the Service."""
+
+    @property
+    def fix(self) -> Remedy:
+        return Remedy.read(self.remedy, self.command)
+
+    @property
+    def healthy(self) -> bool:
+        """False if clients or egress fail, even if only some of their connections do."""
+        return not any(
+            step.state == "fail" or (step.step, step.state) == (CHECK, "warn") for step in self.steps
+        )
+
+    @property
+    def has_moved(self) -> bool:
+        """True if a node has answered this machine, but not the owner that the speakers had named before."""
+        owners = {vip.address: vip.owner for vip in self.vips}
+        return any(any(each.nodes) and owners.get(each.address) not in each.nodes for each in self.answers)
+
+
+def main(argv: list[str]) -> int:
+    flags = verb_parser("why", SUMMARY)
+    flags.add_argument("service", metavar="[NAMESPACE/]SERVICE")
+    flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
+    flags.add_argument(
+        "--lan",
+        metavar="INTERFACE",
+        help="test as a client from this interface, which is on the LAN of the address; needs root",
+    )
+    flags.add_argument(
+        "--no-client-test",
+        action="store_true",
+        default=bool(os.environ.get(NO_CLIENT_TEST)),
+        help=f"send nothing from this machine to the address, unless --lan is given; also {NO_CLIENT_TEST}=1",
+    )
+    return run_verb(flags.parse_args(argv), flags.prog, show)
+
+
+async def show(command: Command) -> Exit:
+    cluster, explanation = await _test_service(command)
+    if explanation.has_moved:  # the tests describe different owners, and a speaker may have ended the fault
+        cluster, explanation = await _test_service(command)
+    command.report("Why", explanation, render_all if command.options.all else render)
+    if not explanation.healthy:
+        return Exit.WRONG
+    is_partial = cluster.gaps or any(each.error or each.test_error for each in cluster.speakers)
+    return Exit.PARTIAL if is_partial else Exit.OK
+
+
+async def _test_service(command: Command) -> tuple[ClusterState, Explanation]:
+    cluster = await read_cluster(command, ReadOptions(why=True, why_only=command.options.service, host=True))
+    if reason := cluster.gaps.get("services"):
+        raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
+    service = find_service(cluster, command.options.service)
+    cluster = await check_service(command, cluster, service)
+    tests = await connect_as_client(command, cluster, service)
+    return cluster, explain(cluster, service, tests, await try_from_here(command, cluster, service))
+
+
+def find_service(cluster: ClusterState, name: str) -> Service:
+    """Find a Service by `namespace/name`, or by a name that is unique.  Raises CliError."""
+    keys = [key for key in cluster.services if name in (key, key.partition("/")[2])]
+    if len(keys) == 1:
+        return cluster.services[keys[0]]
+    if keys:
+        raise CliError(Exit.USAGE, f"several Services have the name {name}: {', '.join(sorted(keys))}")
+    existing = sorted(key for key, service in cluster.services.items() if service.is_load_balancer)
+    raise CliError(
+        Exit.NOT_FOUND,
+        f"there is no Service {name}; of type LoadBalancer are: {tables.listed(existing[:20], 'none')}",
+    )
+
+
+def explain(
+    cluster: ClusterState, service: Service, tests: Tests | None = None, own: Sequence[OwnTest] = ()
+) -> Explanation:
+    """Explain the state of a Service, with the `tests` of nodes and this machine's `own`.  Does no I/O."""
+    cluster, disproved = drop_disproved(cluster, tests or {}, own)
+    way = ServicePath(cluster, service)
+    steps = [*way.steps(), *disproved]
+    own_tests = {each.address: each for each in own}
+    if tests is not None and not way.is_idle:
+        for vip in way.vips:
+            steps += ClientPath(cluster, service, vip).judge(tests, own_tests.get(vip.address))
+    senders = find_senders(cluster, service)
+    steps += describe_senders(cluster, service, senders)
+    conclusion = conclude(way, steps, own)
+    events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
+    return Explanation(
+        service=service.key,
+        addresses=way.addresses,
+        owner=way.owner,
+        steps=tuple(Step.of(add_cause(way, each)) for each in steps),
+        nodes=way.roles,
+        vips=way.vips,
+        answers=tuple(each.answer for each in own if each.answer),
+        events=tuple(f"{event.last} {event.reason}: {event.message}" for event in events[-MAX_EVENTS:]),
+        conclusion=conclusion.text,
+        remedy=str(conclusion.remedy),
+        command=conclusion.remedy.command,
+        grade=conclusion.grade,
+        untested=conclusion.untested,
+        egress=senders,
+    )
+
+
+def render(command: Command, explanation: Explanation) -> None:
+    """Print the verdict, what to do, and the steps that matter."""
+    _render_verdict(command, explanation)
+    steps = [*choose_steps(explanation), *_select_egress(explanation)]
+    state_width = max((len(step.state) for step in steps), default=0)
+    name_width = max((len(step.step) for step in steps), default=0)
+    for step in steps:
+        text = "see the first line" if _is_told(step, explanation) else step.text
+        gap = " " * (state_width - len(step.state))
+        command.say(tables.mark(step.state), f"{gap}  {step.step:{name_width}}  {text}")
+        if step.step == EGRESS and step.remedy != explanation.remedy:
+            command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
+    if explanation.egress:
+        command.say()
+        command.table(make_senders_table(explanation.egress, MAX_SENDERS))
+    wide = shell("crier", "why", explanation.service, "-o", "wide")
+    command.say(Styled(f"All steps, the nodes, and what was not tested: {wide}", "dim"))
+
+
+def choose_steps(explanation: Explanation) -> list[Step]:
+    """Return the steps for the short form, in the order of the way."""
+    steps = [step for step in explanation.steps if step.step != EGRESS]
+    failed = [step for step in steps if step.state == "fail"]
+    warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]
+    # of several addresses or tests, the last one stands for all: it is the nearest to the client
+    last = {step.step: step for step in steps if step.state in ("ok", "skipped")}
+    main = [last[name] for name in MAIN_STEPS if name in last]
+    chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
+    return [step for step in steps if step in chosen]
+
+
+def _select_egress(explanation: Explanation) -> list[Step]:
+    return [step for step in explanation.steps if step.step == EGRESS]
+
+
+def _is_told(step: Step, explanation: Explanation) -> bool:
+    return explanation.conclusion.endswith(step.text)
+
+
+def render_all(command: Command, explanation: Explanation) -> None:
+    _render_verdict(command, explanation)
+    if explanation.untested:
+        command.say(f"Not tested: {'; '.join(explanation.untested)}.")
+    command.say()
+    addresses = tables.listed(explanation.addresses, "no address")
+    command.say(f"{explanation.service}  {addresses}  owner: {explanation.owner or 'none'}")
+    rows = ((tables.mark(step.state), step.step, step.grade, step.text) for step in explanation.steps)
+    command.table(Table("", "STEP", "GRADE", "RESULT", rows=rows))
+    if explanation.nodes:
+        command.table(_make_nodes_table(explanation.nodes))
+    if explanation.egress:
+        command.table(make_senders_table(explanation.egress))
+    for step in _select_egress(explanation):
+        if step.remedy:
+            command.out.finding(tables.mark(step.state), step.text, Remedy.read(step.remedy, step.command))
+    for event in explanation.events:
+        command.say(event)
+
+
+def _render_verdict(command: Command, explanation: Explanation) -> None:
+    command.say(Styled(explanation.conclusion, "bold"))
+    command.out.remedy(explanation.fix)
+
+
+def _make_nodes_table(nodes: Sequence[NodeRole]) -> Table:
+    is_shared = any(node.share for node in nodes)
+    share = ("SHARE",) if is_shared else ()
+    table = Table("RANK", "NODE", "REACHABLE", "ANSWERS", *share, "BGP PEERS", "REASON", title="Nodes")
+    for node in nodes:
+        bgp = f"BGP: {node.bgp_objection}" if node.bgp_objection else ""
+        table.add_row(
+            str(node.rank or "-"),
+            node.node,
+            tables.mark("yes" if node.reachable else "no"),
+            tables.mark("yes" if node.answers else "no"),
+            *((f"{node.share:.0%}",) if is_shared else ()),
+            tables.listed(node.bgp_peers),
+            "; ".join(filter(None, (node.objection, node.obstacle, bgp))),
+        )
+    return table

@@ -1,0 +1,206 @@
+"""Draws the conclusion of `crier why`: what a client sees, and what to do next.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, replace
+from typing import Final, Literal, TypeAlias
+
+from crier.diagnosis.checks.egress import EGRESS
+from crier.diagnosis.checks.links import loss
+from crier.diagnosis.finding import Finding, Grade, Symptom, named
+from crier.diagnosis.health import DOCTOR
+from crier.ops.remedies import Remedy, shell
+from crier.ops.text import some
+from crier_cli.why.client_path import CHECK, OwnTest
+from crier_cli.why.service_path import ServicePath
+
+Checks: TypeAlias = AbstractSet[str]
+"""The names of steps."""
+HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
+"""Symptoms that clients can have although the tests succeed."""
+TESTS: Final = (CHECK, "answer", "lan", "port")
+REQUESTS: Final = "requests (the test only opens connections)"
+CLIENTS: Final = "the way between a client and the node"
+ROUTED_CLIENTS: Final = "clients behind a router"
+
+# The first words of a conclusion that names a fault.
+BROKEN: Final = "It does not work"
+IN_PART: Final = "It works only in part"
+CONNECTS: Final = "This machine connects to it, but a check fails"
+NODES_CONNECT: Final = "Other nodes connect to it, but a check fails"
+NOT_SERVED: Final = "Crier does not serve it"
+NOT_ANNOUNCED: Final = "Crier does not announce it"
+EGRESS_FAILS: Final = "Its egress fails"
+
+# The conclusions of tests that have succeeded.  Each says how far its test went.
+OPENS_AND_CLOSES: Final = "It works from this machine: connections open and close. No request was sent."
+OPENS: Final = "It works from this machine, as far as a handshake shows."
+NODES_OPEN: Final = "It works from other nodes, over the LAN, as far as a handshake shows."
+IDLE: Final = "It is idle: it has no pod now. The next one should send from its address."
+
+
+@dataclass(frozen=True, slots=True)
+class Conclusion:
+    text: str
+    remedy: Remedy = Remedy()
+    grade: Grade | Literal[""] = ""
+    """That of the fault; "" if there is none."""
+    untested: tuple[str, ...] = ()
+    """The parts of a client's way that no test has covered."""
+
+
+def conclude(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) -> Conclusion:
+    """`own`: the tests from this machine."""
+    inbound = [step for step in steps if step.check != EGRESS]
+    outbound = next((step for step in steps if (step.check, step.severity) == (EGRESS, "error")), None)
+    if failure := _find_failure(way, inbound, own):
+        return replace(failure, text=f"{failure.text}. {EGRESS_FAILS}, too") if outbound else failure
+    if outbound:
+        return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
+    if way.is_idle:
+        return Conclusion(IDLE, untested=(EGRESS, "its ports"))
+    doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
+    return _limit_to_own_subnet(way, doubt or _describe_success(way, steps, own), own)
+
+
+def _limit_to_own_subnet(way: ServicePath, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
+    """Add that the tests say nothing about routed clients, if their replies take another path."""
+    asymmetry = way.find_asymmetry([each.place.source for each in own if each.open_ports])
+    if not asymmetry:
+        return success
+    text = f"{success.text.removesuffix('.')}. Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
+    return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))
+
+
+def _find_failure(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion | None:
+    if failed := [step for step in steps if step.severity == "error"]:
+        first = next((step for step in failed if step.remedy.words), failed[0])
+        alike = [step for step in failed if step.check == CHECK] if first.check == CHECK else [first]
+        return _blame(_name_effect(way, steps, own), way, alike)
+    unsteady = [step for step in steps if (step.check, step.severity) == (CHECK, "warning")]
+    return _blame(IN_PART, way, unsteady) if unsteady else None
+
+
+def _name_effect(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> str:
+    """Say what a fault does to clients.  The tests decide that, and the one nearest to a client counts.
+
+    A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
+    the address itself can bring their packets.
+    """
+    if way.has_other_host or any({*each.other_hosts} - way.cluster.arp_proxies for each in own):
+        return BROKEN  # this host may be the one that has accepted the connections
+    failed = {step.check for step in steps if step.severity == "error"}
+    return (
+        _judge_from_here(own, failed)
+        or _judge_from_nodes(steps, failed)
+        or _judge_without_connection(way, failed)
+    )
+
+
+def _judge_from_here(own: Sequence[OwnTest], failed: Checks) -> str | None:
+    """Return what the connections of this machine show; None if they prove nothing."""
+    if any(result.accepted for each in own for result in each.connections):
+        return CONNECTS if all(each.is_open for each in own) else IN_PART
+    is_refused = any(each.stalled_ports or (each.closed_ports and not each.place.doubt) for each in own)
+    return BROKEN if is_refused and failed & {CHECK, "lan"} else None
+
+
+def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
+    """Return what the connections of other nodes show; None if none has worked."""
+    results = {step.severity for step in steps if step.check == CHECK}
+    if not results & {"ok", "warning"}:  # with a warning, some connections have worked
+        return None
+    return IN_PART if "warning" in results or failed & {CHECK, "port"} else NODES_CONNECT
+
+
+def _judge_without_connection(way: ServicePath, failed: Checks) -> str:
+    """Return what follows if no connection has worked."""
+    if "service" in failed:
+        return NOT_SERVED
+    is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)
+    if way.addresses and not is_announced and not failed & {"endpoints", "lan"}:
+        return NOT_ANNOUNCED
+    return IN_PART if failed == {"port"} and way.serves_in_part else BROKEN
+
+
+def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
+    """Return the conclusion if no test has failed, but clients may fail all the same."""
+    for vip, verdict in way.verdicts:
+        if verdict.health == "unknown" and verdict.cause and not from_here:
+            text = f"Nothing shows that {vip.address} works: {vip.note}"
+            return Conclusion(text, verdict.cause.remedy, verdict.cause.grade)
+    for step in steps:
+        if step.check == "lan" and step.explains & HIDDEN:
+            return Conclusion(
+                f"It works for the nodes, but maybe not for clients: {step}", step.remedy, step.grade
+            )
+    who = "from this machine, but maybe not for all" if from_here else "for the nodes, but maybe not for"
+    for fault in way.faults:
+        # a client that connects has disproved a guess
+        if fault.explains & HIDDEN and not (from_here and fault.grade == "possible"):
+            return Conclusion(f"It works {who} clients: {fault}", fault.remedy, fault.grade)
+    return None
+
+
+def _describe_success(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion:
+    untested = [REQUESTS]
+    if any((step.check, step.severity) == (EGRESS, "skipped") for step in steps):
+        untested.append(EGRESS)
+    if ranges := some(way.service.source_ranges):
+        untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
+    if any(each.open_ports for each in own):
+        is_past_handshake = all(each.is_past_handshake for each in own if each.open_ports)
+        return Conclusion(OPENS_AND_CLOSES if is_past_handshake else OPENS, untested=tuple(untested))
+    untested.append(CLIENTS)
+    has_failed_here = any(each.closed_ports for each in own)
+    here = " This machine gets no connection, but it may be no client." if has_failed_here else ""
+    if any(vip.is_only_routed for vip in way.vips):
+        text = "It works as far as the nodes see: its routes were sent, but a router can refuse them."
+        look = Remedy("look for the route on the router; if it is missing, check the import policy")
+        return Conclusion(text + here, look, untested=tuple(untested))
+    look = Remedy("test it as a client, on a host of its LAN", shell("crier", "why", way.service.key))
+    return Conclusion(_name_reach(steps) + here, look, untested=tuple(untested))
+
+
+def _name_reach(steps: Sequence[Finding]) -> str:
+    """Say how far the tests of the nodes have got."""
+    results = {step.severity for step in steps if step.check == CHECK}
+    if results == {"ok"}:
+        return NODES_OPEN
+    if "ok" in results or any((step.check, step.severity) == ("port", "ok") for step in steps):
+        return "It works as far as the nodes see."
+    return "It works up to its node. Its ports were not tested."
+
+
+def add_cause(way: ServicePath, step: Finding) -> Finding:
+    """Return the step of a failed test with the remedy and grade of its cause, if a check knows one."""
+    cause = _find_cause(way, step) if step.symptom and step.check in TESTS else None
+    return replace(step, remedy=cause.remedy, grade=cause.grade, causes=()) if cause else step
+
+
+def _blame(verdict: str, way: ServicePath, steps: Sequence[Finding]) -> Conclusion:
+    """Return the verdict with the cause of a step's fault, if a check knows one, or else with the first."""
+    known = ((step, fault) for step in steps if (fault := _find_cause(way, step)))
+    step, cause = next(known, (steps[0], steps[0]))
+    text = str(step if cause.remedy == step.remedy else cause)
+    if cause.grade == "possible" and cause.remedy != step.remedy:
+        text = f"{replace(step, causes=())}; perhaps related: {cause}"
+    if not cause.remedy.words:
+        return Conclusion(f"{verdict}: {text}", Remedy("run all checks", DOCTOR), "possible")
+    return Conclusion(f"{verdict}: {text}", cause.remedy, cause.grade)
+
+
+def _find_cause(way: ServicePath, step: Finding) -> Finding | None:
+    """Return a fault that explains a step: one that is known, if there is one."""
+    faults = (*way.faults, *way.silences) if step.check == CHECK else way.faults
+    causes = (fault for fault in faults if _explains(fault, step))
+    return min(causes, key=lambda fault: fault.grade == "possible", default=None)
+
+
+def _explains(fault: Finding, step: Finding) -> bool:
+    nodes = set(named("Node", *fault.names("Node")))
+    if step.check == CHECK and nodes and nodes.isdisjoint((*step.subjects, *step.suspects)):
+        return False
+    return bool(fault.explains & step.symptom) or (fault.check == loss.name and step.severity == "warning")

@@ -1,0 +1,156 @@
+"""Shows in `crier why` which pods send from the addresses of a Service.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from msgspec.structs import asdict
+
+from crier.diagnosis.checks.egress import EGRESS, OF_OTHER_PODS, asks_for_egress, find_pod_nodes
+from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.health import since
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
+from crier.kube.model.egress import EgressMistake, read_egress
+from crier.kube.model.service import Service
+from crier.ops.text import some
+from crier_cli.common.output import Table
+
+MAX_PODS: Final = 3
+"""Number of a node's pods in the short form of the table."""
+_STILL_SENDING: Final = OF_OTHER_PODS | EGRESS_DOUBTS
+"""The kinds of problems in spite of which the pods in `Sender.pods` may work."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourcePorts:
+    address: str
+    ports: int
+    """The number of source ports that the node has for new flows."""
+    used_ports: int
+    """The number of ports that flows have."""
+    keeps_source_ports: bool
+    """True if no other node sends from the address, so that a pod's source port stays if it is free."""
+    reply_age: int | None = None
+    """Seconds since the last evidence of a reply; None without a recent one."""
+    replying: tuple[str, ...] = ()
+    """Some networks from which replies have arrived lately."""
+    unreplied: tuple[str, ...] = ()
+    """Some servers whose last flow has got no reply."""
+    connections: int | None = None
+    """The number of established TCP connections; None if the speaker is too old to collect evidence."""
+
+    def __str__(self) -> str:
+        kept = ", pods keep their own" if self.keeps_source_ports else ""
+        return f"{self.address}: {self.used_ports} of {self.ports} in use{kept}"
+
+
+@dataclass(frozen=True, slots=True)
+class Sender:
+    """A node with pods of a Service that has `crier.dev/egress`."""
+
+    node: str
+    pods: tuple[str, ...]
+    """The pods that send from the Service's addresses."""
+    waiting: tuple[str, ...]
+    """The pods that will: they have no IP address yet, or the node has no ports."""
+    addresses: tuple[SourcePorts, ...]
+    problems: tuple[str, ...]
+    """The kinds of the node's problems, such as `no_path`. The steps `egress` explain them."""
+
+    @classmethod
+    def of(cls, node: str, report: EgressService) -> Sender:
+        addresses = tuple(SourcePorts(**asdict(each)) for each in report.addresses)
+        kinds = tuple(dict.fromkeys(problem.kind for problem in report.problems))
+        return cls(node, report.pods, report.waiting, addresses, kinds)
+
+
+def find_senders(cluster: ClusterState, service: Service) -> tuple[Sender, ...]:
+    """Return what the speakers report about the Service, by node.  Nodes with a problem come first."""
+    senders = (
+        Sender.of(node, report)
+        for node, document in cluster.documents.items()
+        for report in document.egress.services
+        if report.service == service.key
+    )
+    return tuple(sorted(senders, key=lambda sender: (not sender.problems, sender.node)))
+
+
+def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[Sender]) -> Iterator[Finding]:
+    """Yield the steps for what works or is unknown.  The check `egress` has found the problems."""
+    try:
+        request = read_egress(service) if asks_for_egress(cluster, service) else None
+    except EgressMistake:
+        return
+    if request is None:
+        return
+    addresses = ", ".join(filter(None, service.ingress_ips))
+    if sending := [sender for sender in senders if sender.pods and {*sender.problems} <= _STILL_SENDING]:
+        destinations = some(map(str, request.destinations)) or "the outside"
+        if exceptions := some(map(str, request.exceptions)):
+            destinations += f", except {exceptions}"
+        yield from _describe_evidence(sending, destinations)
+    elif not addresses:
+        yield step(EGRESS, "skipped", "it has no address from which its pods could send")
+    elif not any(sender.problems for sender in senders):
+        yield step(EGRESS, "skipped", f"no speaker reports a pod that sends from {addresses}")
+    yield from _describe_udp_ports(service)
+    silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
+    if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):
+        yield step(EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there")
+
+
+def _describe_udp_ports(service: Service) -> Iterator[Finding]:
+    """Warn that with `Cluster`, the masqueraded flow of a peer that sends first takes the pod's tuple."""
+    ports = some(str(each.port) for each in service.ports if each.protocol == "UDP")
+    if ports and service.external_traffic_policy != "Local":
+        text = (
+            f"a pod that sends from UDP port {ports} keeps it reliably only with externalTrafficPolicy: Local"
+        )
+        yield step("source-port", "hint", text, grade="follows")
+
+
+def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
+    """Yield for each address a step about the nodes that have seen replies, and one about the others."""
+    groups: dict[tuple[str, bool], dict[Sender, SourcePorts]] = defaultdict(dict)
+    for sender in senders:
+        for each in sender.addresses:
+            groups[each.address, each.reply_age is None][sender] = each
+    for (address, is_untested), group in sorted(groups.items()):
+        count = sum(len(sender.pods) for sender in group)
+        pods = f"{count} {'pod' if count == 1 else 'pods'} on {some(sorted(sender.node for sender in group))}"
+        path = f"from {address} to {destinations}"
+        if is_untested:
+            text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(group.values())}"
+        else:
+            networks = some(sorted({network for each in group.values() for network in each.replying}))
+            age = since(max(each.reply_age or 0 for each in group.values()))
+            text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
+        if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
+            text += f"; no reply from {servers}, which may be down"
+        yield step(EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+
+
+def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:
+    if all(each.connections is None for each in addresses):
+        return "the speaker there is too old to report replies"
+    return "conntrack shows no recent reply"
+
+
+def make_senders_table(senders: Sequence[Sender], most: int | None = None) -> Table:
+    """Return a row for each node.  With `most`, show only so many nodes, and only some of their pods."""
+    shown = senders[:most]
+    title = "Egress" if len(shown) == len(senders) else f"Egress, {len(shown)} of {len(senders)} nodes"
+    table = Table("NODE", "PODS", "SOURCE PORTS", "PROBLEMS", title=title)
+    for sender in shown:
+        pods = [*sender.pods, *(f"{name} (waits)" for name in sender.waiting)]
+        table.add_row(
+            sender.node,
+            some(pods, MAX_PODS if most else len(pods)) or "-",
+            "; ".join(map(str, sender.addresses)) or "-",
+            ", ".join(sender.problems) or "-",
+        )
+    return table

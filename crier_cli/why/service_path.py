@@ -1,0 +1,417 @@
+"""Follows the way to a Service step by step, and selects the findings on it.  Does no I/O."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import product
+from typing import Final
+
+from crier.diagnosis.admission import Admissions
+from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
+from crier.diagnosis.checks.egress import EGRESS, describe_idle_sender, is_idle_sender
+from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
+from crier.diagnosis.health import DUPLICATES
+from crier.diagnosis.history import moves
+from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
+from crier.diagnosis.refused import explain_refused, find_refused, may_concern
+from crier.diagnosis.survey import Survey
+from crier.diagnosis.vips import VipLine, explain_obstacle, find_skip_reason
+from crier.election.candidates import L2Objection, ServiceDecision
+from crier.election.own_addresses import find_own_addresses
+from crier.election.reasons import NotAnnounceable
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.speaker_documents import Connection, ServicePlacement
+from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
+from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.service import Service
+from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
+from crier.ops.text import printable, some
+from crier_cli.common.election import elect
+from crier_cli.common.tables import listed
+
+TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES})
+"""The checks whose findings the steps have already, in words about this Service alone."""
+MAX_NAMES: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class NodeRole:
+    """The role of one node for the Service."""
+
+    node: str
+    rank: int
+    """Place in the election, from 1; 0 if the node is not a candidate."""
+    reachable: bool
+    answers: bool
+    objection: str
+    """Why the node is not a candidate; "" if it is one."""
+    obstacle: str
+    """Why the node cannot answer at the moment, although it is a candidate; "" if it can."""
+    bgp_peers: tuple[str, ...]
+    """The BGP peers that have received the node's routes."""
+    bgp_objection: str
+    """Why the node announces the address to no BGP peer, or why a peer has not received the route; "" if all
+    have, or if the reason is unknown."""
+    share: float
+    """The part of the connections that the node serves, between 0 and 1; 0 without layer 2 balancing."""
+    agrees: bool
+    """False if the speaker on the node has a different list of candidates."""
+
+
+class ServicePath:
+    """The way from a client to a Service."""
+
+    def __init__(self, cluster: ClusterState, service: Service) -> None:
+        survey, election, key = Survey(cluster), elect(cluster), service.key
+        findings, itself = diagnose(survey), Subject("Service", key)
+        self._own = {each.check: each.narrow({itself}) for each in findings if itself in each.subjects}
+        if "other-load-balancer" in self._own:  # its addresses say nothing about Crier's
+            service = replace(service, ingress_ips=find_own_addresses(service, survey.index))
+        self.cluster, self.service, self._election = cluster, service, election
+        self._refused = find_refused(cluster)
+        self._decision = election.plan.decisions.get(key) or ServiceDecision(key)
+        self._peers = planned_peers(cluster.bgp_statuses).get(key, {})
+        self.addresses = tuple(filter(None, service.ingress_ips))
+        self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
+        self.vips = tuple(vip for vip, _ in self.verdicts)
+        self.is_idle = is_idle_sender(cluster, service, election.view.slices.get(key, ()))
+        """True if it has egress and no pod.  Then no port has to answer."""
+        self.owner = self._find_owner()
+        self.roles = tuple(self._find_roles()) if self.addresses else ()
+        self.serving = self._find_serving()
+        """The nodes that get the packets."""
+        near = {itself, *named("Address", *self.addresses), *named("Node", *self.serving)}
+        self._found = self._select(findings, near)
+        self.faults = _select_problems(self._found, near)
+        """The problems of the Service, its addresses and the nodes that get its packets."""
+        self.silences = _select_silences(self._found)
+        """The faults because of which a node can miss the answers to its tests."""
+
+    @property
+    def has_other_host(self) -> bool:
+        """True if a speaker has seen a host that is no node answer for one of the addresses."""
+        causes = (verdict.cause for _, verdict in self.verdicts)
+        return any(cause and cause.symptom & Symptom.OTHER_HOST for cause in causes)
+
+    @property
+    def serves_in_part(self) -> bool:
+        """True if a node that gets the packets connects to one of the ports, or to only some of the pods."""
+        speakers = (each for each in self.cluster.speakers if each.node in self.serving)
+        tried = [each for speaker in speakers if speaker.why for each in speaker.why.connections]
+        pods = {bool(each.error) for each in tried if each.node}
+        ports = (each for each in tried if not each.node and each.protocol == "TCP")
+        return pods == {True, False} or any(not each.error for each in ports)
+
+    def find_asymmetry(self, tested_from: Collection[str]) -> Asymmetry | None:
+        """`tested_from`: the clients that have connected.  One behind a router has tested the return path."""
+        hosts = self.cluster.hosts
+        for node, vip in product(sorted(self.serving & hosts.keys()), self.vips):
+            found = find_asymmetry(self.cluster, node, vip)
+            if found and all(find_interfaces(hosts[node].routes, [client]) for client in tested_from):
+                return found
+        return None
+
+    def _find_owner(self) -> str:
+        return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
+
+    def _find_serving(self) -> set[str]:
+        return {
+            node for vip in self.vips for node in (vip.owner, *vip.answering, *vip.bgp_nodes, *vip.shares)
+        }
+
+    def _select(self, findings: Sequence[Finding], near: set[Subject]) -> list[Finding]:
+        """Return the findings about these subjects, and about the nodes that can get the packets later."""
+        wide = {*near, *named("Node", *self._decision.candidates, *self._peers)}
+        return [
+            each.narrow(wide).narrow(near)
+            for each in findings
+            if not each.is_effect and each.check not in TOLD and not wide.isdisjoint(each.subjects)
+        ]
+
+    def steps(self) -> Iterator[Finding]:
+        """Yield the steps.  Only one at which clients or egress fail is an error."""
+        yield (first := self._explain_service())
+        if first.severity == "ok":
+            yield self._explain_allocation()
+        pools = {vip.pool for vip in self.vips}
+        for mistake in self._refused:
+            if may_concern(self.cluster, mistake, pools):
+                fault = explain_refused(mistake, self.cluster.namespace)
+                yield replace(fault, severity="warning", check="configuration")
+        if self.addresses:
+            slices = self._election.view.slices.get(self.service.key, ())
+            yield self._explain_endpoints(slices)
+            yield from self._explain_layer2(slices)
+            yield from self._explain_bgp()
+            yield from self._explain_owner()
+            yield from self._explain_candidates()
+            yield from self._explain_answers()
+            if not self.is_idle:
+                yield from self._explain_ports()
+        if ranges := some(self.service.source_ranges, MAX_NAMES):
+            yield step(
+                "source-ranges", "ok", f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
+            )
+        for each in self._found:
+            yield replace(each, severity="warning") if each.is_problem and each.check != EGRESS else each
+
+    def _explain_service(self) -> Finding:
+        service, served = self.service, self.cluster.speaker_flag("lb-class")
+        if not service.is_load_balancer:
+            remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
+            return step(
+                "service", "error", f"its type is {service.type}, not LoadBalancer", remedy, grade="follows"
+            )
+        if not self.cluster.serves(service):
+            text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
+            text += f"; Crier serves {served or 'Services without one'}"
+            # Kubernetes lets the class change only with the type
+            specs = (("ClusterIP", None), ("LoadBalancer", served or None))
+            patches = (
+                json.dumps({"spec": {"type": kind, "loadBalancerClass": name}}) for kind, name in specs
+            )
+            patch = "patch", "service", service.name, "--type=merge", "-p"
+            command = " && ".join(kubectl(service.namespace, *patch, each) for each in patches)
+            which = f"loadBalancerClass {served}" if served else "no loadBalancerClass"
+            remedy = Remedy(f"give it {which}, if Crier should serve it", command)
+            return step("service", "error", text, remedy, grade="follows")
+        policy, ports = service.external_traffic_policy, listed(map(str, service.ports))
+        return step("service", "ok", f"type LoadBalancer, externalTrafficPolicy {policy}, ports {ports}")
+
+    def _explain_allocation(self) -> Finding:
+        addresses, pools = ", ".join(self.addresses), some(vip.pool for vip in self.vips if vip.pool)
+        if pools:
+            return step("allocation", "ok", f"{addresses}, from pool {pools}")
+        if addresses:
+            remedy = Remedy("add the address to a pool", edit("ipaddresspools", self.cluster.namespace))
+            return step("allocation", "error", f"{addresses}, in no pool", remedy, grade="follows")
+        found = (
+            self._own.get("other-load-balancer")
+            or self._own.get("services")
+            or Finding("error", "no address", self._read_events(), grade="possible")
+        )
+        requested = self.service.annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
+        return replace(
+            found, check="allocation", about="", evidence=f"it requests {requested}" if requested else ""
+        )
+
+    def _read_events(self) -> Remedy:
+        return Remedy("read its Events", shell("crier", "events", self.service.key))
+
+    def _explain_endpoints(self, slices: Sequence[EndpointSlice]) -> Finding:
+        if self.is_idle:
+            return describe_idle_sender(self.service)
+        ready = [each for part in slices for each in part.endpoints if each.ready or each.serving]
+        if not ready:
+            return replace(explain_endpoints(self.service, slices, self.cluster.nodes), check="endpoints")
+        nodes = some(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
+        where = f" on {nodes}" if nodes else ""
+        return step("endpoints", "ok", f"{count_pods(ready)} ready or serving{where}")
+
+    def _explain_layer2(self, slices: Sequence[EndpointSlice]) -> Iterator[Finding]:
+        """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
+        election, decision = self._election, self._decision
+        is_hindered = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
+        if (candidates := decision.candidates) and not is_hindered:
+            yield step("layer 2", "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
+            first = candidates[0]
+            if election.owner(decision) != first and not election.obstacle(decision, first):
+                yield step("layer 2", "ok", f"{first} returned after a failure; VIPs do not move back")
+        elif not self._peers and not self._can_have_another_version():
+            cause = self._find_obstacle(slices)
+            yield replace(cause, check="bgp" if cause.symptom & Symptom.NO_ROUTE else "layer 2")
+
+    def _find_obstacle(self, slices: Sequence[EndpointSlice]) -> Finding:
+        for _, verdict in self.verdicts:
+            if verdict.is_obstacle and verdict.cause:  # the speakers know more, if they answer
+                return verdict.cause
+        if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
+            pool = next((vip.pool for vip in self.vips if vip.pool), "")
+            return explain_obstacle(self.cluster, obstacle, self.service.key, pool, slices, self._refused)
+        return Finding("error", "no node announces it", self._read_events(), grade="possible")
+
+    def _explain_bgp(self) -> Iterator[Finding]:
+        for vip, verdict in self.verdicts:
+            if vip.bgp_nodes:
+                yield step(
+                    "bgp", "ok", f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
+                )
+            elif vip.protocols == ("bgp",) and verdict.cause:
+                yield replace(verdict.cause, check="bgp", about=vip.address)
+        # BGPAdvertisements may be meant only for other Services
+        if self.cluster.bgp_advertisements and self._decision.candidates and not self._peers:
+            yield step("bgp", "skipped", "no node announces it to a BGP peer")
+
+    def _can_have_another_version(self) -> bool:
+        """Return whether speakers can still use the previous version of an invalid object for the Service."""
+        reasons = (NotAnnounceable.NOT_IN_POOL, L2Objection.NO_ADVERTISEMENT)
+        return bool(self._election.faults) and self._decision.objection in reasons
+
+    def _explain_owner(self) -> Iterator[Finding]:
+        """Explain why the Service's VIPs are on this node and not on another candidate."""
+        plan, owner = self._election.plan, self.owner
+        if not self._decision.candidates or not owner:
+            return
+        placed = self.service.annotations.get(NODE_ANNOTATION, "")
+        if placed and placed not in self.cluster.nodes:
+            text = f"annotation {NODE_ANNOTATION}: there is no node {printable(placed, 100)}"
+            yield step("node", "warning", text, grade="follows")
+        yield step("node", "ok", f"{owner}: {self._find_reason(placed)}")
+        planned = plan.services.get(self.service.key)
+        sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
+        if sole and sole[1] != owner:
+            text = f"only {sole[1]} has an interface in {sole[0]}, but the addresses stay on {owner}"
+            yield step("subnet", "warning", f"{text}; {NODE_ANNOTATION}={sole[1]} moves them", grade="seen")
+
+    def _find_reason(self, placed: str) -> str:
+        """Return why the owner has the addresses.  `placed`: the node in the annotation."""
+        election, decision = self._election, self._decision
+        if not decision.tiers:
+            reason = "a hash of its name and the address chose it"
+            if election.view.metallb_election:
+                reason += ", as in MetalLB (--metallb-election, or one of MetalLB's speakers)"
+            return reason
+        if self.owner == placed:
+            return self._describe_last_move() or "the controller placed the addresses there"
+        if placed in decision.excluded:
+            return f"the controller placed the addresses on {placed}, but {decision.excluded[placed].text}"
+        if placed in decision.candidates and (obstacle := election.obstacle(decision, placed)):
+            return f"the controller placed the addresses on {placed}, but {obstacle}"
+        if decision.candidates[0] != placed:
+            return "preferredNodeSelectors prefers it"
+        return f"the addresses stay there, although {placed} is available again"
+
+    def _describe_last_move(self) -> str:
+        for move in moves(self.cluster.events, {self.service.key: self.owner}):
+            if not move.second and (move.service, move.node) == (self.service.key, self.owner):
+                if not move.before:
+                    return ""
+                cause = f" ({move.why})" if move.why else ""
+                return f"the addresses moved there from {move.before} at {move.at}{cause}, and stay"
+        return ""
+
+    def _find_roles(self) -> Iterator[NodeRole]:
+        cluster, election, decision = self.cluster, self._election, self._decision
+        answering = {node for vip in self.vips for node in vip.answering}
+        receivers, reports = RouteReceivers(cluster.speakers), cluster.placements(self.service.key)
+        # Each speaker tests the others itself, so only the shares of the VIP's node count.
+        shares = reports[self.owner].shares if self.owner in reports else {}
+        names = [*decision.candidates, *sorted(decision.excluded)]
+        ranks = {name: rank for rank, name in enumerate(decision.candidates, 1)}
+        for name in (*names, *sorted({*cluster.nodes, *answering, *self._peers} - set(names))):
+            report = reports.get(name)
+            bgp_peers, bgp_objection = self._find_receivers(receivers, name, report)
+            yield NodeRole(
+                node=name,
+                rank=ranks.get(name, 0),
+                reachable=election.speakers.is_reachable(name),
+                answers=name in answering,
+                objection=decision.excluded[name].text if name in decision.excluded else "",
+                obstacle=election.obstacle(decision, name) if name in ranks else "",
+                bgp_peers=bgp_peers,
+                bgp_objection=bgp_objection,
+                share=shares.get(name, 0.0),
+                agrees=report is None or self._has_same_candidates(report),
+            )
+
+    def _has_same_candidates(self, report: ServicePlacement) -> bool:
+        """Nodes without a speaker do not count.  Speakers exclude them only if they know the reason."""
+        without = self.cluster.nodes.keys() - {speaker.node for speaker in self.cluster.speakers}
+        theirs = [name for name in report.candidates if name not in without]
+        ours = [name for name in self._decision.candidates if name not in without]
+        return theirs == ours or self._can_have_another_version()
+
+    def _find_receivers(
+        self, receivers: RouteReceivers, node: str, report: ServicePlacement | None
+    ) -> tuple[tuple[str, ...], str]:
+        """Return the BGP peers that have the routes of a node, and why others have not."""
+        objection = report.bgp.objection if report and self.cluster.peers else None
+        problems = {
+            peer: next(filter(None, (receivers.problem(node, peer, each) for each in self.addresses)), "")
+            for peer in self._peers.get(node, ()) or (report.bgp.peers if report else ())
+        }
+        peers = tuple(peer for peer, problem in problems.items() if not problem)
+        return peers, objection or next(filter(None, problems.values()), "")
+
+    def _explain_candidates(self) -> Iterator[Finding]:
+        if not self.cluster.speakers:
+            yield step("speakers", "error", "there is no speaker pod", grade="seen")
+            return
+        if unable := [f"{role.node}: {role.obstacle}" for role in self.roles if role.obstacle]:
+            yield step("gossip", "warning", some(unable), grade="seen")
+        elif self._decision.candidates:
+            yield step("gossip", "ok", "every candidate can take over")
+        if others := some(role.node for role in self.roles if not role.agrees):
+            text = f"{others}: the speaker has other candidates than the API shows"
+            look = Remedy("ask again, because it may only be late", shell("crier", "why", self.service.key))
+            yield step("election", "warning", text, look, grade="possible")
+        if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
+            yield step("balancing", "ok", f"connections go to {shares}")
+
+    def _explain_answers(self) -> Iterator[Finding]:
+        """Say who answers for the addresses on the LAN."""
+        for vip, verdict in self.verdicts:
+            if "layer2" not in vip.protocols:
+                continue
+            where = f" on {', '.join(vip.interfaces)}" if vip.interfaces else ""
+            text = f"{vip.address}: {listed(vip.answering, 'no node')} answers{where}"
+            if (cause := verdict.cause) and vip.health != "unserved":
+                severity: Severity = "error" if cause.severity == "error" else "warning"
+                yield replace(cause, check="answer", severity=severity, about="", text=f"{text}: {vip.note}")
+                continue
+            yield step("answer", "ok", text + (f" ({vip.note})" if vip.note and not cause else ""))
+            if vip.seen:
+                yield step("lan", "ok", f"{vip.address}: {vip.seen}")
+
+    def _explain_ports(self) -> Iterator[Finding]:
+        """Say whether the nodes that get the packets serve them."""
+        for vip, verdict in self.verdicts:
+            if vip.health == "unserved" and verdict.cause:
+                yield replace(verdict.cause, check="port", about=vip.address)
+                continue
+            for speaker in self.cluster.speakers:
+                yield from self._describe_connections(vip, speaker)
+
+    def _describe_connections(self, vip: VipLine, speaker: Speaker) -> Iterator[Finding]:
+        node = speaker.node
+        if speaker.test_error and node in (vip.owner, *vip.bgp_nodes):
+            text = f"{vip.address}: {node} has not tested its ports: {speaker.test_error}"
+            look = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
+            yield step("port", "hint", text, look, grade="possible")
+        tried = [
+            each for each in (speaker.why.connections if speaker.why else ()) if each.address == vip.address
+        ]
+        if served := _describe_served(tried):
+            yield step("port", "ok", f"{vip.address}: {node} {served}")
+        yield from self._describe_excused(node, tried)
+
+    def _describe_excused(self, node: str, tried: Sequence[Connection]) -> Iterator[Finding]:
+        if failed := [each for each in tried if each.error]:
+            limits = [Admissions(self.cluster).of(self.service)]
+            if excuse := find_skip_reason(self.cluster, limits, node, failed[0]):
+                text = f"port {_list_ports(failed)} was not tested on {node}: {excuse}"
+                yield step("port", "skipped", f"{failed[0].address}: {text}")
+
+
+def _describe_served(tried: Sequence[Connection]) -> str:
+    return ", and ".join(
+        f"{text} {ports}"
+        for protocol, text in (("TCP", "serves port"), ("UDP", "forwards UDP port"))
+        if (ports := _list_ports(each for each in tried if each.protocol == protocol and not each.error))
+    )
+
+
+def _list_ports(connections: Iterable[Connection]) -> str:
+    return ", ".join(str(each.port) for each in connections)
+
+
+def _select_problems(findings: Sequence[Finding], subjects: set[Subject]) -> list[Finding]:
+    return [each for each in findings if each.is_problem and not subjects.isdisjoint(each.subjects)]
+
+
+def _select_silences(findings: Sequence[Finding]) -> list[Finding]:
+    return [each for each in findings if each.explains & Symptom.SILENCE]

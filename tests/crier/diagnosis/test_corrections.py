@@ -1,0 +1,111 @@
+"""Tests the commands that correct the configuration and restart the controller."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+from crier.diagnosis.keeping import explain_keeping
+from crier.diagnosis.overview import overview
+from crier.diagnosis.sentences import read_remedy
+from crier.inspect.cluster import ClusterState, Controller
+from crier.inspect.speaker_documents import ControllerDocument, Mistake
+from crier.kube.model.bgppeer import BgpPeerObject
+from crier.kube.model.states import ConfigurationState
+from tests.crier_cli.builders import cluster, examine, pod
+from tests.speaker.controlplane.builders import ad_object, pool_object
+
+PEER = (
+    b'{"metadata": {"name": "lan", "namespace": "m"},'
+    b' "spec": {"myASN": 1, "peerASN": 2, "peerAddress": "192.0.2.1"}}'
+)
+SECRET = (
+    'configuration error: parsing peer lan secret ref not found for peer config "m"/"lan"\n'
+    "failed to parse peer lan password secret: there is no Secret 'tor'"
+)
+
+
+@pytest.fixture
+def state() -> ClusterState:
+    """Return a cluster in which three objects have the same name."""
+    return replace(
+        cluster(l2_advertisements=(ad_object("lan"),)),
+        pools={"lan": pool_object("lan", "10.20.30.0/24")},
+        peers=(BgpPeerObject.decode(PEER),),
+    )
+
+
+def corrections(state: ClusterState, message: str, *mistakes: Mistake, is_older: bool = False) -> list[str]:
+    """Return the commands for the mistakes, if the ConfigurationState of iris1 has this message."""
+    told = None if is_older else mistakes
+    speakers = tuple(
+        replace(each, document=msgspec.structs.replace(each.document, mistakes=told))
+        for each in state.speakers
+        if each.document
+    )
+    written = ConfigurationState(namespace="m", name="speaker-iris1", node="iris1", error_summary=message)
+    checks = examine(replace(state, speakers=speakers, states=(written,)))
+    found = (each for each in checks if (each.name, each.state) == ("configuration", "fail"))
+    return [each.command.removeprefix("kubectl -n metallb-system edit ") for each in found]
+
+
+def test_each_object_with_a_mistake_is_opened(state: ClusterState) -> None:
+    state = replace(state, pools={"lan": pool_object("lan", "10.20.30.0/24", "no", "neither")})
+    found = corrections(state, "other words", Mistake("any words", "BFDProfile", "lan"))
+    assert found == ["ipaddresspool lan", "bfdprofile lan"]
+
+
+def test_only_the_message_of_an_older_speaker_is_read(state: ClusterState) -> None:
+    assert not corrections(state, SECRET)
+    for message in (SECRET, "configuration error: lan: spec.holdTime: invalid hold time"):
+        assert corrections(state, message, is_older=True) == ["bgppeer lan"]
+    assert corrections(state, "$(reboot): spec.addresses: no", is_older=True) == [""]
+
+
+def test_why_services_wait_for_an_address() -> None:
+    silent = Controller(pod("c", "controller"), error="no answer")
+    idle = Controller(pod("c", "controller"), ControllerDocument(synced=True))
+    paused = Controller(pod("c", "controller"), ControllerDocument(waiting_for=("old",)))
+    for controllers, words, command in (
+        ((paused,), "pauses until another one has ended: old", "describe pod old"),
+        ((), "there is no controller pod", "describe deployments"),
+        ((silent,), "the controller did not answer: no answer", "logs controller-c"),
+        ((idle,), "no controller is the leader", "logs controller-c"),
+        (cluster().controllers, "the controller has not allocated one", "logs controller-c"),
+    ):
+        (problem,) = overview(cluster({"db": ()}, controllers=controllers)).problems
+        assert words in problem.text
+        assert "default/db" in str(problem)
+        checks = examine(cluster({"db": ()}, controllers=controllers))
+        assert {each.command for each in checks if each.state == "fail"} == {problem.command}
+        assert command in problem.command
+
+
+@pytest.mark.parametrize(
+    ("remedy", "words", "command"),
+    [
+        ("restart it: kubectl delete pod a", "restart it", "kubectl delete pod a"),
+        ("on node-1: ip address del fd00::1 dev eth0", "on node-1", "ip address del fd00::1 dev eth0"),
+        ("crier undrain node-1", "", "crier undrain node-1"),
+        ("create it: echo '{a: 1}' | kubectl apply -f -", "create it", "echo '{a: 1}' | kubectl apply -f -"),
+        ("check the switch", "check the switch", ""),
+        ("find the program: it writes", "find the program: it writes", ""),
+        ("", "", ""),
+    ],
+)  # fmt: skip
+def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, command: str) -> None:
+    assert read_remedy(remedy) == (words, command)
+
+
+@pytest.mark.parametrize(
+    ("problem", "cause"),
+    [
+        ("Linux 5.14.0 refuses the BPF program: Permission denied", "SELinux"),
+        ("no test frame returns from node-2", "Proxmox"),
+    ],
+)
+def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
+    _, remedy = explain_keeping(problem, "node-1", "keeping", is_silent=False)
+    assert cause in str(remedy)

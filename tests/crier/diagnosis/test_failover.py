@@ -1,0 +1,60 @@
+"""Tests that the tools say when a failover takes longer than `--failover-time`."""
+
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import KeepingStatus
+from tests.crier_cli.builders import NODES, cluster
+
+
+def with_speakers(*, not_keeping: str = "", **dataplane: Any) -> ClusterState:
+    state = cluster()
+    speakers = []
+    for speaker in state.speakers:
+        assert speaker.document
+        document = msgspec.structs.replace(
+            speaker.document,
+            dataplane=msgspec.structs.replace(speaker.document.dataplane, **dataplane),
+            keeping=KeepingStatus(enabled=speaker.node != not_keeping),
+        )
+        speakers.append(replace(speaker, document=document))
+    return replace(state, speakers=tuple(speakers))
+
+
+def hints(state: ClusterState, words: str) -> list[str]:
+    summary = overview(state)
+    assert summary.healthy
+    return [str(problem) for problem in summary.problems if words in str(problem)]
+
+
+def test_a_short_time_that_is_not_used_gets_one_hint_with_the_node_that_prevents_it() -> None:
+    state = with_speakers(failover_time=0.02, failover_time_in_use=0.1, uptime=99.0, not_keeping=NODES[1])
+    (hint,) = hints(state, "--failover-time")
+    assert "20 ms" in hint
+    assert hint.endswith(NODES[1])
+
+
+def test_a_time_that_is_used_or_not_known_gets_no_hint() -> None:
+    assert not hints(with_speakers(failover_time=0.02, failover_time_in_use=0.02), "failover")
+    assert not hints(with_speakers(), "failover")
+
+
+def test_a_speaker_that_has_just_started_gets_time_to_keep_connections() -> None:
+    assert not hints(with_speakers(failover_time=0.02, failover_time_in_use=0.1, uptime=2.0), "failover")
+
+
+def test_learned_pauses_get_one_hint_with_the_longest_delay() -> None:
+    (hint,) = hints(with_speakers(times_for_pauses={NODES[0]: 0.01, NODES[1]: 0.39}), "failover")
+    assert hint.startswith(NODES[1])
+    assert "390 ms" in hint
+
+
+def test_the_hint_names_the_watcher_because_it_may_have_been_cut_off_itself() -> None:
+    seeing, others = with_speakers(times_for_pauses={NODES[1]: 0.39}), with_speakers()
+    state = replace(others, speakers=(seeing.speakers[0], *others.speakers[1:]))
+    (hint,) = hints(state, "failover")
+    assert f"replies reached {NODES[0]} late; one of these nodes or the network" in hint

@@ -1,0 +1,237 @@
+"""Tests that a finding says no more than its evidence shows."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+import crier
+from bgp_lite import PeerConfig
+from bgp_lite.diagnosis import connect_failed, no_open, notification_received
+from bgp_lite.wire.messages import Notification
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.health import other_host
+from crier.diagnosis.obstacles import count_pods
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState, Controller
+from crier.inspect.speaker_documents import (
+    KeepingStatus,
+    KernelRoute,
+    KubeProxyStatus,
+    PortCheck,
+    SpeakerBgpSession,
+    SpeakerInterface,
+    SpeakerVip,
+)
+from crier.inspect.surroundings import Surroundings
+from crier.kube.model.endpoints import Endpoint
+from crier.kube.model.states import ServiceBgpStatus
+from crier.ops.remedies import Remedy
+from tests.crier.diagnosis.builders import MAC, TWO_NETWORKS, with_host
+from tests.crier.diagnosis.findings import problems
+from tests.crier_cli.builders import AT, NODES, change_documents, cluster, pod
+from tests.tools.grades import find_order
+
+LAN = KernelRoute("10.20.0.0/16", "eth0")
+
+
+def find_calls() -> Iterator[tuple[str, ast.Call, ast.expr]]:
+    """Yield each call that makes a finding, with its place and its severity."""
+    root = Path(crier.__file__).parent
+    for file in (*root.glob("diagnosis/**/*.py"), *root.parent.glob("crier_cli/**/*.py")):
+        text = file.read_text(encoding="utf-8")
+        for call in ast.walk(ast.parse(text if "crier.diagnosis.finding" in text else "")):
+            if isinstance(call, ast.Call) and (name := ast.unparse(call.func)) in ("Finding", "step"):
+                yield f"{file.name}:{call.lineno}", call, call.args[name == "step"]
+
+
+def test_each_finding_names_its_grade() -> None:
+    calls = list(find_calls())
+    assert len(calls) > 100
+    assert [
+        place
+        for place, call, severity in calls
+        if ast.unparse(severity) not in ("'ok'", "'skipped'")
+        and "grade" not in {keyword.arg for keyword in call.keywords}
+    ] == []
+
+
+@pytest.mark.parametrize(
+    "remedy",
+    [
+        Remedy("restart it"),
+        Remedy("check the switch, and turn off port security"),
+        Remedy("look at it", "kubectl -n default edit service web"),
+    ],
+)
+def test_an_order_is_recognised(remedy: Remedy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`tests/tools/grades.py` examines the findings of all tests of the diagnosis and of the command."""
+    monkeypatch.undo()
+    assert find_order(Finding("error", "it is silent", remedy, grade="possible"))
+    assert not find_order(Finding("error", "it is silent", remedy, grade="seen"))
+
+
+def on_all_hosts(state: ClusterState, **fields: Any) -> ClusterState:
+    for node in NODES:
+        state = with_host(state, node, **fields)
+    return state
+
+
+def heard_by_all(*hosts: str, anomaly: str) -> ClusterState:
+    """Return a cluster in which the other nodes get these answers for the VIP of iris1."""
+    state = cluster(placed={"web": "iris1"})
+
+    def report(node: str) -> tuple[SpeakerVip, ...]:
+        (vip,) = state.documents[node].vips
+        return (vip if node == "iris1" else msgspec.structs.replace(vip, answered_by=hosts, anomaly=anomaly),)
+
+    return change_documents(state, vips=report)
+
+
+def test_an_unheard_owner_gets_a_symptom_and_one_command() -> None:
+    state = heard_by_all(anomaly="unanswered")
+    (found,) = problems(state)
+    assert (found.grade, found.ruled_out) == ("possible", ())
+    assert "another VLAN" in found.causes[0]
+    assert found.tested_from
+    assert found.remedy.command == "tcpdump -eni any arp host 10.20.30.1"
+    assert overview(state).problems[0].grade == "possible"
+    gossip = (PortCheck("iris2", "10.20.30.102", 7946),)
+    (found,) = problems(with_host(state, "iris1", routes=(LAN,), gossip=gossip))
+    assert "another VLAN" in found.ruled_out[0], "gossip passes this port"
+    assert "VLAN" not in "".join(found.causes)
+
+
+def test_the_gateways_own_address_is_no_proxy_arp() -> None:
+    found = other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
+    assert str(found.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
+
+
+def test_clones_on_the_lan_of_the_vips_explain_the_second_answer() -> None:
+    """Gossip uses another network."""
+    state = heard_by_all("iris2", anomaly="answered_by_another")
+    for node in ("iris1", "iris2"):
+        state = with_host(state, node, interfaces=(SpeakerInterface("eth0", True, MAC),), routes=(LAN,))
+    (found,) = problems(state)
+    assert found.text.startswith("iris1, iris2 have the same MAC address on eth0")
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_a_renamed_machine_is_no_clone_of_itself(is_deleted: bool) -> None:
+    ports = tuple(PortCheck(name, "192.0.2.2", 7946, mac=MAC) for name in ("iris2", "old"))
+    state = with_host(cluster(), "iris1", gossip=ports)
+    state = with_host(state, "iris2", interfaces=(SpeakerInterface("eth0", True, MAC),))
+    if not is_deleted:
+        state = replace(state, nodes={**state.nodes, "old": replace(state.nodes["iris2"], name="old")})
+    assert not problems(state, "mac-addresses")
+
+
+def test_an_address_of_the_nodes_subnet_that_only_bgp_announces() -> None:
+    status = ServiceBgpStatus(
+        namespace="m", name="s", node="iris1", status_service_key="default/web", peers=("tor",)
+    )
+    up = SpeakerBgpSession("tor", state="Established")
+    state = change_documents(cluster(l2_advertisements=(), bgp_statuses=(status,)), vips=(), bgp=(up,))
+    assert not problems(on_all_hosts(state, routes=(KernelRoute("0.0.0.0/0", "eth0", "192.0.2.254"),)))
+    (found,) = problems(on_all_hosts(state, routes=(LAN,)))
+    assert "hosts in 10.20.0.0/16 ask for it with ARP" in found.text
+    assert (found.grade, found.remedy.words) == ("follows", "create an L2Advertisement")
+
+
+@pytest.mark.parametrize(
+    "port",
+    [KubeProxyStatus("works", AT, True), KubeProxyStatus("absent", AT), KubeProxyStatus("absent", AT, True)],
+)
+def test_a_cluster_without_kube_proxy_is_healthy(port: KubeProxyStatus) -> None:
+    """A plugin may answer on the health port, and it may have replaced kube-proxy just now."""
+    state = change_documents(cluster(surroundings=Surroundings()), kube_proxy=port)
+    assert {each.severity for each in diagnose(state)} == {"ok"}
+
+
+def test_the_configmap_of_a_removed_kube_proxy_proves_nothing() -> None:
+    state = cluster(surroundings=Surroundings(proxy_mode="ipvs"))
+    assert not problems(state)
+    assert problems(with_host(state, "iris1", interfaces=(SpeakerInterface("kube-ipvs0"),)), "kube-proxy")
+
+
+def test_only_a_kube_proxy_that_exists_is_to_be_restarted() -> None:
+    ports = {"iris2": KubeProxyStatus("unhealthy", AT, True)}
+    state = change_documents(cluster(), kube_proxy=lambda node: ports.get(node, KubeProxyStatus("works", AT)))
+    (found,) = problems(state)
+    assert (found.grade, found.remedy.command) == ("possible", "curl -m 5 http://localhost:10256/healthz")
+    (found,) = problems(with_host(state, "iris1", kube_proxy="nftables"))
+    assert (found.grade, found.remedy.words) == ("seen", "restart it")
+
+
+@pytest.mark.parametrize(("drops", "grades"), [(0, []), (7, ["seen"]), (None, ["possible"])])
+def test_a_strict_filter_counts_if_it_drops_packets(drops: int | None, grades: list[str]) -> None:
+    strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}}
+    state = with_host(cluster(), "iris1", rp_filter_drops=drops, **strict)
+    assert [each.grade for each in problems(state)] == grades
+
+
+def test_the_mtu_of_a_tunnel_is_not_blamed() -> None:
+    state = with_host(cluster(), "iris1", gossip=(PortCheck("iris2", "192.0.2.2", 7946, lost_size=1500),))
+    tunnel = SpeakerInterface("vxlan.calico", True, mtu=1450)
+    (found,) = problems(with_host(state, "iris2", interfaces=(tunnel,)), "mtu")
+    assert found.grade == "possible"
+
+
+def test_a_wrong_clock_of_this_machine_is_no_problem_of_the_cluster() -> None:
+    state = cluster()
+    assert not problems(replace(state, speakers=tuple(replace(each, skew=90.0) for each in state.speakers)))
+
+
+def test_a_silent_controller_may_be_behind_a_policy() -> None:
+    (found,) = problems(cluster(controllers=(Controller(pod("c", "controller"), error="timed out"),)))
+    assert found.grade == "possible"
+    assert "network policy or firewall blocks the API server's access to port 9120" in found.details
+
+
+def test_only_the_routers_own_word_makes_a_bgp_fault_known() -> None:
+    config = PeerConfig(peer="192.0.2.9", local_as=64500, peer_as=64501, router_id="192.0.2.1")
+    closed = no_open(config, "192.0.2.1", "the router closed the connection", distant=False)
+    assert "another program on this host" in closed.problem
+    for error, grade in (
+        (closed, "possible"),
+        (connect_failed(config, "192.0.2.9", None), "possible"),
+        (notification_received(Notification(2, 2), asn=64500, local="192.0.2.1"), "seen"),
+    ):
+        older = SpeakerBgpSession("tor", last_error=str(error))
+        for session in (SpeakerBgpSession("tor", error=error), older):
+            assert [each.grade for each in problems(change_documents(cluster(), bgp=(session,)))] == [grade]
+
+
+@pytest.mark.parametrize(
+    ("problem", "grade", "advice"),
+    [
+        ("the speaker lacks the capability BPF", "seen", "add BPF, NET_ADMIN and PERFMON"),
+        ("libbpf.so.1 is missing", "seen", "install libbpf"),
+        ("Linux 5.4.0 refuses the BPF program: Invalid argument", "seen", "Linux 5.12"),
+        ("Linux 5.10.0 refuses the BPF program: it needs Linux 5.12 or newer", "seen", "update the node's"),
+        ("Linux 8.0.0 refuses the BPF program: Bad address (verifier: bug)", "seen", "bug in Crier"),
+        ("the BPF program cannot be attached to eth0: File exists", "seen", "bpftool net show"),
+        ("another program gets the frames of eth0 before Crier's", "seen", "bpftool net show"),
+        ("a test frame does not reach the BPF program on eth0", "possible", "bpftool net show"),
+        ("gossip is turned off, so it knows no other node", "seen", "turn gossip on"),
+        ("no test frame returns from iris2: another LAN, or a switch drops it", "possible", "tcpdump"),
+        ("the kernel's table of connections is full", "seen", "flood"),
+        ("what an older speaker says", "seen", "Connections are not kept"),
+    ],
+)
+def test_each_reason_against_keeping_has_its_remedy(problem: str, grade: str, advice: str) -> None:
+    (hint,) = overview(change_documents(cluster(), keeping=KeepingStatus(True, problem))).problems
+    assert hint.grade == grade
+    assert advice in hint.remedy
+
+
+def test_a_pod_with_two_addresses_is_one_pod() -> None:
+    addresses = ("10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2", "fd00::3")
+    assert count_pods(Endpoint((each,), "iris1") for each in addresses) == 3

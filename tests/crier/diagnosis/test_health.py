@@ -1,0 +1,262 @@
+"""Tests `crier.diagnosis.health`: what clients see, and why."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.health import FRESH, KUBE_PROXY_FRESH, Observations, RouteFault, Verdict, judge
+from crier.diagnosis.vips import vip_lines
+from crier.inspect.speaker_documents import (
+    Connection,
+    HostDocument,
+    KubeProxyStatus,
+    SpeakerInterface,
+    SpeakerVip,
+)
+from crier.kube.model.node_addresses import NodeAddress
+from tests.crier_cli.builders import AT, change_documents, cluster
+
+NOW = 1_800_000_000.0
+VIP = "192.0.2.200"
+NODES = ("n1", "n2", "n3")
+STRANGER = "02:00:00:00:00:99"
+
+
+def report(node: str, **fields: Any) -> SpeakerVip:
+    """Return the report of a speaker about a VIP that n1 owns and answers for."""
+    usual = {
+        "candidates": NODES, "owner": "n1", "answering": node == "n1",
+        "answered_by": ("n1",), "answered_at": NOW - 12,
+    }  # fmt: skip
+    return SpeakerVip(VIP, **{**usual, **fields})
+
+
+def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Verdict:
+    """Judge a VIP.  `reports`: what is unusual in the report of each speaker."""
+    usual: dict[str, Any] = {
+        "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
+        "responding": frozenset(NODES),
+        "has_kube_proxy": True,
+        "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", NOW - 1)),
+    }
+    return judge(Observations(address=VIP, services=("default/web",), now=NOW, **{**usual, **fields}))
+
+
+def test_ok_needs_an_answer_that_another_node_got() -> None:
+    verdict = seen()
+    assert (verdict.health, verdict.cause) == ("ok", None)
+    assert verdict.seen == "n2, n3 got its reply 12 s ago"
+
+
+@pytest.mark.parametrize(
+    "others",
+    [
+        {"answered_by": (), "answered_at": 0.0},
+        {"answered_at": NOW - FRESH - 1},
+        {"answered_by": ("n2",)},  # from before a move
+    ],
+    ids=["never asked", "old", "another owner"],
+)
+def test_without_a_fresh_answer_the_health_is_unknown(others: dict[str, Any]) -> None:
+    verdict = seen({"n2": others, "n3": others})
+    assert verdict.health == "unknown"
+    assert verdict.cause
+    assert str(verdict.cause.remedy) == "test from a host on its network: crier why default/web --lan eth0"
+
+
+def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
+    isolated = {"answered_by": (), "is_isolated": True}
+    verdict = seen({"n2": isolated, "n3": isolated})
+    assert (verdict.health, verdict.cause) == ("ok", None)
+    assert "the nodes cannot test that" in verdict.seen
+    assert seen({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
+
+
+def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
+    old = {node: {"answered_at": NOW - 500} for node in NODES}
+    assert seen(old).health == "unknown"
+    assert seen(old, vips=1000).health == "ok"
+
+
+def test_an_older_speaker_does_not_say_when_it_asked() -> None:
+    assert seen({node: {"answered_at": None} for node in NODES}).health == "ok"
+
+
+def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
+    alone = judge(
+        Observations(
+            address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, responding={"n1"}
+        )
+    )
+    assert (alone.health, alone.seen) == ("ok", "n1 answers; no other node can probe it on the LAN")
+
+
+def test_answers_that_reach_no_node_reach_no_client() -> None:
+    silent = {"anomaly": "unanswered", "answered_by": ()}
+    verdict = seen({"n2": silent, "n3": silent})
+    assert verdict.health == "unanswered"
+    assert verdict.cause
+    assert verdict.note == "n2, n3 get no answer from n1"
+    assert verdict.cause.about == "n1"
+    assert "port security" in verdict.cause.details
+
+    verdict = seen({"n2": silent})
+    assert verdict.health == "anomaly"
+    assert verdict.cause
+    assert verdict.cause.text == "n2 gets no answer from n1, but n3 does"
+    assert verdict.cause.remedy.words == "see whether the requests of n2 arrive; on n1"
+
+
+def test_a_node_that_is_cut_off_is_no_witness() -> None:
+    silent = {"anomaly": "unanswered", "answered_by": ()}
+    assert seen({"n2": silent}, cut_off={"n2"}).health == "ok"
+    assert seen({"n2": silent, "n3": silent}, cut_off={"n2"}).note == "n3 gets no answer from n1"
+
+
+def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
+    """Many switches forward no multicast without MLD queries."""
+    silent = {"anomaly": "unanswered", "answered_by": ()}
+    reports = {node: report(node, **(silent if node != "n1" else {})) for node in NODES}
+    verdict = judge(Observations(address="fd00::200", now=NOW, reports=reports, responding=frozenset(NODES)))
+    assert verdict.cause
+    assert "MLD" in verdict.cause.details
+
+
+@pytest.mark.parametrize(("host", "about"), [(STRANGER, f"host {STRANGER}"), ("n3", "n3")])
+def test_another_host_that_answers_is_named(host: str, about: str) -> None:
+    verdict = seen({"n2": {"anomaly": "answered_twice", "answered_by": ("n1", host)}})
+    assert verdict.health == "anomaly"
+    assert verdict.cause
+    assert verdict.cause.about == about
+
+
+def test_an_interface_that_no_node_has() -> None:
+    lacks = {"missing_interfaces": True, "wanted_interfaces": ("eth9",)}
+    verdict = seen({"n1": lacks})
+    assert verdict.health == "unanswered"
+    assert verdict.note == "n1 has no interface eth9; no host answers"
+    assert verdict.cause
+    assert "spec.interfaces" in str(verdict.cause.remedy)
+    others = {"n2": {"owner": "n2", **lacks}, "n3": {"owner": "n2"}}
+    again = seen({**others, "n1": {"owner": "n2", "answering": False}})
+    assert again.note.startswith("n2 has no interface eth9")
+    assert again.cause == verdict.cause, "one mistake is one cause on all nodes"
+    alone = seen({"n1": lacks}, hosts={"n2": HostDocument("n2", (SpeakerInterface("eth9"),))}).cause
+    assert alone
+    assert alone.remedy.words.startswith("give n1 this interface"), "the others have it"
+
+
+def test_why_no_node_may_announce_it() -> None:
+    cause = Finding("error", "no L2Advertisement selects its pool")
+    assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
+    verdict = judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), obstacle=cause))
+    assert (verdict.health, verdict.cause) == ("unanswered", cause)
+
+
+def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
+    others = {node: report(node) for node in NODES[1:]}
+    verdict = seen(reports=None, responding=frozenset(NODES[1:]))
+    assert verdict.health == "ok"
+    verdict = judge(Observations(address=VIP, now=NOW, reports=others, responding=frozenset(NODES[1:])))
+    assert verdict.note == "n1 answers, although its speaker did not respond"
+    old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
+    assert (
+        judge(Observations(address=VIP, now=NOW, reports=old, responding=frozenset(old))).health == "unknown"
+    )
+
+
+def test_a_stand_in_keeps_the_vip_healthy() -> None:
+    away = {"n1": {"answering": False}, "n2": {"answering": True, "stand_in_for": "n1"}}
+    verdict = seen(away)
+    assert verdict.health == "ok"
+    assert verdict.note == "it stays on n1, whose speaker is away; n2 answers for it"
+
+
+BROKEN = {"n1": KubeProxyStatus("silent", NOW - 1), "n2": KubeProxyStatus("works", NOW - 1)}
+
+
+def test_the_kube_proxy_of_the_owner_counts() -> None:
+    verdict = seen(kube_proxies=BROKEN)
+    assert verdict.health == "unknown", "its rules for older Services still work"
+    assert "`crier why default/web` tests its ports" in verdict.note
+    assert verdict.cause
+    assert "whose kube-proxy does not answer" in verdict.cause.text
+    assert "spec.nodeName=n1" in str(verdict.cause.remedy)
+
+    served = {"n1": (Connection(VIP, 80),)}
+    assert seen(kube_proxies=BROKEN, connections=served).health == "ok"
+    refused = {"n1": (Connection(VIP, 80, error="no answer within 1 s"),)}
+    verdict = seen(kube_proxies=BROKEN, connections=refused)
+    assert verdict.health == "unserved"
+    assert verdict.note == "the address reaches n1, whose kube-proxy does not serve port 80"
+
+
+@pytest.mark.parametrize(
+    ("state", "others", "age", "health"),
+    [
+        ("absent", "works", 1, "unknown"),
+        ("absent", "absent", 1, "ok"),  # for example Cilium without kube-proxy
+        ("silent", "works", KUBE_PROXY_FRESH + 1, "ok"),
+        ("unhealthy", "works", 1, "unknown"),
+        ("", "works", 1, "ok"),
+    ],
+)
+def test_a_missing_kube_proxy_is_a_fault_if_other_nodes_have_one(
+    state: Any, others: Any, age: float, health: str
+) -> None:
+    odd, usual = KubeProxyStatus(state, AT - age), KubeProxyStatus(others, AT - 1)
+    found = change_documents(
+        cluster(placed={"web": "iris1"}), kube_proxy=lambda node: odd if node == "iris1" else usual
+    )
+    assert vip_lines(found)[0].health == health
+
+
+def test_pods_that_do_not_answer_the_owner_are_named() -> None:
+    pods = (Connection("10.1.2.1", 8080, "n2"), Connection("10.1.3.1", 8080, "n3", "no answer within 1 s"))
+    verdict = seen(connections={"n1": (Connection(VIP, 80), *pods)})
+    assert verdict.health == "unserved"
+    assert verdict.note.startswith("the address reaches n1, but pods on n3 do not answer there")
+    assert verdict.cause
+    assert verdict.cause.causes == ("the network or a network policy between n1 and n3", "the pods there")
+
+
+@pytest.mark.parametrize(
+    ("node", "error", "command", "first_cause"),
+    [
+        ("n3", "Connection refused", "kubectl", "a wrong targetPort"),
+        ("n1", "no answer within 1 s", "kubectl", "a wrong targetPort"),
+        ("n3", "no answer within 1 s", "tcpdump", "the network or a network policy between n1 and n3"),
+    ],
+)
+def test_the_network_stays_a_cause_until_a_packet_has_crossed_it(
+    node: str, error: str, command: str, first_cause: str
+) -> None:
+    tried = Connection(VIP, 80, error=error), Connection("10.1.3.1", 8080, node, error)
+    cause = seen(connections={"n1": tried}).cause
+    assert cause
+    assert (cause.remedy.command.split()[0], cause.causes[0]) == (command, first_cause)
+
+
+def test_several_nodes_and_other_hosts() -> None:
+    verdict = seen({"n2": {"answering": True}})
+    assert (verdict.health, verdict.note) == ("several", "n1, n2 answer")
+    verdict = seen({"n2": {"claimed_by": STRANGER}})
+    assert verdict.health == "conflict"
+    assert seen(holder=NodeAddress("n2", "eth0")).health == "conflict"
+    assert seen({node: {"owner": "n3"} for node in NODES}).health == "moving"
+
+
+def test_a_routed_address() -> None:
+    def routed(**fields: Any) -> Verdict:
+        return judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), **fields))
+
+    assert routed(announced_by=("n1",)).health == "ok"
+    why = "the session with tor is Active"
+    verdict = routed(unreceived={"n1": RouteFault("tor", why)})
+    assert verdict.health == "unanswered"
+    assert verdict.cause
+    assert verdict.cause.suspects == (("BGPPeer", "tor"),)
+    assert routed(announced_by=("n1",), kube_proxies=BROKEN).health == "unknown"

@@ -1,0 +1,131 @@
+"""Tests the checks of the nodes' links and kernels."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from msgspec.structs import replace as change
+
+from crier.diagnosis.diagnose import diagnose
+from crier.diagnosis.finding import Finding
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import Speaker
+from crier.inspect.speaker_documents import (
+    BalancingStatus,
+    KeepingStatus,
+    KernelRoute,
+    PortCheck,
+    SpeakerBgpSession,
+    SpeakerInterface,
+)
+from tests.crier.diagnosis.builders import MAC, OTHER, clones, losing, with_host
+from tests.crier.diagnosis.findings import problems
+from tests.crier_cli.builders import NODES, change_documents, cluster, pod
+
+
+def test_loss_is_blamed_on_a_node_only_if_the_others_have_none() -> None:
+    for nodes, between, subjects in (
+        (("iris2",), "iris2 and the other nodes", ("iris2",)),
+        (("iris1", "iris3"), "iris1 and iris3", ("iris1", "iris3")),
+        ((), "the nodes iris1, iris2, iris3", NODES),
+    ):
+        (found,) = problems(losing(cluster(), *nodes))
+        assert (found.text, found.names("Node")) == (
+            f"20% of the packets between {between} get lost",
+            subjects,
+        )
+
+
+def test_a_single_lost_packet_is_no_problem() -> None:
+    port = PortCheck("iris2", "192.0.2.1", 7946, pings=20, lost_pings=1)
+    assert not problems(with_host(cluster(), "iris1", gossip=(port,)))
+
+
+def test_clones_are_named_instead_of_a_closed_port() -> None:
+    for fault in (
+        {"tcp": "no answer"},
+        {"tcp": "no answer", "node_answers": False},
+        {"pings": 9, "lost_pings": 5},
+    ):
+        (found,) = problems(clones("eth0", **fault))
+        assert found.text.startswith(f"iris2, iris3 have the same MAC address on eth0, {MAC}")
+    assert not problems(clones("idrac"))
+
+
+def test_all_that_follows_from_clones_has_their_remedy() -> None:
+    """Also iris1 misses their answers, and so do the API server and the router."""
+    cut = PortCheck("iris2", "192.0.2.1", 7946, tcp="no answer", node_answers=False)
+    state = with_host(
+        clones("eth0"), "iris1", gossip=(cut, PortCheck("iris3", "192.0.2.1", 7946, lost_size=1500))
+    )
+    one, two, three = state.speakers
+    assert one.document
+    assert two.document
+    keeping = KeepingStatus(True, "no test frame returns", silent=("iris3",))
+    balancing = BalancingStatus(True, "a connection gets no answer", silent=("iris1",))
+    works, session = BalancingStatus(True), SpeakerBgpSession("tor", last_error="hold timer expired")
+    one = replace(one, document=change(one.document, keeping=keeping, balancing=works))
+    two = replace(two, document=change(two.document, keeping=keeping, balancing=balancing, bgp=(session,)))
+    state = replace(state, speakers=(one, two, replace(three, document=None, error="timed out")))
+    (problem,) = overview(state).problems
+    assert problem.check == "mac-addresses"
+    assert {str(each.remedy) for each in diagnose(state) if each.is_problem} == {problem.remedy}
+
+
+def test_clones_explain_no_fault_that_has_another_cause() -> None:
+    state = change_documents(clones("eth0"), balancing=BalancingStatus(True, "it lacks NET_ADMIN"))
+    assert problems(state, "balancing")
+
+
+def test_no_vips_should_move_to_clones() -> None:
+    services = {f"s{number}": (f"10.20.30.{number}",) for number in range(1, 7)}
+    uneven = cluster(services, placed=dict.fromkeys(services, "iris1"))
+    assert [each.check for each in overview(uneven).problems] == ["spread"]
+    assert [each.check for each in overview(clones("eth0", uneven)).problems] == ["mac-addresses"]
+
+
+def test_a_neighbour_names_clones_that_do_not_answer() -> None:
+    ports = tuple(PortCheck(f"iris{n}", f"192.0.2.{n}", 7946, mac=MAC) for n in (2, 3))
+    (found,) = problems(with_host(cluster(silent=NODES[1:]), "iris1", gossip=ports), "mac-addresses")
+    assert found.names("Node") == ("iris2", "iris3")
+    proxied = with_host(
+        cluster(silent=["iris3"]), "iris2", interfaces=(SpeakerInterface("eth0", True, OTHER),)
+    )
+    assert not problems(with_host(proxied, "iris1", gossip=ports), "mac-addresses")
+
+
+def test_forwarding_counts_for_the_families_in_use() -> None:
+    ipv6 = {"kernel": {"net.ipv6.conf.all.forwarding": 0}}
+    assert not problems(with_host(cluster(), "iris2", **ipv6))
+    (found,) = problems(with_host(cluster({"web": ("fd00::1",)}), "iris2", **ipv6), "forwarding")
+    assert found.remedy.command == "sysctl net.ipv6.conf.all.forwarding=1"
+    (found,) = problems(with_host(cluster(), "iris2", sysctls={"all": {"forwarding": 0}}))
+    assert (found.about, found.remedy.command) == ("iris2", "sysctl net.ipv4.ip_forward=1")
+    sysctls = {"all": {"forwarding": 0}, "eth0": {"forwarding": 1}}
+    routes = (KernelRoute("0.0.0.0/0", "eth0", "192.0.2.1"),)
+    assert not problems(with_host(cluster(), "iris2", sysctls=sysctls, routes=routes), "forwarding")
+
+
+def test_large_clusters_need_larger_limits_and_the_remedy_is_enough() -> None:
+    def find(nodes: int, kernel: dict[str, int]) -> list[Finding]:
+        state = with_host(cluster(), "iris1", kernel=kernel)
+        more = (Speaker(pod(f"n{number}"), error="no answer") for number in range(nodes - len(NODES)))
+        return problems(replace(state, speakers=(*state.speakers, *more)), "kernel-limits")
+
+    usual = {"net.core.rmem_max": 212992}
+    for family in ("ipv4", "ipv6"):
+        usual |= {f"net.{family}.neigh.default.gc_thresh{n}": v for n, v in enumerate((128, 512, 1024), 1)}
+    assert not find(256, usual)
+    words = [word for each in find(1000, usual) for word in each.remedy.command.split()[1:]]
+    wanted = {name: int(value) for name, value in (word.split("=") for word in words)}
+    assert sorted(wanted.values()) == [2048, 4096, 8192, 2097152]
+    assert not find(1000, usual | wanted)
+
+
+def test_a_firewall_that_drops_both_directions_is_not_blamed_on_the_other_nodes() -> None:
+    state = cluster()
+    for asker, targets in {"iris1": ("iris2", "iris3"), "iris2": ("iris1",), "iris3": ("iris1",)}.items():
+        ports = (PortCheck(name, "192.0.2.1", 7946, tcp="no answer", node_answers=True) for name in targets)
+        state = with_host(state, asker, gossip=tuple(ports))
+    found = [each for each in diagnose(state) if each.is_problem]
+    assert [each.names("Node") for each in found] == [("iris1",), ("iris1",)]

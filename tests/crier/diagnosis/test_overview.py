@@ -1,0 +1,334 @@
+"""Tests `crier.diagnosis.overview`: the summary of a cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+import pytest
+
+from bgp_lite.diagnosis import notification_received
+from bgp_lite.wire.messages import Notification
+from crier.diagnosis.lines import VersionLine
+from crier.diagnosis.overview import Overview, overview
+from crier.diagnosis.vips import VipLine
+from crier.inspect.speaker_documents import ControllerDocument, SpeakerBgpSession
+from crier.inspect.surroundings import ObjectName
+from crier.kube.model.states import ServiceBgpStatus, ServiceL2Status
+from speaker.controlplane.bgp.backend import with_error
+from tests.crier.diagnosis.builders import UP, with_sessions
+from tests.crier_cli.builders import NODES, cluster, event
+from tests.speaker.controlplane.builders import ad_object, service
+
+VIP = "10.20.30.1"
+
+
+def only_vip(summary: Overview) -> VipLine:
+    (vip,) = summary.vips
+    return vip
+
+
+def test_a_healthy_cluster_has_no_problems() -> None:
+    summary = overview(cluster())
+    vip = only_vip(summary)
+    assert (vip.health, vip.pool, vip.protocols) == ("ok", "default", ("layer2",))
+    assert vip.owner == vip.candidates[0]
+    assert vip.answering == (vip.owner,)
+    assert summary.problems == ()
+    assert summary.healthy
+    assert [(node.name, node.state, node.reachable_for, node.asked) for node in summary.nodes] == [
+        (name, "alive", 2, 2) for name in NODES
+    ]
+    assert sum(node.vips for node in summary.nodes) == 1
+
+
+@pytest.mark.parametrize(
+    ("answering", "health"), [((), "unanswered"), (("iris1", "iris2"), "several"), (NODES, "several")]
+)
+def test_a_vip_without_exactly_one_answering_node_is_an_error(
+    answering: tuple[str, ...], health: str
+) -> None:
+    summary = overview(cluster(answering={VIP: answering}))
+    assert only_vip(summary).health == health
+    assert not summary.healthy
+    assert any(VIP in problem.about for problem in summary.problems)
+
+
+def test_a_vip_without_the_interfaces_that_the_advertisement_names_is_unanswered() -> None:
+    """The owner's speaker considers itself responsible, but no client gets an answer."""
+    state = cluster(l2_advertisements=(ad_object(interfaces=["eht0"]),))
+    owner = only_vip(overview(state)).owner
+    speakers = []
+    for speaker in state.speakers:
+        assert speaker.document
+        vips = (
+            msgspec.structs.replace(vip, missing_interfaces=vip.answering, wanted_interfaces=("eht0",))
+            for vip in speaker.document.vips
+        )
+        speakers.append(
+            replace(speaker, document=msgspec.structs.replace(speaker.document, vips=tuple(vips)))
+        )
+    vip = only_vip(overview(replace(state, speakers=tuple(speakers))))
+    assert (vip.health, vip.answering) == ("unanswered", ())
+    assert vip.note == f"{owner} has no interface eht0; no host answers"
+
+
+def test_a_vip_that_another_node_answers_for_is_moving() -> None:
+    owner = only_vip(overview(cluster())).owner
+    other = next(name for name in NODES if name != owner)
+    summary = overview(cluster(answering={VIP: (other,)}))
+    assert only_vip(summary).health == "moving"
+    assert summary.healthy
+
+
+def test_a_vip_whose_owner_has_no_speaker_at_the_moment_is_well_and_the_note_says_who_answers() -> None:
+    owner = only_vip(overview(cluster())).owner
+    other = next(name for name in NODES if name != owner)
+    state = cluster(answering={VIP: (other,)})
+    speakers = []
+    for speaker in state.speakers:
+        assert speaker.document
+        vips = tuple(
+            msgspec.structs.replace(vip, stand_in_for=owner if vip.answering else "")
+            for vip in speaker.document.vips
+        )
+        speakers.append(replace(speaker, document=msgspec.structs.replace(speaker.document, vips=vips)))
+    vip = only_vip(overview(replace(state, speakers=tuple(speakers))))
+    assert (vip.health, vip.owner) == ("ok", owner)
+    assert vip.note == f"it stays on {owner}, whose speaker is away; {other} answers for it"
+
+
+def test_a_node_has_the_longest_failure_timeout_that_a_speaker_gives_it() -> None:
+    state = cluster()
+    speakers = []
+    for speaker, seconds in zip(state.speakers, (0.06, 0.225, 0.06), strict=True):
+        assert speaker.document
+        timeouts = {name: seconds for name in NODES if name != speaker.node}
+        dataplane = msgspec.structs.replace(speaker.document.dataplane, failure_timeouts=timeouts)
+        document = msgspec.structs.replace(speaker.document, dataplane=dataplane)
+        speakers.append(replace(speaker, document=document))
+    summary = overview(replace(state, speakers=tuple(speakers)))
+    second = state.speakers[1].node
+    assert {node.name: node.failure_timeout_ms for node in summary.nodes} == {
+        name: 60 if name == second else 225 for name in NODES
+    }
+
+
+def test_without_gossip_no_speaker_misses_another() -> None:
+    state = cluster()
+    speakers = [
+        replace(speaker, document=msgspec.structs.replace(speaker.document, members=()))
+        for speaker in state.speakers
+        if speaker.document
+    ]
+    assert overview(replace(state, speakers=tuple(speakers))).problems == ()
+
+
+def test_a_speaker_says_why_its_gossip_does_not_run() -> None:
+    state = cluster()
+    first, *others = state.speakers
+    assert first.document
+    dataplane = msgspec.structs.replace(first.document.dataplane, gossip_problem="the port is in use")
+    first = replace(first, document=msgspec.structs.replace(first.document, dataplane=dataplane))
+    (problem,) = overview(replace(state, speakers=(first, *others))).problems
+    assert "its gossip does not run: the port is in use" in problem.text
+
+
+def test_another_host_with_the_address_is_a_conflict() -> None:
+    state = cluster()
+    first, *others = state.speakers
+    assert first.document
+    vips = tuple(msgspec.structs.replace(vip, claimed_by="02:00:00:00:00:09") for vip in first.document.vips)
+    first = replace(first, document=msgspec.structs.replace(first.document, vips=vips))
+    summary = overview(replace(state, speakers=(first, *others)))
+    assert only_vip(summary).health == "conflict"
+    assert "02:00:00:00:00:09" in summary.problems[0].text
+
+
+def test_a_dead_node_is_the_only_problem_after_a_take_over() -> None:
+    owner = only_vip(overview(cluster())).owner
+    assert owner
+    summary = overview(cluster(dead=[owner]))
+    assert only_vip(summary).owner not in (owner, "")
+    assert only_vip(summary).health == "ok"
+    assert {problem.about for problem in summary.problems} == {owner}
+    assert not summary.healthy
+
+
+def test_health_is_unknown_if_no_speaker_answers() -> None:
+    summary = overview(cluster(silent=NODES))
+    assert only_vip(summary).health == "unknown"
+    assert {problem.severity for problem in summary.problems} == {"warning"}
+
+
+def test_a_service_without_an_address_has_the_controllers_reason() -> None:
+    text = 'Failed to allocate IP for "default/db": no available IPs'
+    refusal = event("default/db", "AllocationFailed", text, "2")
+    (problem,) = overview(cluster({"db": ()}, events=(refusal,))).problems
+    assert (problem.about, problem.severity) == ("default/db", "error")
+    assert "no available IPs" in problem.text
+
+
+def test_a_pod_failover_that_does_not_work_is_an_error() -> None:
+    state = cluster()
+    document = ControllerDocument(leading=True, pod_failover="does not work: there is no policy")
+    controllers = tuple(replace(controller, document=document) for controller in state.controllers * 2)
+    (problem,) = overview(replace(state, controllers=controllers)).problems
+    assert (problem.severity, problem.about) == ("error", "--pod-failover")
+
+
+def test_errors_come_before_warnings() -> None:
+    faults = {ObjectName("Service", "default", "x"): "spec: not an object"}
+    problems = overview(cluster(gaps={"nodes": "forbidden"}, faults=faults)).problems
+    assert [(problem.about, problem.severity) for problem in problems] == [
+        ("Service default/x", "error"),
+        ("nodes", "warning"),
+    ]
+
+
+def test_a_session_that_does_not_carry_all_routes_says_why() -> None:
+    state = cluster()
+    first, *others = state.speakers
+    assert first.document
+    complete = SpeakerBgpSession("a", state="Established", last_error="an old error", wanted=2, sent=2)
+    partial = SpeakerBgpSession("b", state="Established", last_error="no IPv6 routes", wanted=2, sent=1)
+    first = replace(first, document=msgspec.structs.replace(first.document, bgp=(complete, partial)))
+    node = overview(replace(state, speakers=(first, *others))).nodes[0]
+    assert [session.note for session in node.bgp] == ["", "no IPv6 routes"]
+
+
+NO_SIX = SpeakerBgpSession(
+    "tor", state="Established", wanted=2, sent=1, withheld=(6,), last_error="IPv6 unicast routes are not sent"
+)
+FULL = SpeakerBgpSession("tor", state="Active", wanted=2, last_error="Maximum Number of Prefixes Reached")
+NO_BFD = SpeakerBgpSession("tor", state="Established", bfd="Down", bfd_error="no BFD packet has arrived")
+
+
+def test_a_vip_whose_route_no_router_has_is_an_error() -> None:
+    state = cluster({"web": ("10.20.30.1", "fd00::1")})
+    well = overview(with_sessions(state, **dict.fromkeys(NODES, UP)))
+    assert [(vip.health, vip.bgp_nodes) for vip in well.vips] == [("ok", NODES)] * 2
+    assert well.problems == ()
+
+    summary = overview(with_sessions(state, **dict.fromkeys(NODES, NO_SIX)))
+    assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", NODES), ("unanswered", ())]
+    assert "no router has its route; iris1: the session with tor does not carry" in summary.vips[1].note
+    assert not summary.healthy
+
+    summary = overview(with_sessions(state, iris1=UP, iris2=FULL, iris3=FULL))
+    assert [(vip.health, vip.bgp_nodes) for vip in summary.vips] == [("ok", ("iris1",))] * 2
+    assert [problem.about for problem in summary.problems] == ["iris2, iris3"], "one cause is one problem"
+    assert "Maximum Number of Prefixes Reached" in summary.problems[0].text
+
+
+def test_a_fault_of_all_sessions_is_one_problem_with_the_addresses_of_all_nodes() -> None:
+    """`bgp_lite` names the node's own address, because the router must know it."""
+    refused = "it has no neighbor {0}. Remedy: configure the neighbor {0} on the router"
+    sessions, nodes = {}, {}
+    state = cluster()
+    for number, name in enumerate(NODES, 1):
+        own = f"192.0.2.{number}"
+        nodes[name] = replace(state.nodes[name], internal_ips=(own,))
+        sessions[name] = SpeakerBgpSession("tor", state="Active", wanted=2, last_error=refused.format(own))
+    summary = overview(replace(with_sessions(state, **sessions), nodes=nodes))
+    session = next(problem for problem in summary.problems if problem.check == "bgp")
+    assert session == summary.problems[0]
+    assert (session.severity, session.about) == ("error", "iris1, iris2, iris3")
+    assert session.remedy == "configure the neighbor 192.0.2.1, 192.0.2.2, 192.0.2.3 on the router"
+    assert session.addresses == ("10.20.30.1",)
+    assert not any("no router" in problem.text for problem in summary.problems[1:])
+
+
+def test_the_parts_of_an_error_count_and_not_its_text() -> None:
+    """The source addresses of the sessions need not be those of the Nodes."""
+    down = SpeakerBgpSession("tor", state="Active", wanted=2)
+    sessions = {}
+    for number, name in enumerate(NODES, 1):
+        why = notification_received(Notification(2, 2), asn=65001, local=f"10.9.9.{number}")
+        sessions[name] = msgspec.structs.replace(with_error(down, why), last_error="other words")
+    (problem,) = overview(with_sessions(cluster(), **sessions)).problems
+    assert "another AS number than 65001 from 10.9.9.1, 10.9.9.2, 10.9.9.3" in problem.text
+    assert problem.remedy.startswith("set the remote AS of this neighbor to 65001")
+    assert problem.command == "kubectl -n metallb-system edit bgppeers tor"
+
+
+def test_the_session_with_the_services_own_peer_is_blamed() -> None:
+    """The name of another peer can begin with that of this one."""
+    state = with_sessions(cluster(), **dict.fromkeys(NODES, FULL))
+    other = msgspec.structs.replace(FULL, peer="tor-2")
+    speakers = [
+        replace(speaker, document=msgspec.structs.replace(speaker.document, bgp=(other, FULL)))
+        for speaker in state.speakers
+        if speaker.document
+    ]
+    found = overview(replace(state, speakers=tuple(speakers))).problems
+    assert {each.text.split()[3]: each.addresses for each in found} == {"tor": (VIP,), "tor-2": ()}
+
+
+def test_a_session_whose_cause_is_known_comes_first() -> None:
+    known = msgspec.structs.replace(FULL, last_error="it has no neighbor. Remedy: configure one")
+    for sessions in ((known, FULL, FULL), (FULL, FULL, known)):
+        first, _ = overview(with_sessions(cluster(), **dict(zip(NODES, sessions, strict=True)))).problems
+        assert (first.remedy, first.addresses) == ("configure one", (VIP,))
+
+
+def test_bfd_that_does_not_come_up_is_a_problem() -> None:
+    summary = overview(with_sessions(cluster(), iris1=NO_BFD, iris2=UP, iris3=UP))
+    (problem,) = summary.problems
+    assert (problem.severity, problem.about) == ("warning", "iris1")
+    assert problem.text == "the session with tor: BFD is Down: no BFD packet has arrived"
+
+
+class Counted(tuple):  # type: ignore[type-arg]  # noqa: SLOT001
+    """Counts how often it is read from the beginning."""
+
+    readings = 0
+
+    def __iter__(self) -> Iterator[Any]:
+        type(self).readings += 1
+        return super().__iter__()
+
+
+def test_the_time_for_the_summary_does_not_grow_with_services_times_statuses() -> None:
+    """Any pod can open the status page, and the controller makes the summary for it."""
+    services = {f"s{number}": (f"10.20.30.{number}",) for number in range(100)}
+
+    def fields(name: str) -> dict[str, Any]:
+        return {"namespace": "m", "name": name, "node": NODES[0], "status_service_key": f"default/{name}"}
+
+    state = replace(
+        cluster(services),
+        l2_statuses=Counted(ServiceL2Status(**fields(name)) for name in services),
+        bgp_statuses=Counted(ServiceBgpStatus(**fields(name), peers=("tor",)) for name in [*services][:-1]),
+        speakers=(),
+    )
+    Counted.readings = 0
+    vips = overview(state).vips
+    assert Counted.readings <= 4
+    assert [vip.bgp_nodes for vip in vips] == [(NODES[0],)] * 99 + [()]
+
+
+def test_the_versions_show_how_far_an_update_is() -> None:
+    state = cluster()
+    old, *new = state.speakers
+    assert old.document
+    assert overview(state).versions == (VersionLine("1", 3, 0), VersionLine("", 0, 1))
+    speakers = [
+        replace(each, document=msgspec.structs.replace(each.document, version="2.0.dev20261224+g1"))
+        for each in new
+        if each.document
+    ]
+    summary = overview(replace(state, speakers=(old, *speakers)))
+    new_ones, old_ones, unknown = summary.versions
+    assert new_ones == VersionLine("2.0.dev20261224+g1", speakers=2, controllers=0)
+    assert old_ones == VersionLine("1", speakers=1, controllers=0)
+    assert unknown.version == ""
+
+
+def test_the_service_of_another_load_balancer_is_no_problem() -> None:
+    state = cluster()
+    other = service("theirs", "192.0.2.9", lb_class="other")
+    summary = overview(replace(state, services={**state.services, other.key: other}))
+    assert (summary.problems, [vip.address for vip in summary.vips]) == ((), ["10.20.30.1"])

@@ -1,0 +1,41 @@
+"""A VIP's interface is not that of the default route."""
+
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+from crier.diagnosis.diagnose import diagnose
+from crier.inspect.speaker_documents import GatewayStatus, KernelRoute, SpeakerInterface
+from tests.crier_cli.builders import change_documents, cluster
+
+ROUTES = (
+    KernelRoute(network="10.20.30.0/24", interface="eth0"),
+    KernelRoute(network="0.0.0.0/0", interface="eth1", gateway="10.9.0.1"),
+)
+
+
+@pytest.mark.parametrize(
+    ("state", "host", "expected"),
+    [
+        ("", {}, [("hint", "annotate pool default with crier.dev/gateways")]),
+        ("", {"routes": ROUTES[:1]}, []),
+        ("active", {"kube_proxy": "nftables"}, []),
+        (
+            "active",
+            {"kube_proxy": "", "interfaces": (SpeakerInterface("cilium_host", True),)},
+            [("warning", "no effect")],
+        ),
+        ("no_interface", {}, [("warning", "10.20.30.254/24 is on no interface")]),
+    ],
+)
+def test_the_finding_follows_the_state_of_the_gateway(state, host, expected):
+    gateways = (GatewayStatus("default", "10.20.30.254/24", "eth0", state),) if state else ()
+    healthy, fields = change_documents(cluster(), gateways=gateways), {"routes": ROUTES} | host
+    speakers = tuple(
+        replace(each, host=msgspec.structs.replace(each.host, **fields)) for each in healthy.speakers
+    )
+    found = [each for each in diagnose(replace(healthy, speakers=speakers)) if each.check == "return-path"]
+    for finding, (severity, words) in zip(found, expected, strict=True):
+        assert finding.severity == severity
+        assert words in f"{finding} {finding.remedy}"

@@ -1,0 +1,93 @@
+"""Tests which VIPs `crier rebalance` moves."""
+
+from __future__ import annotations
+
+import itertools
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import replace
+
+import msgspec
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crier.diagnosis.address_groups import AddressGroup
+from crier.diagnosis.lines import node_lines
+from crier.diagnosis.overview import overview
+from crier.diagnosis.spread import Kind, spread_evenly, uneven_vips
+from crier.diagnosis.vips import vip_lines
+from tests.crier_cli.builders import NODES, cluster
+
+VIPS = {f"s{number}": (f"10.20.30.{number}",) for number in range(6)}
+
+
+def moves(**arguments: object) -> dict[str, tuple[str, str]]:
+    """Return the moves in a cluster of three nodes, by Service."""
+    state = cluster(VIPS, **arguments)  # type: ignore[arg-type]
+    vips = vip_lines(state)
+    found = uneven_vips(state, vips, node_lines(state, vips))
+    return {move.group.services[0]: (move.before, move.after) for move in found}
+
+
+def test_vips_move_from_the_fullest_node_until_all_have_as_many() -> None:
+    found = moves(placed=dict.fromkeys(VIPS, "iris1"))
+    assert Counter(found.values()) == {("iris1", "iris2"): 2, ("iris1", "iris3"): 2}
+    assert moves(placed={name: NODES[number % 3] for number, name in enumerate(VIPS)}) == {}
+
+
+def test_nothing_moves_to_a_node_that_cannot_have_it() -> None:
+    everything = dict.fromkeys(VIPS, "iris1")
+    assert {after for _, after in moves(placed=everything, drains={"iris2": "*"}).values()} == {"iris3"}
+    assert {after for _, after in moves(placed=everything, dead=["iris2"]).values()} == {"iris3"}
+    assert moves(placed=everything, local=everything) == {}
+
+
+def test_nothing_moves_while_a_hash_decides() -> None:
+    assert moves(placed={}) == {}
+
+
+def test_the_overview_names_the_command_only_if_the_vips_are_uneven() -> None:
+    (problem,) = overview(cluster(VIPS, placed=dict.fromkeys(VIPS, "iris1"))).problems
+    assert "iris1 has 6, iris2 has 0, iris3 has 0" in problem.text
+    assert "`crier rebalance` moves 4" in problem.text
+    assert problem.severity == "info"
+    even = {name: NODES[number % 3] for number, name in enumerate(VIPS)}
+    assert overview(cluster(VIPS, placed=even)).problems == ()
+
+
+nodes = st.sampled_from("abcd")
+
+
+@given(st.lists(st.tuples(nodes, st.sets(nodes)), max_size=5), st.dictionaries(nodes, st.integers(0, 3)))
+def test_no_other_placement_is_more_even(drawn: list[tuple[str, set[str]]], fixed: Mapping[str, int]) -> None:
+    """Compare with all possible placements."""
+    vips: dict[AddressGroup, tuple[str, Kind]] = {
+        AddressGroup((str(number),), (str(number),)): (node, Kind(1, frozenset(options | {node})))
+        for number, (node, options) in enumerate(drawn)
+    }
+    found = spread_evenly(vips, fixed)
+    assert all(found[group] in kind[1] for group, (_, kind) in vips.items())
+    everywhere = {*fixed, *itertools.chain.from_iterable(kind[1] for _, kind in vips.values())}
+
+    def unevenness(placement: tuple[str, ...]) -> int:
+        counts = Counter(fixed) + Counter(placement)
+        return sum(counts[node] ** 2 for node in everywhere)
+
+    possible = itertools.product(*(sorted(kind[1]) for _, kind in vips.values()))
+    assert unevenness(tuple(found[group] for group in vips)) == min(map(unevenness, possible))
+
+
+def test_nothing_moves_to_a_node_whose_interface_does_not_work() -> None:
+    state = cluster(VIPS, placed=dict.fromkeys(VIPS, "iris1"))
+    speakers = [
+        replace(speaker, document=msgspec.structs.replace(
+            speaker.document, vips=tuple(
+                msgspec.structs.replace(vip, has_interface=speaker.node != "iris2") for vip in
+                speaker.document.vips
+            )
+        ))
+        for speaker in state.speakers if speaker.document is not None
+    ]  # fmt: skip
+    state = replace(state, speakers=tuple(speakers))
+    vips = vip_lines(state)
+    assert {move.after for move in uneven_vips(state, vips, node_lines(state, vips))} == {"iris3"}

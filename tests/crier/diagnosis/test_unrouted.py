@@ -1,0 +1,95 @@
+"""Tests that the tools pass on why no speaker announces a Service by BGP."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from crier.diagnosis.obstacles import Fix, hindered
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import HinderedServices, Mistake
+from crier_cli.why.command import explain
+from speaker.controlplane.bgp.reasons import find_unrouted
+from tests.crier_cli.builders import NODES, change_documents, cluster
+from tests.speaker.controlplane.bgp.builders import WEB4, WEB6, ad, bgp, look, peer, routes
+from tests.speaker.controlplane.builders import endpoint, node, service, slice_of
+
+NOT_THIRD = {
+    "matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["iris3"]}]
+}
+NOWHERE = [{"matchLabels": {"rack": "none"}}]
+
+
+def unannounced(unrouted: Any) -> ClusterState:
+    layer2 = hindered("no BGPAdvertisement or L2Advertisement selects it", Fix.ROUTE)
+    group = HinderedServices(layer2.why, layer2.remedy, services=("default/web",), fix=layer2.fix)
+    state = cluster(l2_advertisements=(), bgp_advertisements=(ad(),), peers=(peer(),))
+    return change_documents(state, unannounced=(group,), unrouted=unrouted)
+
+
+@pytest.mark.parametrize(
+    ("objects", "pods", "cause", "remedy"),
+    [
+        ((peer(), ad(nodeSelectors=NOWHERE)), (), "no endpoint is ready", "start pods"),
+        ((peer(nodeSelectors=[NOT_THIRD]), ad()), ("iris3",), "(iris3: no BGPPeer selects", "edit bgppeers"),
+        ((peer(), ad(nodeSelectors=NOWHERE)), NODES, "pool selects this node", "correct nodeSelectors"),
+        ((peer(), ad(peers=["typo"])), NODES, "name no BGPPeer of this node", "correct spec.peers"),
+        ((peer(), ad(serviceSelectors=NOWHERE)), NODES, "pool selects its labels", "create a BGP"),
+    ],
+)  # fmt: skip
+def test_the_reason_is_that_of_the_speakers(
+    objects: Any, pods: tuple[str, ...], cause: str, remedy: str
+) -> None:
+    web, ends = service("web", WEB4, local=len(pods) == 1), slice_of("web", *map(endpoint, pods))
+    view = look(web, at=[ends], found=[node(name) for name in NODES])
+
+    def report(name: str) -> tuple[HinderedServices, ...]:
+        return find_unrouted(routes(bgp(*objects, on=node(name)), view, name).decisions.values(), name)
+
+    state = unannounced(report)
+    (problem,) = overview(state).problems
+    explanation = explain(state, state.services["default/web"])
+    for text, advice in ((problem.text, problem.remedy), (explanation.conclusion, explanation.remedy)):
+        assert cause in text
+        assert remedy in advice
+
+
+def test_an_address_family_that_no_peer_exchanges() -> None:
+    view = look(service("web", WEB6), at=[slice_of("web", endpoint("iris1"))], found=[node("iris1")])
+    decisions = routes(bgp(peer(), ad(), on=node("iris1")), view, "iris1").decisions.values()
+    state = unannounced(find_unrouted(decisions, "iris1"))
+    explanation = explain(state, state.services["default/web"])
+    assert [step.step for step in explanation.steps if step.state == "fail"] == ["bgp"]
+    assert explanation.remedy.startswith("set spec.dualStackAddressFamily")
+    assert explanation.command.endswith("edit bgppeers")
+
+
+def test_older_speakers_name_no_cause_so_there_is_no_fix() -> None:
+    (problem,) = overview(unannounced(None)).problems
+    assert "no speaker names the cause" in problem.text
+    assert "create" not in problem.remedy
+
+
+@pytest.mark.parametrize(
+    ("kind", "fix", "pools", "is_cause"),
+    [
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, [], True),
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, ["default"], True),
+        ("BGPAdvertisement", Fix.ROUTE_FROM_NODES, ["another"], False),
+        ("BGPPeer", Fix.PEER_WITH_NODES, [], True),
+        ("BGPPeer", Fix.START_PODS, [], False),
+    ],
+)
+def test_a_refused_object_is_the_cause_of_what_it_leaves_out(
+    kind: str, fix: Fix, pools: list[str], is_cause: bool
+) -> None:
+    state = unannounced((HinderedServices("nothing selects it", services=("default/web",), fix=fix.name),))
+    state = replace(state, bgp_advertisements=(ad("wide", ipAddressPools=pools),))
+    state = change_documents(state, mistakes=(Mistake("wide: spec.field: is wrong", kind, "wide"),))
+    found = explain(state, state.services["default/web"])
+    assert (f"Crier refuses {kind} wide: spec.field" in found.conclusion) == is_cause
+    assert found.command.endswith(f"edit {kind.lower()} wide") == is_cause
+    assert ("configuration" in {step.step for step in found.steps}) == (pools != ["another"])

@@ -1,0 +1,90 @@
+"""Tests `crier.inspect.cluster`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterReader, ReadOptions, clock_skew
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.speaker_documents import SpeakerDocument
+from tests.crier.diagnosis.builders import with_ports
+from tests.crier_cli.builders import cluster, host, pod
+
+
+@pytest.mark.parametrize(
+    ("asked_at", "node_time", "answered_at", "skew"),
+    [(10.0, 10.5, 11.0, 0.0), (10.0, 9.0, 11.0, -1.0), (10.0, 13.0, 11.0, 2.0), (10.0, 11.0, 11.0, 0.0)],
+)
+def test_the_clock_skew_excludes_the_time_of_the_request(
+    asked_at: float, node_time: float, answered_at: float, skew: float
+) -> None:
+    assert clock_skew(asked_at, node_time, answered_at) == skew
+
+
+async def test_a_pod_that_was_deleted_after_it_was_listed_is_no_silent_speaker() -> None:
+    """An update replaces the pods while `crier` reads them."""
+    old = pod("n1")
+    new = {"metadata": {"name": old.name, "namespace": "n"}, "spec": {"nodeName": "n1"}}
+    for items, expected in (((), []), ((msgspec.json.encode(new),), [False])):
+
+        async def list_pages(*_: Any, found: tuple[bytes, ...] = items, **__: Any) -> Any:
+            yield SimpleNamespace(items=found)
+
+        async def ask(*_: Any) -> None:
+            raise Unreachable("refused")
+
+        api: Any = SimpleNamespace(list_pages=list_pages)
+        pods: Any = SimpleNamespace(ask=ask)
+        reader = ClusterReader(api, "n", pods)
+        await reader._read_speaker(old, ReadOptions(), "all")
+        assert [speaker.pod.ready for speaker in reader._speakers.values()] == expected
+        assert all(speaker.pod.terminating for speaker in reader._speakers.values())
+
+
+async def read_host(*answers: Any) -> Any:
+    """Read a speaker whose pod is deleted meanwhile.  `answers`: those to `/host`; None for an error."""
+    remaining = [SpeakerDocument("iris1"), *answers]
+
+    async def list_pages(*_: Any, **__: Any) -> Any:
+        yield SimpleNamespace(items=())
+
+    async def ask(*_: Any) -> Any:
+        if (answer := remaining.pop(0)) is None:
+            raise Unreachable("refused")
+        return answer
+
+    both: Any = SimpleNamespace(list_pages=list_pages, ask=ask)
+    reader = ClusterReader(both, "n", both)
+    await reader._read_speaker(pod("iris1"), ReadOptions(host=True), "all")
+    return reader._speakers["speaker-iris1"]
+
+
+async def test_a_pod_that_ends_between_two_questions_is_not_late() -> None:
+    assert (await read_host(None)).host_error == ""
+
+
+async def test_a_gossip_port_is_silent_only_after_two_tests() -> None:
+    """A busy node answers late."""
+    for second, silent in ((["iris2"], ["iris2"]), (["iris3"], [])):
+        speaker = await read_host(host("iris1", ["iris2"]), host("iris1", second))
+        assert [port.name for port in speaker.host.gossip if port.is_faulty] == silent
+
+
+async def test_the_closed_port_of_a_speaker_that_was_just_replaced_is_no_firewall() -> None:
+    async def list_pages(*_: Any, **__: Any) -> Any:
+        yield SimpleNamespace(items=())
+
+    silent = {("iris1", "iris2"): {"udp": "no answer"}}
+    state = with_ports(cluster(), silent)
+    assert overview(state).problems
+    api: Any = SimpleNamespace(list_pages=list_pages)
+    reader = ClusterReader(api, "n", api)
+    reader._speakers = {each.pod.name: each for each in state.speakers}
+    await reader._mark_replaced()
+    assert overview(replace(state, speakers=tuple(reader._speakers.values()))).problems == ()

@@ -1,0 +1,145 @@
+"""Tests that the short documents of many speakers show the same cluster as their whole documents."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+from urllib.parse import parse_qsl
+
+import msgspec
+import pytest
+import trio
+
+from crier.diagnosis.overview import overview
+from crier.inspect import speaker_documents
+from crier.inspect.cluster import ClusterReader, ClusterState, ReadOptions
+from crier.inspect.objects import ProgramPod
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.short_documents import WITNESSES
+from crier.inspect.speaker_documents import SpeakerDocument, WhyDocument
+from crier.kube.model.node_facts import NodeFacts
+from crier.ops.clock import unix_time
+from crier_cli.common.election import elect, read_availability
+from speaker.connections.shares import weigh
+from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.pages.build import Snapshot
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import PROTOCOL, Hello, Members, MemberStatus, VipStatus, VipStatuses
+from tests.crier_cli.builders import cluster, pod
+from tests.speaker.controlplane.builders import endpoint, node, slice_of
+
+
+class Speakers:
+    """Speakers with `--balance` and three VIPs each.  Only the last two nodes can serve the first Service."""
+
+    def __init__(self, count: int, *, cut: Callable[[str, str], bool] = lambda *_: False) -> None:
+        self.names = [f"n{number:02}" for number in range(count)]
+        services = {f"s{number}": (f"10.20.30.{number + 1}",) for number in range(3 * count)}
+        placed = {name: self.names[-1 - number % count] for number, name in enumerate(services)}
+        state = cluster(services, placed=placed, local={"s0": "iris1"})
+        self.state = replace(
+            state,
+            nodes={name: node(name) for name in self.names},
+            speakers=(),
+            leases=tuple(NodeFacts(node=name, node_subnets="10.20.30.0/24=eth0") for name in self.names),
+            slices=(slice_of("s0", *map(endpoint, self.names[-2:])), *state.slices[1:]),
+        )
+        self.plan, self.cut = elect(self.state).plan, cut
+        self.silent: set[str] = set()
+        self.paths: list[str] = []
+        self.size = 0
+        self.are_old = False
+        self.age: Callable[[str, str], float] = lambda *_: 1.0
+
+    def _look(self, me: str) -> Snapshot:
+        dataplane = DataPlaneState(Hello(PROTOCOL, me, 1, True, 1))
+        reached = {name: name == me or not (self.cut(me, name) or name in self.silent) for name in self.names}
+        members = (MemberStatus(name, "192.0.2.1", 7946, "alive", ok) for name, ok in reached.items())
+        dataplane.record(Members(tuple(members), True))
+        statuses = (
+            VipStatus(
+                vip.address, vip.placed_on, vip.placed_on == me, (), False, 0, 0, 0,
+                answered_by=(vip.placed_on,),
+                answered_at=unix_time() - self.age(me, vip.address),
+            )
+            for vip in self.plan.grouped.vips
+        )  # fmt: skip
+        dataplane.record(VipStatuses(1, tuple(statuses)))
+        weights = weigh(dict.fromkeys(self.names[1:], 1))
+        return Snapshot(
+            dataplane, self.plan, lambda key: weigh({"n01": 2}) if key == "default/s0" else weights
+        )
+
+    async def ask(self, asked: ProgramPod, path: str, form: Any) -> Any:
+        await trio.lowlevel.checkpoint()
+        if asked.node in self.silent:
+            raise Unreachable("no answer")
+        self.paths.append(path)
+        query, look = {} if self.are_old else dict(parse_qsl(path.partition("#")[2])), self._look(asked.node)
+        if form is WhyDocument:
+            data = b"".join(look.why(WhyDocument(asked.node), Routes(), query))
+        else:
+            data = b"".join(look.status(SpeakerDocument(asked.node), query.get("view", ""), {*self.names}))
+        self.size += len(data)
+        return speaker_documents.decode(data, form)
+
+    async def list_pages(self, *_: object, **__: object) -> Any:
+        return
+        yield
+
+    async def read(self, **options: Any) -> ClusterState:
+        both: Any = self
+        reader = ClusterReader(both, "n", both)
+        await reader._read_speakers([pod(name) for name in self.names], ReadOptions(**options))
+        return replace(self.state, at=unix_time(), speakers=tuple(sorted(reader._speakers.values(), key=str)))
+
+
+def summarize(state: ClusterState) -> object:
+    found = overview(state)
+    vips = [replace(vip, seen="") for vip in found.vips]
+    return msgspec.to_builtins((found.nodes, vips, found.problems), enc_hook=tuple), read_availability(state)
+
+
+@pytest.mark.parametrize(
+    ("cut", "silent"),
+    [
+        (lambda *_: False, ()),
+        (lambda *_: False, ("n15",)),
+        (lambda *pair: {*pair} == {"n12", "n17"}, ()),
+        (lambda *pair: "n13" in pair, ()),
+        (lambda me, other: other == "n20" and me >= "n19", ()),
+        (lambda *_: False, [f"n{number:02}" for number in range(WITNESSES)]),
+    ],
+    ids=["well", "dead", "pair", "isolated", "minority", "no witness"],
+)
+async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any, silent: list[str]) -> None:
+    speakers = Speakers(24, cut=cut)
+    speakers.silent = {*silent}
+    short = await speakers.read()
+    speakers.are_old = True
+    assert summarize(short) == summarize(await speakers.read())
+    assert overview(short).vips[0].health == "ok"
+
+
+async def test_the_fresh_answer_of_any_one_speaker_shows_that_a_vip_works() -> None:
+    """In a large cluster, each speaker asks the LAN for few VIPs."""
+    speakers = Speakers(40)
+    speakers.age = lambda me, vip: 1.0 if speakers.names[(7 - int(vip.split(".")[3])) % 40] == me else 1000.0
+    assert {vip.health for vip in overview(await speakers.read()).vips} == {"ok"}
+
+
+async def test_twice_the_cluster_needs_twice_the_bytes() -> None:
+    small, large = Speakers(30), Speakers(60)
+    for speakers in (small, large):
+        await speakers.read(why=True, why_only="s5", ask_lan=True)
+        assert sum("lan=now" in path for path in speakers.paths) == WITNESSES
+    assert large.size < 2.2 * small.size
+
+
+async def test_each_speaker_reports_its_plan_for_the_services_that_were_asked_for() -> None:
+    speakers = Speakers(15)
+    state = await speakers.read(why=True, why_only="s5")
+    expected = speakers.plan.decisions["default/s5"].candidates
+    assert [each.candidates for each in state.placements("default/s5").values()] == 15 * [expected]
+    assert not state.placements("default/s6")

@@ -1,0 +1,92 @@
+"""Tests that `crier.inspect.speaker_documents` decodes the documents that speakers write."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from crier.inspect import speaker_documents
+from crier.inspect.speaker_documents import (
+    BadAnswer,
+    HostDocument,
+    PortCheck,
+    SpeakerDocument,
+    SpeakerInterface,
+    WhyDocument,
+)
+from crier_cli.common.election import elect
+from speaker.controlplane.bgp.routes import Routes
+from speaker.controlplane.pages import host
+from speaker.controlplane.pages.build import Snapshot
+from speaker.dataplane.gossip_pings import ping_member
+from speaker.ipc import messages
+from speaker.ipc.dataplane_state import DataPlaneState
+from speaker.ipc.messages import Hello, Members, MemberStatus, VipStatus, VipStatuses
+from tests.crier.diagnosis.builders import with_host
+from tests.crier_cli.builders import NODES, cluster
+from tests.speaker.controlplane.lab import settings
+from tests.tools.fuzzing import fuzz_json
+from tests.tools.virtual.steady import on_steady_clock
+from tests.tools.waiting import PATIENCE
+
+pytestmark = on_steady_clock
+
+VIP = "10.20.30.1"
+
+
+def test_a_damaged_document_is_decoded_or_raises_bad_answer() -> None:
+    state = with_host(cluster(), "iris1", routes=(speaker_documents.KernelRoute("10.20.30.0/24", "eth0"),))
+    snapshot = Snapshot(DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1)), elect(state).plan)
+    valid = {
+        SpeakerDocument: msgspec.json.encode(state.speakers[0].document),
+        WhyDocument: b"".join(snapshot.why(WhyDocument("iris1"), Routes(), {})),
+        HostDocument: msgspec.json.encode(state.speakers[0].host),
+    }
+    for form, data in valid.items():
+        fuzz_json(partial(speaker_documents.decode, form=form), BadAnswer, data)
+
+
+def test_the_whole_documents_list_the_nodes_for_each_vip() -> None:
+    dataplane = DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1))
+    dataplane.record(Members((MemberStatus("iris2", "192.0.2.2", 7946, "alive", True),), True))
+    snapshot = Snapshot(dataplane, elect(cluster()).plan)
+    found = speaker_documents.decode(b"".join(snapshot.status(SpeakerDocument("iris1"))), SpeakerDocument)
+    assert [(each.name, each.reachable) for each in found.members] == [("iris2", True)]
+    assert [(each.address, sorted(each.candidates)) for each in found.vips] == [(VIP, sorted(NODES))]
+    why, one = (
+        speaker_documents.decode(b"".join(snapshot.why(WhyDocument("iris1"), Routes(), query)), WhyDocument)
+        for query in ({}, {"service": "default/web"})
+    )
+    assert list(why.services["default/web"].candidates) == found.vips[0].candidates
+    assert (one.services, one.vips) == (why.services, found.vips)
+
+
+def test_a_node_yields_while_others_keep_all_its_vips() -> None:
+    """Older versions of `crier` find the owners with this field."""
+    state = cluster(placed={"web": "iris2"})
+    dataplane = DataPlaneState(Hello(messages.PROTOCOL, "iris1", 1, True, 1))
+    dataplane.record(Members(tuple(MemberStatus(name, "", 0, "alive", True) for name in NODES), True))
+    for owner, yielding in (("iris3", ["iris2"]), ("iris2", [])):
+        dataplane.record(VipStatuses(1, (VipStatus(VIP, owner, False, (), False, 0, 0, 0),)))
+        pieces = Snapshot(dataplane, elect(state).plan).status(SpeakerDocument("iris1"))
+        status = speaker_documents.decode(b"".join(pieces), SpeakerDocument)
+        assert [member.name for member in status.members if member.yields] == yielding
+
+
+def assert_written(document: dict[str, Any], form: type[msgspec.Struct]) -> None:
+    assert {field.encode_name for field in msgspec.structs.fields(form)} <= document.keys()
+
+
+async def test_every_field_about_the_node_is_one_that_speakers_write(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host, "PATIENCE", PATIENCE)
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    async with listener:
+        other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", True)
+        document = await host.document(settings(), [other], ping=lambda each: ping_member(each, settings()))
+    assert_written(document, HostDocument)
+    assert_written(document["gossip"][0], PortCheck)
+    assert_written(document["interfaces"][0], SpeakerInterface)

@@ -1,0 +1,225 @@
+"""`crier` reads the same kubeconfig as kubectl, in all forms in which people save it, and shows no secret."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from crier.kube import access
+from crier.kube.access import AnonymousAccess, NoCluster, NoCredentials, PodAccess
+from crier.kube.errors import Unavailable
+from crier.kube.kubeconfig import from_kubeconfig
+from crier.kube.kubeconfig_files import Files
+from crier.kube.transport import Transport, find_access
+from tests.crier.kube.credentials import authority_and_key, service_account
+from tests.tools.waiting import PATIENCE
+
+SECRET = "NOT-A-REAL-TOKEN"
+
+
+def kubeconfig(name: str = "a", **user: Any) -> dict[str, Any]:
+    return {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": name, "cluster": {"server": f"http://{name}.example"}}],
+        "users": [{"name": name, "user": user}],
+        "contexts": [{"name": name, "context": {"cluster": name, "user": name}}],
+        "current-context": name,
+    }
+
+
+@pytest.fixture
+def home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """A home directory with a kubeconfig for `home`."""
+    for variable in ("KUBERNETES_SERVICE_HOST", "KUBECONFIG", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY"):
+        monkeypatch.delenv(variable, raising=False)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / ".kube").mkdir()
+    (tmp_path / ".kube/config").write_text(yaml.safe_dump(kubeconfig("home")))
+    return tmp_path
+
+
+@pytest.mark.parametrize("value", [None, ""])
+def test_an_empty_variable_means_the_users_own_file(
+    value: str | None, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if value is not None:
+        monkeypatch.setenv("KUBECONFIG", value)
+    assert find_access().host == "http://home.example"
+
+
+TEXT = yaml.safe_dump(kubeconfig())
+FORMS = {
+    "utf-16 as PowerShell writes it": TEXT.encode("utf-16"),
+    "utf-16 with windows lines": TEXT.replace("\n", "\r\n").encode("utf-16"),
+    "utf-8 with a byte order mark": TEXT.encode("utf-8-sig"),
+    "json with tabs": json.dumps(kubeconfig(), indent="\t").encode(),
+    "json in utf-16": json.dumps(kubeconfig(), indent=1).encode("utf-16"),
+    "two documents": f"{TEXT}---\n{yaml.safe_dump(kubeconfig('b'))}".encode(),
+    "a marker before the document": f"---\n{TEXT}".encode(),
+    "null lists": (TEXT + "extensions: null\npreferences: {}\n").encode(),
+}
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_files_as_people_save_them(form: str, home: Path) -> None:
+    (home / "config").write_bytes(FORMS[form])
+    assert find_access("config").host == "http://a.example"
+
+
+def test_of_several_files_the_first_context_counts(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise `crier` would change another cluster than kubectl."""
+    (home / "sub").mkdir()
+    (home / "sub/token").write_text("from-b\n")
+    (home / "empty").write_text("")
+    (home / "a").write_text(yaml.safe_dump(kubeconfig("a")))
+    (home / "b").write_text(yaml.safe_dump(kubeconfig("a", token="other") | {"current-context": ""}))
+    (home / "sub/b").write_text(yaml.safe_dump(kubeconfig("b", tokenFile="token")))
+    monkeypatch.setenv("KUBECONFIG", "gone:empty:b:a:sub/b")
+    assert find_access().host == "http://a.example"
+    assert from_kubeconfig().credentials()["authorization"] == "Bearer other", "the first entry counts"
+    found = from_kubeconfig(context="b")
+    assert (found.host, found.credentials()["authorization"]) == ("http://b.example", "Bearer from-b")
+
+
+def test_impersonation(home: Path) -> None:
+    user = {"as": "jürgen", "as-groups": ["ops", "dev"], "as-user-extra": {"a/b": ["1", "2"]}, "token": "t"}
+    (home / "config").write_text(yaml.safe_dump(kubeconfig(**user)))
+    with serve() as (url, requests):
+        found = find_access("config")
+        found.host = url
+        Transport(found).request("GET", "/version", timeout=PATIENCE)
+    sent = [(name, value) for name, value in requests[0] if name.startswith("Impersonate")]
+    assert sent == [
+        ("Impersonate-User", "jürgen".encode().decode("latin-1")),
+        ("Impersonate-Group", "ops"),
+        ("Impersonate-Group", "dev"),
+        ("Impersonate-Extra-a%2Fb", "1"),
+        ("Impersonate-Extra-a%2Fb", "2"),
+    ]
+
+
+class serve:  # noqa: N801 - a context manager
+    """An HTTP server that accepts everything, and the headers that it got."""
+
+    def __init__(self, port: int = 0, certificate: Path | None = None) -> None:
+        self.requests: list[list[tuple[str, str]]] = []
+        requests = self.requests
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                requests.append(list(self.headers.items()))
+                self.send_response(200)
+                self.send_header("Content-Length", "2")
+                self.end_headers()
+                self.wfile.write(b"{}")
+
+            def log_message(self, *_: object) -> None:
+                pass
+
+        self.server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
+        if certificate:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(certificate)
+            self.server.socket = context.wrap_socket(self.server.socket, server_side=True)
+
+    def __enter__(self) -> tuple[str, list[list[tuple[str, str]]]]:
+        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        return f"http://127.0.0.1:{self.server.server_address[1]}", self.requests
+
+    def __exit__(self, *_: object) -> None:
+        self.server.shutdown()
+        self.server.server_close()
+
+
+@pytest.mark.parametrize("content", [f"{SECRET}\n", f"\r\n{SECRET}\r\n", f"{SECRET}\n".encode("utf-16")])
+def test_a_token_file_that_ends_with_a_newline(content: str | bytes, home: Path) -> None:
+    (home / "token").write_bytes(content.encode() if isinstance(content, str) else content)
+    (home / "config").write_text(yaml.safe_dump(kubeconfig(tokenFile="token")))
+    assert find_access("config").credentials()["authorization"] == f"Bearer {SECRET}"
+
+
+def test_a_token_file_is_read_again(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(access, "TOKEN_LIFETIME", 0.0)
+    (home / "token").write_text("first")
+    (home / "config").write_text(yaml.safe_dump(kubeconfig(tokenFile="token")))
+    found = find_access("config")
+    (home / "token").write_text("second")
+    assert found.credentials()["authorization"] == "Bearer second"
+
+
+@pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET}\x00", f"{SECRET}“"])
+def test_no_error_shows_a_token(token: str, home: Path) -> None:
+    """The HTTP library would print the whole header."""
+    (home / "token").write_text(token)
+    for user in ({"token": token}, {"tokenFile": "token"}, {"as": token}):
+        (home / "config").write_text(yaml.safe_dump(kubeconfig(**user), allow_unicode=True))
+        with pytest.raises((Unavailable, NoCluster, NoCredentials)) as problem:
+            Transport(find_access("config")).request("GET", "/version", timeout=1)
+        seen: BaseException | None = problem.value
+        while seen is not None:
+            assert SECRET not in repr(seen) + str(seen)
+            seen = seen.__cause__ or (None if seen.__suppress_context__ else seen.__context__)
+    with pytest.raises(Unavailable) as refusal:
+        Transport(AnonymousAccess("http://127.0.0.1:1")).request("GET", "/", headers={"X": token}, timeout=1)
+    assert SECRET not in str(refusal.value)
+
+
+def test_an_invalid_file_is_named_without_its_content(home: Path) -> None:
+    (home / "config").write_text(f"users:\n- name: a\n  user: {{password: *{SECRET}}}\n")
+    with pytest.raises(NoCluster, match="config: line 3: not valid YAML") as problem:
+        find_access("config")
+    assert SECRET not in str(problem.value)
+    (home / "config").write_text("clusters: 5\n")
+    with pytest.raises(NoCluster, match="config: clusters: must be a list"):
+        find_access("config")
+    (home / "config").write_text(yaml.safe_dump(kubeconfig() | {"current-context": ""}))
+    with pytest.raises(NoCluster, match="no current-context"):
+        find_access("config")
+
+
+def test_renewed_credentials_are_saved(home: Path) -> None:
+    """An identity provider may accept each refresh token only once."""
+    provider = {"name": "oidc", "config": {"refresh-token": "old"}}
+    (home / "config").write_text(yaml.safe_dump(kubeconfig(**{"auth-provider": provider})))
+    files = Files([str(home / "config")])
+    user = files.config["users"].get_with_name("a")["user"]
+    user["auth-provider"]["config"].value["refresh-token"] = "new"  # as the official client does
+    files.save_changes()
+    saved = yaml.safe_load((home / "config").read_text())
+    assert saved["users"][0]["user"]["auth-provider"]["config"] == {"refresh-token": "new"}
+
+
+def test_a_proxy_is_not_used_for_this_machine(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
+    monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
+    with serve() as (url, requests):
+        config = kubeconfig()
+        config["clusters"][0]["cluster"]["server"] = url
+        (home / "config").write_text(yaml.safe_dump(config))
+        Transport(find_access("config")).request("GET", "/version", timeout=PATIENCE)
+        assert len(requests) == 1
+
+
+def test_running_pods_accept_a_new_certificate_authority(tmp_path: Path) -> None:
+    """The kubelet replaces the file when the cluster's authorities are rotated."""
+    service_account(tmp_path)
+    certificate, key = authority_and_key()
+    (tmp_path / "server.pem").write_bytes(certificate + key)
+    server = serve(certificate=tmp_path / "server.pem")
+    with server:
+        port = str(server.server.server_address[1])
+        pod = PodAccess({access.SERVICE_HOST: "127.0.0.1", access.SERVICE_PORT: port}, tmp_path)
+        transport = Transport(pod)
+        with pytest.raises(Unavailable, match="certificate"):
+            transport.request("GET", "/version", timeout=PATIENCE)
+        (tmp_path / "ca.crt").write_bytes(certificate)
+        assert transport.request("GET", "/version", timeout=PATIENCE) == b"{}"

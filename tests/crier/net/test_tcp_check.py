@@ -1,0 +1,35 @@
+"""Tests the check of the packets after a handshake, on the loopback of a network namespace."""
+
+from __future__ import annotations
+
+import socket
+
+import pytest
+import trio
+
+from crier.net.tcp_check import is_closing_answered
+from lab.host import netns, run_directory
+from tests.tools.waiting import PATIENCE
+
+pytestmark = pytest.mark.netns
+ONLY_SYNS = "table inet wall { chain in { type filter hook input priority 0; tcp flags & syn == 0 drop; }; }"
+
+
+@pytest.mark.parametrize(
+    ("port", "has_wall", "expected"), [(80, False, True), (80, True, False), (81, False, None)]
+)
+def test_a_handshake_does_not_show_that_the_next_packet_passes(
+    port: int, has_wall: bool, expected: bool | None
+) -> None:
+    with run_directory.create() as run:
+        name = run.netns("node")
+        netns.add(name)
+        netns.ip(name, "link set lo up")
+        if has_wall:
+            netns.nft(name, ONLY_SYNS)
+        timeout = 1.0 if has_wall else PATIENCE  # on the loopback, the handshake ends within `connect`
+        with netns.inside(name, lambda: socket.create_server(("127.0.0.1", 80))):
+            assert (
+                netns.inside(name, lambda: trio.run(is_closing_answered, "127.0.0.1", port, timeout))
+                is expected
+            )

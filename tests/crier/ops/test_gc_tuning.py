@@ -1,0 +1,53 @@
+from __future__ import annotations
+
+import gc
+import weakref
+from collections.abc import Iterator
+
+import pytest
+import trio
+import trio.testing
+
+from crier.ops.gc_tuning import collect_regularly, freeze_after_slow_collections
+
+
+@pytest.fixture(autouse=True)
+def _undone() -> Iterator[None]:
+    before = list(gc.callbacks)
+    gc.unfreeze()
+    yield
+    gc.callbacks[:] = before
+    gc.freeze()  # as tests/tools/suite.py does, so that later collections are quick
+
+
+def test_a_slow_collection_freezes_the_objects_that_survive_it() -> None:
+    note = freeze_after_slow_collections(limit=0.0)
+    kept = [[number] for number in range(1000)]
+    gc.collect()
+    assert gc.get_freeze_count() > len(kept)
+    gc.callbacks.remove(note)
+    gc.unfreeze()
+    freeze_after_slow_collections(limit=60.0)
+    gc.collect()
+    assert gc.get_freeze_count() == 0
+
+
+class Knot:
+    def __init__(self) -> None:
+        self.self = self
+
+
+async def test_a_cycle_is_freed_at_the_next_interval(autojump_clock: trio.testing.MockClock) -> None:
+    gc.collect(1)  # what is left of it counts as new
+    knot = weakref.ref(Knot())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(collect_regularly, 2.0)
+        await trio.sleep(3.0)
+        assert knot() is None
+        nursery.cancel_scope.cancel()
+
+
+def test_a_young_collection_freezes_nothing() -> None:
+    freeze_after_slow_collections(limit=0.0)
+    gc.collect(1)
+    assert gc.get_freeze_count() == 0

@@ -1,0 +1,322 @@
+"""`crier check` finds each mistake at its line, and accepts what is right."""
+
+from __future__ import annotations
+
+import io
+import json
+import re
+from pathlib import Path
+
+import pytest
+import yaml
+
+from crier.kube.model.annotations import OF_OTHERS
+from crier_cli.check.command import Checker, Finding
+from crier_cli.main import main
+
+ROOT = Path(__file__).parents[3]
+
+
+def ours(kind: str, spec: str, meta: str = "name: one", version: str = "metallb.io/v1beta1") -> str:
+    """Return five lines; the fifth is the spec."""
+    return f"---\napiVersion: {version}\nkind: {kind}\nmetadata: {{{meta}}}\nspec: {{{spec}}}\n"
+
+
+def service(name: str, spec: str = "", meta: str = "") -> str:
+    return ours(
+        "Service", f"type: LoadBalancer, ports: [{{port: 80}}], {spec}", f"name: {name}, {meta}", "v1"
+    )
+
+
+def peer(spec: str, version: str = "v1beta2") -> str:
+    spec = f"myASN: 1, peerASN: 2, peerAddress: 192.0.2.254, {spec}"
+    return ours("BGPPeer", spec, version=f"metallb.io/{version}")
+
+
+def sender(name: str = "mail", annotations: str = "crier.dev/egress: 'true'", meta: str = "") -> str:
+    return service(name, "selector: {app: mail, tier: out}", f"annotations: {{{annotations}}}, {meta}")
+
+
+def workload(spec: str = "", labels: str = "app: mail, tier: out, more: x", kind: str = "Deployment") -> str:
+    template = f"template: {{metadata: {{labels: {{{labels}}}}}, spec: {{{spec}}}}}"
+    return ours(
+        kind, f"jobTemplate: {{spec: {{{template}}}}}" if kind == "CronJob" else template, version="a/v1"
+    )
+
+
+def check(text: str | bytes) -> list[Finding]:
+    checker = Checker()
+    checker.read("f", text.encode() if isinstance(text, str) else text)
+    return checker.finish()
+
+
+POOL = ours("IPAddressPool", "addresses: [192.0.2.0/28]", "name: lan")
+TYPO = ours("L2Advertisement", "ipAddressPools: [lna]")
+ONE = "loadBalancerIP: 192.0.2.1"
+SHOP = ours("IPAddressPool", "addresses: [192.0.2.0/28], serviceAllocation: {namespaces: [shop]}")
+BOMB = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [{f'*a{n}, ' * 10}]\n" for n in range(9))
+CHAIN = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}]\n" for n in range(200))
+OLD_CONFIG_MAP = (
+    "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: config}\ndata: {config: 'address-pools: []'}\n"
+)
+MISTAKES = [
+    (POOL + ours("IPAddressPool", "addresses: [192.0.2.8/29]", "name: a"), 10, "here or at f:3"),
+    (POOL + TYPO, 10, "no IPAddressPool 'lna'"),
+    (peer("") + ours("BGPAdvertisement", "peers: [two]"), 10, "no BGPPeer"),
+    (ours("Community", "") + ours("BGPAdvertisement", "communities: [x]"), 10, "no Community"),
+    (
+        POOL + ours("BGPAdvertisement", "") + ours("BGPAdvertisement", "localPref: 5", "name: b"),
+        15,
+        "one has",
+    ),
+    (ours("L2Advertisement", "", "name: a, namespace: default"), 4, "reads only metallb-system"),
+    (ours("L2Advertisement", "", "name: 'A: b'"), 4, "name is invalid"),
+    (ours("L2Advertisement", "", ""), 4, "name is missing"),
+    (ours("L2Advertisement", "ipAddressPool: [a]"), 5, "write ipAddressPools"),
+    (ours("L2Advertisement", "nodeSelectors: [{role: edge}]"), 5, "nodeSelectors[0].role"),
+    (ours("L2Advertisement", "nodeSelectors: [{matchLabels: {a: yes}}]"), 5, "in quotes"),
+    (ours("L2Advertisement", "interfaces: [a], interfaces: [b]"), 5, "twice"),
+    (ours("L2Advertisement", "", version="metallb.io/v1"), 2, "write metallb.io/v1beta1"),
+    (ours("AddressPool", ""), 3, "IPAddressPool"),
+    (POOL + TYPO.removeprefix("---\n"), 6, "---"),
+    (POOL + POOL, 9, "f:3 defines the same"),
+    (peer("vrf: red", "v1beta1"), 5, "use metallb.io/v1beta2"),
+    (peer("passwordSecret: {name: one}") + ours("Secret", "", version="v1"), 5, "basic-auth"),
+    (peer("password:hunter2"), 5, "write password"),
+    (peer("password: *hunter2"), 5, "quotes"),
+    (peer("password: [hunter2]"), 5, "expected `str`"),
+    (POOL + service("a", "loadBalancerIP: 192.0.2.99"), 10, "no pool offers it"),
+    (POOL + service("a", meta="annotations: {metallb.io/address-pool: x}"), 9, "unknown pool"),
+    (POOL + service("a", f"{ONE}, ipFamilies: [IPv6]"), 10, "ipFamily"),
+    (SHOP + service("a", ONE, "namespace: other"), 10, "not for namespace"),
+    (service("a", ONE) + service("b", ONE), 10, "in use by default/a"),
+    (service("a", "loadBalancerIP: 192.0.2"), 5, "must be an IP address"),
+    (OLD_CONFIG_MAP, 5, "create an IPAddressPool"),
+    (
+        service("a", meta="labels: {metallb.io/loadBalancerIPs: 192.0.2.1}"),
+        4,
+        "move it to metadata.annotations",
+    ),
+    (sender(annotations="crier.dev/egress: true"), 4, "put the value in quotes"),
+    (sender(annotations="crier.dev/egress: 'on'"), 4, 'write "true" or "false"'),
+    (sender(annotations="crier.dev/egress: "), 4, "is no switch"),
+    (sender(annotations="crier.dev/egress: 'true',\n crier.dev/egress-to: a.example"), 5, "is no network"),
+    (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: [192.0.2.1]"), 4, "one text"),
+    (sender(annotations="crier.dev/egress-to: 192.0.2.1"), 4, "no effect alone"),
+    (sender(annotations="", meta="labels: {crier.dev/egress: 'true'}"), 4, "as a label"),
+    ("a: 1\nb: {{ .Values.b }}\n", 2, "helm template"),
+    ("a:\n\tb: 1\n", 2, "tabs"),
+    ("a:\xa01\nb: 1\n", 2, "no-break"),
+    (service("a").replace("80", "'80'"), 5, 'spec.ports[0].port: "80"'),
+    (service("a", meta="labels: {a.b/c: 1}"), 4, "metadata.labels"),
+    ("a: 1\nb: \x01\n", 2, "control character"),
+    (b"a: 1\n# \xe4\n", 2, "UTF-8"),
+    ("[" * 5000, 1, "levels"),
+    (BOMB, 7, "aliases"),
+    (CHAIN, 100, "aliases"),
+]
+
+
+@pytest.mark.parametrize(("text", "line", "words"), MISTAKES, ids=[words for _, _, words in MISTAKES])
+def test_a_mistake_is_one_error_at_its_line(text: str | bytes, line: int, words: str) -> None:
+    (finding,) = check(text)
+    assert (finding.severity, finding.line) == ("error", line)
+    assert words in f"{finding.cause} {finding.fix}"
+    assert "hunter2" not in repr(finding)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "---\n# Source: chart/empty.yaml\n---\n" + POOL + "---\n",
+        ours("BGPPeer", "peerIP: 192.0.2.1", version="projectcalico.org/v3"),
+        ours("BGPAdvertisement", "communities: [64512:10]"),
+        ours(
+            "L2Advertisement", "nodeSelectors: [&a {matchLabels: {day: 2024-01-01}}], <<: {interfaces: [a]}"
+        ),
+        peer("passwordSecret: {name: elsewhere, namespace: x}, disableMP: true"),
+        peer("peerPort: 0", "v1beta1"),
+        sender() + workload("hostNetwork: false") + sender("b", "crier.dev/egress: 'false'"),
+        sender() + workload("hostNetwork: true", "app: mail"),
+        "".join(sender(name, "crier.dev/egress: 'true', metallb.io/allow-shared-ip: a") for name in "ab")
+        + workload(),
+        sender(meta="namespace: other") + sender() + workload(),
+        sender() + workload("hostNetwork: true", "app: [mail]") + ours("Pod", "", "labels: 1", "v1"),
+        service("a", "internalTrafficPolicy: Local, clusterIP: None, allocateLoadBalancerNodePorts: false"),
+        SHOP.replace("namespaces: [shop]", "serviceSelectors: [{matchLabels: {metallb.io/address-pool: a}}]")
+        + service("a", meta="labels: {metallb.io/address-pool: a}"),
+        service("a", ONE, "annotations: {metallb.io/address-pool: elsewhere, empty: }"),
+        service("a", "loadBalancerIP: '2001:db8::1'"),
+        POOL + service("a", "loadBalancerIP: 203.0.113.1, loadBalancerClass: other"),
+        POOL + service("a", meta="annotations: {metallb.io/address-pool: lan}") + service("b", ONE),
+    ],
+    ids=lambda _: "",
+)
+def test_what_is_right_is_accepted(text: str) -> None:
+    assert check(text) == []
+
+
+@pytest.mark.parametrize(
+    "text", [TYPO, SHOP + service("a", ONE), service("a") * 2], ids=["pools", "namespace", "same name"]
+)
+def test_what_the_input_cannot_decide_is_a_warning(text: str) -> None:
+    assert [finding.severity for finding in check(text)] == ["warning"]
+
+
+@pytest.mark.parametrize(
+    ("text", "line", "words"),
+    [
+        (POOL + OLD_CONFIG_MAP, 10, "MetalLB 0.12"),
+        (service("a", meta="annotations: {kube-vip.io/loadbalancerIPs: 192.0.2.1}"), 4, "metallb.io/loadB"),
+        (service("a", meta="labels: {metallb.io/address-pool: lan}"), 4, "as a label"),
+        (service("a", "loadbalancerIP: 192.0.2.1"), 5, "write spec.loadBalancerIP"),
+        (service("a", "annotations: {metallb.io/address-pool: lan}"), 5, "write metadata.annotations"),
+        (service("a", meta="metallb.io/address-pool: lan"), 4, "move it to metadata.annotations"),
+        (service("a", meta="annotations: {metallb.io/allow-shared-ip: '${KEY}'}"), 4, "${KEY}"),
+        (service("a", meta="annotations: {metallb.io/address-pool: '${POOL}'}"), 4, "the variable"),
+        (service("a", "externalIPs: ['${IP}']"), 5, "spec.externalIPs[0]: nothing has replaced"),
+        (sender(annotations="crier.dev/egres: 'true'"), 4, 'did you mean "crier.dev/egress"'),
+        (sender(annotations="crier.dev/egress: 'true', crier.dev/egress-to: '${TO}'"), 4, "the variable"),
+        (service("a", meta="annotations: {crier.dev/egress: 'true'}"), 4, "needs it to find the pods"),
+        (sender().replace("LoadBalancer", "NodePort"), 4, "is not LoadBalancer"),
+        (sender() + workload("\n hostNetwork: true"), 11, "not from that of Service mail"),
+        (workload("hostNetwork: true", kind="CronJob") + sender(), 5, "remove hostNetwork"),
+        (sender() + sender("b") + workload(), 15, "the Services b, mail have crier.dev/egress"),
+        (peer("password: 'hunter2${X}'"), 5, "spec.password: nothing has replaced"),
+        (ours("Service", "", "name: a, annotations: {crier.dev/node: n}", "v1"), 4, "is not LoadBalancer"),
+        (
+            ours(
+                "Deployment",
+                "template: {metadata: {annotations: {metallb.io/address-pool: a}}}",
+                version="apps/v1",
+            ),
+            5,
+            "metadata.annotations of the Service",
+        ),
+    ],
+    ids=lambda _: "",
+)
+def test_input_without_effect_gets_a_warning(text: str, line: int, words: str) -> None:
+    (finding,) = check(text)
+    assert (finding.severity, finding.line) == ("warning", line)
+    assert words in f"{finding.cause} {finding.fix}"
+    assert "hunter2" not in repr(finding)
+
+
+@pytest.mark.parametrize(
+    ("key", "is_foreign"),
+    [
+        ("kube-vip.io/egress", True),
+        ("lbipam.cilium.io/sharing-cross-namespace", True),
+        ("service.beta.kubernetes.io/aws-load-balancer-proxy-protocol", True),
+        ("load-balancer.hetzner.cloud/location", True),
+        ("loadbalancer.example.org/anything", True),
+        ("kubernetes.io/elb.class", True),
+        *((key, True) for key in OF_OTHERS),
+        ("service.kubernetes.io/topology-mode", False),
+        ("service.cilium.io/global", False),
+        ("external-dns.alpha.kubernetes.io/hostname", False),
+        ("traefik.ingress.kubernetes.io/service.nativelb", False),
+    ],
+)
+def test_each_annotation_of_another_load_balancer_gets_a_warning(key: str, is_foreign: bool) -> None:
+    found = check(service("a", meta=f"annotations: {{{key}: x}}"))
+    assert [f'"{key}" is for another load balancer' in each.cause for each in found] == [True] * is_foreign
+
+
+@pytest.mark.parametrize(
+    ("version", "kind", "meant"),
+    [
+        ("v1", "Servcie", ["Service"]),
+        ("v1", "service", ["Service"]),
+        ("apps/v1", "Service", ["Service"]),
+        ("metlalb.io/v1beta1", "IPAddressPool", ["IPAddressPool"]),
+        ("v1", "ServiceAccount", []),
+        ("serving.knative.dev/v1", "Service", []),
+        ("projectcalico.org/v3", "BGPPeer", []),
+    ],
+)
+def test_a_misspelled_kind_is_not_skipped_silently(version: str, kind: str, meant: list[str]) -> None:
+    assert [each.fix.split()[-1] for each in check(ours(kind, "", version=version))] == meant
+
+
+def test_each_form_of_a_file_gives_the_same_finding() -> None:
+    text = POOL + TYPO
+    objects = list(yaml.safe_load_all(text))
+    listed = {"apiVersion": "v1", "kind": "List", "items": objects}
+    forms = [
+        text.replace("\n", "\r\n").encode("utf-16"),
+        POOL.encode("utf-8-sig") + TYPO.encode("utf-8-sig"),
+        yaml.safe_dump(listed),
+        json.dumps(listed, indent="\t"),
+        "\n".join(map(json.dumps, objects)),
+    ]
+    for form in forms:
+        assert [finding.cause for finding in check(form)] == [check(text)[0].cause]
+
+
+def test_the_examples_of_the_documents_are_accepted() -> None:
+    examples = [
+        example
+        for file in (ROOT / "README.md", *ROOT.glob("docs/*.md"))
+        for example in re.findall(
+            r"^apiVersion: .*?(?=^```|^EOF)", file.read_text("utf-8"), re.MULTILINE | re.DOTALL
+        )
+    ]
+    assert len(examples) >= 5
+    assert [each for example in examples for each in check(example) if each.severity == "error"] == []
+
+
+def test_every_field_of_the_crds_is_known() -> None:
+    def example(schema: dict) -> object:
+        if "items" in schema:
+            return [example(schema["items"])]
+        return {key: example(each) for key, each in schema.get("properties", {}).items()} or None
+
+    files = sorted(ROOT.glob("manifests/chart/files/crds/metallb.io_*"))
+    assert files
+    for file in files:
+        crd = yaml.safe_load(file.read_text("utf-8"))["spec"]
+        for version in crd["versions"]:
+            spec = example(version["schema"]["openAPIV3Schema"]["properties"].get("spec", {})) or {}
+            # Some decoders refuse null.
+            text = json.dumps(spec).replace("[null]", "[]").replace('"weight": null', '"weight": 1')
+            text = re.sub(r'("(?:key|operator|name|value)": )null', r'\1"a"', text)
+            found = check(ours(crd["names"]["kind"], text[1:-1], version=f"metallb.io/{version['name']}"))
+            assert [each for each in found if re.search("no such|expected `", each.cause)] == []
+
+
+def test_the_command_reads_directories_and_standard_input(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, text in {"a/pool.yml": POOL, ".git/old.yaml": POOL, "a/notes.txt": "{"}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert main(["check", str(tmp_path)]) == 0
+    assert capsys.readouterr().out == "objects checked: 1, errors: 0, warnings: 0\n"
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(TYPO.encode())))
+    assert main(["check", str(tmp_path), "-", "--json"]) == 1
+    (finding,) = json.loads(capsys.readouterr().out)["findings"]
+    assert (finding["file"], finding["line"], finding["object"]) == ("-", 5, "L2Advertisement one")
+    assert main(["check", "-"]) == 1
+    assert "-:1: error: there is no Kubernetes object" in capsys.readouterr().out
+    with pytest.raises(SystemExit, match="2"):
+        main(["check", str(tmp_path / "missing")])
+
+
+@pytest.mark.parametrize(
+    ("annotation", "field", "value"),
+    [
+        ("load-balancer-source-ranges", "loadBalancerSourceRanges", "[192.0.2.7/32]"),
+        ("azure-allowed-ip-ranges", "loadBalancerSourceRanges", "[192.0.2.7/32]"),
+        ("external-traffic", "externalTrafficPolicy", "Local"),
+    ],
+)
+def test_an_annotation_for_a_cloud_names_its_field_unless_that_is_set(
+    annotation: str, field: str, value: str
+) -> None:
+    meta = f"{{name: a, annotations: {{service.beta.kubernetes.io/{annotation}: x}}}}"
+    head = f"apiVersion: v1\nkind: Service\nmetadata: {meta}\n"
+    (found,) = check(head + "spec: {type: LoadBalancer}")
+    assert (found.severity, found.cause.endswith(f"write spec.{field}")) == ("warning", True)
+    assert check(head + f"spec: {{type: LoadBalancer, {field}: {value}}}") == []

@@ -1,0 +1,226 @@
+"""Tests `crier_cli.drain.routes`."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+import trio
+import trio.testing
+
+from crier.diagnosis.address_groups import AddressGroup
+from crier.inspect.cluster import Speaker
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.speaker_documents import (
+    BgpPlacement,
+    RoutesDocument,
+    ServicePlacement,
+    SpeakerBgpSession,
+    SpeakerDocument,
+    SpeakerRoute,
+    WhyDocument,
+)
+from crier_cli.common.command import Command
+from crier_cli.drain import routes
+from crier_cli.drain.steps import INVISIBLE, POLL_INTERVAL, Result, wait
+from speaker.controlplane.bgp.routes import NotRouted
+
+WEB, WEB6 = "198.51.100.1", "2001:db8::1"
+GROUP = AddressGroup((WEB,), ("default/web",))
+NODES = ("a", "b")
+
+Reply = RoutesDocument | str
+"""An answer of a speaker, or the error message if it does not answer."""
+
+
+def document(node: str, *routes: SpeakerRoute) -> RoutesDocument:
+    return RoutesDocument(node, True, routes)
+
+
+def command(answers: dict[str, list[Reply]]) -> tuple[Command, tuple[Speaker, ...]]:
+    """Return a command and its speakers, which give these answers one after the other and repeat the last."""
+
+    async def ask(pod: str, path: str, form: type, patience: float) -> RoutesDocument:
+        assert (path.partition("#")[0], form) == ("/routes", RoutesDocument)
+        await trio.lowlevel.checkpoint()
+        reply = answers[pod].pop(0) if len(answers[pod]) > 1 else answers[pod][0]
+        if isinstance(reply, str):
+            raise Unreachable(reply)
+        return reply
+
+    state: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask))
+    speakers: Any = tuple(SimpleNamespace(node=node, pod=node, error="") for node in answers)
+    return state, speakers
+
+
+@pytest.mark.parametrize("prefix", [f"{WEB}/32", "198.51.100.0/24", "0.0.0.0/0"])
+async def test_a_route_may_be_an_aggregate(prefix: str) -> None:
+    route = SpeakerRoute(prefix, ("x", "y"), ("y",))
+    client, speakers = command({"a": [document("a", route)], "b": [document("b")]})
+    state = await routes.read_announcements(client, speakers, (WEB, WEB6))
+    assert state.at(WEB, "a").peers == frozenset({"x", "y"})
+    assert state.at(WEB, "a").normal == frozenset({"x"})
+    assert state.others(GROUP, "b") == ("a",)
+    assert not state.at(WEB6, "a").peers
+    assert state.others(GROUP, "a") == ()
+
+
+async def test_nodes_with_unknown_routes_have_the_reason() -> None:
+    client, speakers = command({"a": [RoutesDocument("a", False)], "b": ["no answer"]})
+    state = await routes.read_announcements(client, speakers, (WEB,))
+    assert state.errors == {"a": INVISIBLE, "b": "no answer"}
+
+
+async def wait_for_others(client: Command, speakers: tuple[Speaker, ...], patience: float) -> Result:
+    """Wait until all BGP peers prefer other nodes to the node `a`."""
+    return await wait(partial(routes.check_last_resort, client, speakers, GROUP, "a"), patience)
+
+
+async def wait_for_withdrawal(client: Command, speakers: tuple[Speaker, ...], patience: float) -> str:
+    return (await wait(partial(routes.check_withdrawn, client, speakers, (WEB,), "a"), patience)).fault
+
+
+async def test_it_waits_until_all_peers_prefer_other_nodes(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    web = f"{WEB}/32"
+    client, speakers = command(
+        {
+            "a": [
+                document("a", SpeakerRoute(web, ("x", "y"))),
+                document("a", SpeakerRoute(web, ("x", "y"), ("x",))),
+                document("a", SpeakerRoute(web, ("x", "y"), ("x", "y"))),
+            ],
+            "b": [document("b"), document("b"), document("b"), document("b", SpeakerRoute(web, ("x",)))],
+        }
+    )
+    assert await wait_for_others(client, speakers, 10) == ("b", "", pytest.approx(3 * POLL_INTERVAL))
+
+
+@pytest.mark.parametrize(
+    ("mine", "theirs", "why"),
+    [
+        (
+            document("a", SpeakerRoute(f"{WEB}/32", ("x",))),
+            document("b"),
+            "x was not yet asked to prefer other nodes",
+        ),
+        (document("a"), document("b", SpeakerRoute(f"{WEB}/32", ("x",), ("x",))), "no other node announces"),
+        (document("a"), "gone", "no other node announces 198.51.100.1; no answer from b"),
+        ("gone", document("b", SpeakerRoute(f"{WEB}/32", ("x",))), "a: gone"),
+    ],
+)
+async def test_the_reason_after_the_timeout(
+    mine: Reply, theirs: Reply, why: str, autojump_clock: trio.testing.MockClock
+) -> None:
+    client, speakers = command({"a": [mine], "b": [theirs]})
+    result = await wait_for_others(client, speakers, 3)
+    assert why in result.fault
+    assert result.seconds == pytest.approx(3, abs=POLL_INTERVAL)
+
+
+async def test_it_does_not_wait_for_invisible_routes(autojump_clock: trio.testing.MockClock) -> None:
+    began = trio.current_time()
+    client, speakers = command({"a": [RoutesDocument("a", False)], "b": [RoutesDocument("b", False)]})
+    assert (await wait_for_others(client, speakers, 30)).fault == INVISIBLE
+    assert await wait_for_withdrawal(client, speakers, 30) == INVISIBLE
+    assert trio.current_time() - began < 1
+
+
+async def test_it_waits_until_no_peer_has_the_route(autojump_clock: trio.testing.MockClock) -> None:
+    route = SpeakerRoute(f"{WEB}/32", ("x",), ("x",))
+    client, speakers = command({"a": [document("a", route), document("a")], "b": [document("b", route)]})
+    assert await wait_for_withdrawal(client, speakers, 3) == ""
+    client, speakers = command({"a": [document("a", route)]})
+    assert await wait_for_withdrawal(client, speakers, 1) == f"a still announces {WEB} to x"
+
+
+# ------------------------------------------------------------------------------------------ coming back
+
+PLACED = BgpPlacement(("x", "y"))
+UP = SpeakerDocument(
+    "a", bgp=(SpeakerBgpSession("x", state="Established"), SpeakerBgpSession("y", state="Active"))
+)
+DOWN = SpeakerDocument("a", bgp=(SpeakerBgpSession("x", state="Idle"),))
+
+
+def node_a(
+    *turns: tuple[BgpPlacement, SpeakerDocument, RoutesDocument] | str,
+) -> tuple[Command, tuple[Speaker, ...]]:
+    """Return a command and the speaker `a`.  Each turn has its answers to /why, /status and /routes."""
+    asked = -1
+
+    async def ask(pod: str, path: str, form: type, patience: float) -> object:
+        nonlocal asked
+        await trio.lowlevel.checkpoint()
+        path = path.partition("#")[0]
+        asked += path == "/why"
+        turn = turns[min(asked, len(turns) - 1)]
+        if isinstance(turn, str):
+            raise Unreachable(turn)
+        placement, status, announced = turn
+        why = WhyDocument("a", services={"default/web": ServicePlacement(bgp=placement)})
+        return {"/why": why, "/status": status, "/routes": announced}[path]
+
+    state: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask))
+    speakers: Any = (SimpleNamespace(node="a", pod="a", error=""),)
+    return state, speakers
+
+
+async def wait_for_return(
+    client: Command, speakers: tuple[Speaker, ...], patience: float, drained: tuple[str, ...] = ()
+) -> Result:
+    """Wait until the node `a` announces the group as before a drain."""
+    return await wait(partial(routes.check_announced, client, speakers, GROUP, "a", drained), patience)
+
+
+async def test_it_waits_until_all_established_sessions_announce_it_normally(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    """A session that is not established does not count."""
+    web = f"{WEB}/32"
+    client, speakers = node_a(
+        (BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")),
+        (PLACED, UP, document("a")),
+        (PLACED, UP, document("a", SpeakerRoute(web, ("x",), ("x",)))),
+        (PLACED, UP, document("a", SpeakerRoute(web, ("x",)))),
+    )
+    assert await wait_for_return(client, speakers, 10) == ("x, y", "", pytest.approx(3 * POLL_INTERVAL))
+
+
+async def test_an_aggregate_is_normal_after_its_last_address() -> None:
+    shutdown = document("a", SpeakerRoute("198.51.100.0/24", ("x",), ("x",)))
+    client, speakers = node_a((PLACED, UP, shutdown))
+    assert (await wait_for_return(client, speakers, 10, ("198.51.100.7",))).fault == ""
+    result = await wait_for_return(client, speakers, 0, ("198.51.101.7",))
+    assert result.fault == f"x is still asked to prefer other nodes for {WEB}"
+
+
+@pytest.mark.parametrize("objection", [None, NotRouted.NO_LOCAL_ENDPOINT.text])
+async def test_a_service_without_bgp_routes_needs_no_wait(objection: str | None) -> None:
+    client, speakers = node_a((BgpPlacement(objection=objection), UP, document("a")))
+    assert (await wait_for_return(client, speakers, 10))[:2] == ("", "")
+
+
+@pytest.mark.parametrize(
+    ("turn", "why", "waited"),
+    [
+        ((PLACED, UP, document("a")), f"{WEB} is not yet announced to x", True),
+        ((PLACED, DOWN, document("a")), "a has no established session with x, y", True),
+        ((BgpPlacement(objection=NotRouted.EXCLUDED.text), UP, document("a")), "does not know yet", True),
+        ((PLACED, UP, RoutesDocument("a", False)), INVISIBLE, False),
+        ("refused", "the speaker on a does not answer: refused", False),
+    ],
+)
+async def test_the_reason_why_it_is_not_announced(
+    turn: tuple[BgpPlacement, SpeakerDocument, RoutesDocument] | str,
+    why: str,
+    waited: bool,
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    client, speakers = node_a(turn)
+    result = await wait_for_return(client, speakers, 30)
+    assert why in result.fault
+    assert (result.seconds >= 30) == waited

@@ -1,0 +1,36 @@
+"""Tests `crier_cli.drain.steps`: it waits until a VIP has moved."""
+
+from __future__ import annotations
+
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import trio
+
+from crier.diagnosis.address_groups import AddressGroup
+from crier.inspect.cluster import Speaker
+from crier.inspect.objects import ProgramPod
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.speaker_documents import SpeakerDocument, SpeakerVip
+from crier_cli.drain import steps
+from tests.crier_cli.builders import pod
+
+WEB = "10.20.30.1"
+
+
+async def test_a_speaker_pod_that_waits_for_a_node_stops_no_drain(autojump_clock: object) -> None:
+    """For example, if a node has no room for it."""
+    answers = iter((False, False, False, True))
+
+    async def ask(asked: ProgramPod, *_: object) -> SpeakerDocument:
+        await trio.lowlevel.checkpoint()
+        if not asked.node:
+            raise Unreachable("it has no address")
+        return SpeakerDocument(asked.node, vips=(SpeakerVip(WEB, owner="iris2", answering=next(answers)),))
+
+    command: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask), options=SimpleNamespace(lan=None))
+    speakers = (Speaker(pod(""), error="it has no address"), Speaker(pod("iris2")))
+    group = AddressGroup((WEB,), ("default/web",))
+    result = await steps.wait(partial(steps.check_owner, command, speakers, group, off="iris1"), 9)
+    assert (result.names, result.fault) == ("iris2", "")

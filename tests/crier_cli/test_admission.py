@@ -1,0 +1,124 @@
+"""Tests that a test from a host which the configuration does not admit proves nothing."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.speaker_documents import Connection, WhyDocument
+from crier.kube.model.network_policy import NetworkPolicy
+from crier_cli.why.command import Explanation, explain
+from tests.crier.diagnosis.builders import policy, with_host
+from tests.crier.diagnosis.findings import problems
+from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, limited
+
+
+def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -> NetworkPolicy:
+    rules = [{"from": [{"ipBlock": {"cidr": network}}], **rule}]
+    return policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
+
+
+def fail_from_nodes(state: ClusterState) -> Explanation:
+    """Explain `web`, after its node and another one have got no answer."""
+    owner, *others = state.speakers
+    tried = WhyDocument("iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"),))
+    state = replace(state, speakers=(replace(owner, why=tried), *others))
+    return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]})
+
+
+def test_source_ranges_without_the_nodes() -> None:
+    found = fail_from_nodes(limited(has_source_ranges=True, source_ranges=(CLIENTS,)))
+    assert found.healthy
+    assert found.conclusion == "It works up to its node. Its ports were not tested."
+    skipped = [step.text for step in found.steps if step.state == "skipped"]
+    assert len(skipped) == 2
+    assert all("loadBalancerSourceRanges may keep nodes away" in text for text in skipped)
+
+
+def test_source_ranges_with_the_nodes() -> None:
+    state = limited(has_source_ranges=True, source_ranges=(CLIENTS, NODE_NETWORK))
+    found = fail_from_nodes(with_host(state, "iris1", kube_proxy="iptables"))
+    assert [step.step for step in found.steps if step.state == "fail"] == ["port", "client"]
+    assert found.grade == "possible"
+    found = fail_from_nodes(state)
+    assert [step.step for step in found.steps if step.state == "fail"] == ["client"]
+    assert "kube-proxy" not in found.conclusion + found.remedy, "nothing shows that there is one"
+
+
+@pytest.mark.parametrize(
+    ("policies", "failed"),
+    [
+        ((), Connection(VIP, 80, error="no answer")),
+        ((admitting(CLIENTS),), Connection("10.1.2.1", 8080, "iris2", "no answer")),
+    ],
+)
+def test_without_kube_proxy_a_node_is_no_client_of_itself(policies: Any, failed: Connection) -> None:
+    """A plugin with eBPF serves the packets where they arrive from the LAN."""
+    state = limited(*policies)
+    owner, *others = state.speakers
+    tried = WhyDocument("iris1", connections=(Connection(VIP, 443), failed))
+    state = replace(state, speakers=(replace(owner, why=tried), *others))
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
+    assert explain(state, state.services["default/web"], tests).healthy
+    state = with_host(state, "iris2", kube_proxy="iptables")
+    assert not explain(state, state.services["default/web"], {}).healthy
+
+
+@pytest.mark.parametrize(
+    ("failed", "over_lan", "is_healthy"),
+    [
+        (Connection(VIP, 80, error="no answer"), LanConnection("iris1", VIP, 80, 3, 3), True),
+        (Connection(VIP, 80, error="no answer"), LanConnection("iris3", VIP, 80, 3, 3), False),
+        (Connection(VIP, 443, error="no answer"), LanConnection("iris1", VIP, 80, 3, 3), False),
+        (Connection(VIP, 80, error="refused", protocol="UDP"), LanConnection("iris1", VIP, 80, 3, 3), False),
+    ],
+)
+def test_a_client_that_connects_outweighs_the_node_itself(
+    failed: Connection, over_lan: LanConnection, is_healthy: bool
+) -> None:
+    state = with_host(limited(), "iris1", kube_proxy="iptables")
+    owner, *others = state.speakers
+    owner = replace(owner, why=WhyDocument("iris1", connections=(failed,)))
+    state = replace(state, speakers=(owner, *others))
+    assert explain(state, state.services["default/web"], {"iris2": [over_lan]}).healthy == is_healthy
+
+
+@pytest.mark.parametrize(
+    ("admitted", "is_healthy"),
+    [
+        (admitting(CLIENTS), True),
+        (admitting(CLIENTS, {"tier": "front"}), True),  # the pods may have this label, too
+        (admitting(CLIENTS, {"app": "other"}), False),
+        (admitting(NODE_NETWORK), False),
+        (admitting("0.0.0.0/0"), False),
+    ],
+)
+def test_the_policy_local_with_a_network_policy(admitted: NetworkPolicy, is_healthy: bool) -> None:
+    state = limited(admitted, external_traffic_policy="Local")
+    assert fail_from_nodes(state).healthy == is_healthy
+    assert not problems(state)
+
+
+def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
+    state = limited(admitting(CLIENTS))
+    assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
+    state = with_host(state, "iris1", kube_proxy="iptables")
+    found = fail_from_nodes(state)
+    assert found.conclusion.startswith(
+        f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
+    )
+    assert (found.grade, found.command) == ("follows", "kubectl -n default edit networkpolicy closed")
+    assert not problems(limited(admitting(CLIENTS), admitting(NODE_NETWORK)))
+
+
+@pytest.mark.parametrize(
+    ("ports", "is_closed"),
+    [([{"port": 80}], True), ([{"port": 8080, "protocol": "UDP"}], True), ([{"port": "http"}], False),
+     ([{"port": 8000, "endPort": 9000}], False)],
+)  # fmt: skip
+def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], is_closed: bool) -> None:
+    assert bool(problems(limited(admitting("0.0.0.0/0", ports=ports)))) == is_closed

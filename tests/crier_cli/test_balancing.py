@@ -1,0 +1,73 @@
+"""Tests that each verb says which nodes take no part in layer 2 balancing, and why."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import msgspec
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import BalancingStatus
+from crier_cli.verify.findings import check_speakers
+from crier_cli.why.command import explain
+from tests.crier_cli.builders import cluster, examine
+
+WORKS = BalancingStatus(enabled=True)
+BROKEN = BalancingStatus(enabled=True, problem="nftables: Operation not supported")
+OFF = BalancingStatus()
+
+
+def balancing(*statuses: BalancingStatus) -> ClusterState:
+    state = cluster()
+    speakers = (
+        replace(speaker, document=msgspec.structs.replace(speaker.document, balancing=status))
+        for speaker, status in zip(state.speakers, statuses, strict=True)
+        if speaker.document
+    )
+    return replace(state, speakers=tuple(speakers))
+
+
+def find_warnings(state: ClusterState) -> dict[str, list[str]]:
+    steps = explain(state, state.services["default/web"]).steps
+    return {
+        "doctor": [check.text for check in examine(state) if check.state != "ok"],
+        "status": [str(problem) for problem in overview(state).problems],
+        "why": [step.text for step in steps if step.state != "ok"],
+        "verify": [str(check) for check in check_speakers(state) if check.state != "ok"],
+    }
+
+
+def test_each_verb_names_the_node_and_the_reason() -> None:
+    state = balancing(WORKS, BROKEN, OFF)
+    for verb, texts in find_warnings(state).items():
+        assert [text[:5] for text in texts] == ["iris2", "iris3"], verb
+        assert texts[0].endswith(BROKEN.problem), verb
+        assert texts[1].endswith("runs without --balance"), verb
+    assert overview(state).healthy, "the node with the address serves its connections itself"
+    assert explain(state, state.services["default/web"]).healthy
+
+
+def test_nodes_with_the_same_reason_are_one_problem() -> None:
+    (problem,) = overview(balancing(BROKEN, WORKS, BROKEN)).problems
+    assert problem.about == "iris1, iris3"
+
+
+def test_nothing_is_said_if_all_nodes_balance_or_none() -> None:
+    for status in (WORKS, OFF):
+        assert not any(find_warnings(balancing(status, status, status)).values())
+
+
+def test_the_shares_are_those_of_the_node_with_the_vip() -> None:
+    """Its tests of the others can fail while theirs succeed."""
+    state = cluster()
+
+    def keeps_all(speaker):
+        vips = tuple(
+            msgspec.structs.replace(vip, shares={speaker.node: 1.0}) for vip in speaker.document.vips
+        )
+        return replace(speaker, document=msgspec.structs.replace(speaker.document, vips=vips))
+
+    for order in (state.speakers, state.speakers[::-1]):
+        vip = overview(replace(state, speakers=tuple(map(keeps_all, order)))).vips[0]
+        assert vip.shares == {vip.owner: 1.0}

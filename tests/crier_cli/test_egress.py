@@ -1,0 +1,262 @@
+"""Tests what the verbs say about pods that send from the address of their Service."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace as change
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
+from crier_cli.common.election import elect, without
+from crier_cli.common.output import Output
+from crier_cli.drain.command import count_outgoing
+from crier_cli.why.command import Explanation, Step, explain, render, render_all
+from tests.crier_cli.builders import change_documents, cluster, examine, pod
+from tests.speaker.controlplane.builders import endpoint, slice_of
+
+VIP = "10.20.30.1"
+ASKS = {"crier.dev/egress": "true"}
+KINDS = (
+    "pool", "host_network", "two_services", "no_ports", "no_rules", "bypassed", "no_path", "not_passed_on",
+    "replies_dropped", "replies_not_forwarded", "no_replies", "ports_exhausted", "of_a_newer_speaker",
+)  # fmt: skip
+REPLIED = EgressAddress(VIP, 4096, 7, reply_age=3, replying=("192.0.2.0/24",), connections=33)
+
+
+def sends(node: str, *problems: EgressProblem, **fields: Any) -> EgressStatus:
+    usual = EgressService("default/web", (f"web-{node}",), (), (REPLIED,), problems)
+    return EgressStatus(True, (change(usual, **fields),))
+
+
+def with_egress(
+    report: Callable[[str], EgressStatus] = sends, annotations: dict[str, str] = ASKS
+) -> ClusterState:
+    state = cluster({"web": (VIP,), "other": ("10.20.30.2",)})
+    web = replace(state.services["default/web"], annotations=annotations, selector={"app": "web"})
+    return change_documents(replace(state, services={**state.services, web.key: web}), egress=report)
+
+
+def with_pods(state: ClusterState, *pods: Any) -> ClusterState:
+    return replace(state, slices=(slice_of("web", *pods), *state.slices[1:]))
+
+
+def why(state: ClusterState, name: str = "web") -> Explanation:
+    return explain(state, state.services[f"default/{name}"])
+
+
+def egress_steps(state: ClusterState, name: str = "web") -> list[Step]:
+    return [step for step in why(state, name).steps if step.step == "egress"]
+
+
+def show(explanation: Explanation, how: Any = render) -> str:
+    stream = io.StringIO()
+    out = Output(stream)
+    how(SimpleNamespace(out=out, say=out.say, table=out.table), explanation)
+    return re.sub(r"[ \n]+", " ", stream.getvalue())
+
+
+def find_only_problem(state: ClusterState, *, is_broken: bool = True) -> Step:
+    """Return the problem that all verbs name.  It concerns no other Service."""
+    (step,) = [step for step in egress_steps(state) if step.state in ("warn", "fail")]
+    (check,) = [check for check in examine(state) if check.name == "egress"]
+    (problem,) = overview(state).problems
+    assert (step.text, step.remedy) == (check.text, check.advice) == (str(problem), problem.remedy)
+    explanation, usual = why(state), why(with_egress())
+    assert check.state == step.state == ("fail" if is_broken else "warn")
+    assert explanation.healthy == overview(state).healthy == (not is_broken)
+    expected = (
+        (f"Its egress fails: {step.text}", step.remedy) if is_broken else (usual.conclusion, usual.remedy)
+    )
+    assert (explanation.conclusion, explanation.remedy) == expected
+    for how in (render, render_all):
+        assert step.text in show(explanation, how)
+        assert step.remedy in show(explanation, how)
+    assert egress_steps(state, "other") == []
+    return step
+
+
+def test_why_shows_the_pods_and_ports_of_each_node() -> None:
+    alone = (change(REPLIED, ports=60000, used_ports=1, keeps_source_ports=True),)
+    reports = {"iris1": sends("iris1", waiting=("new",)), "iris2": sends("iris2", addresses=alone)}
+    state = with_egress(lambda node: reports.get(node, EgressStatus(True)))
+    state = with_pods(state, *map(endpoint, reports))
+    for how in (render, render_all):
+        text = show(why(state), how)
+        assert f"2 pods on iris1, iris2 send from {VIP} to the outside" in text
+        assert f"iris1 web-iris1, new (waits) {VIP}: 7 of 4096 in use -" in text
+        assert f"iris2 web-iris2 {VIP}: 1 of 60000 in use, pods keep their own" in text
+    assert asdict(why(state))["egress"][0] == {
+        "node": "iris1",
+        "pods": ("web-iris1",),
+        "waiting": ("new",),
+        "addresses": (
+            {
+                "address": VIP,
+                "ports": 4096,
+                "used_ports": 7,
+                "keeps_source_ports": False,
+                "reply_age": 3,
+                "replying": ("192.0.2.0/24",),
+                "unreplied": (),
+                "connections": 33,
+            },
+        ),
+        "problems": (),
+    }
+    assert overview(state).problems == ()
+    assert [check.state for check in examine(state) if check.name == "egress"] == ["ok"]
+
+
+def test_without_the_annotation_no_verb_speaks_of_egress() -> None:
+    assert "egress" not in show(why(cluster()), render_all).lower()
+    assert "egress" not in {check.name for check in examine(cluster())}
+
+
+def test_why_names_the_destinations() -> None:
+    (step,) = egress_steps(with_egress(annotations=ASKS | {"crier.dev/egress-to": "198.51.100.0/24"}))
+    assert step.text.endswith(f"send from {VIP} to 198.51.100.0/24; 192.0.2.0/24 replied 3 s ago")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
+    problem = EgressProblem(kind, ("x",), "it fails, so the pods send from the node's address")
+    state = with_egress(lambda node: sends(node) if node == "iris1" else sends(node, problem))
+    step = find_only_problem(
+        state, is_broken=kind not in ("host_network", "two_services", "of_a_newer_speaker")
+    )
+    assert step.text == f"default/web: on iris2, iris3: {problem.text}"
+    assert step.remedy
+    assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
+    (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
+    assert works.startswith("3 pods" if kind in ("host_network", "two_services") else "1 pod on iris1 sends")
+
+
+def test_a_wrong_annotation_is_a_finding() -> None:
+    state = with_egress(lambda _: EgressStatus(True), {"crier.dev/egress": "on"})
+    step = find_only_problem(state)
+    assert step.text.endswith("its address: annotation crier.dev/egress: 'on' is no switch")
+    assert step.remedy == 'write "true" or "false": kubectl -n default edit service web'
+
+
+def test_a_missing_component_is_a_finding() -> None:
+    step = find_only_problem(with_egress(lambda _: EgressStatus()))
+    assert step.text.endswith("no speaker runs with --egress")
+    assert step.remedy.startswith("add the component egress")
+
+
+def test_a_speaker_that_cannot_read_pods_is_a_finding() -> None:
+    step = find_only_problem(
+        with_egress(lambda node: EgressStatus(True) if node == "iris2" else sends(node)), is_broken=False
+    )
+    assert "the speaker sees none of them; possible causes: it lacks the permission" in step.text
+    assert step.remedy.endswith("logs speaker-iris2")
+
+
+def test_an_older_speaker_is_a_finding_only_if_its_node_has_pods() -> None:
+    state = with_egress(lambda node: EgressStatus() if node == "iris3" else sends(node))
+    assert "on iris3, its pods do not send from its address" in find_only_problem(state).text
+    slices = tuple(replace(each, endpoints=each.endpoints[:2]) for each in state.slices)
+    assert [step.state for step in egress_steps(replace(state, slices=slices))] == ["ok"]
+
+
+def test_nothing_is_claimed_about_a_node_whose_speaker_is_silent() -> None:
+    state = with_egress()
+    silent = Speaker(pod("iris3"), error="no answer")
+    works, unknown = egress_steps(replace(state, speakers=(*state.speakers[:2], silent)))
+    assert works.text.startswith("2 pods on iris1, iris2 send")
+    assert (unknown.state, "pods on iris3" in unknown.text) == ("skipped", True)
+
+
+def test_a_service_without_a_ready_pod_fails_although_speakers_announce_it() -> None:
+    state = with_pods(with_egress(), endpoint("iris1", ready=False))
+    assert [str(each) for each in overview(state).problems] == ["default/web: its pod is not ready"]
+    assert not overview(state).healthy
+    explanation = why(state)
+    assert explanation.conclusion == "It does not work: its pod is not ready"
+    assert [step.step for step in explanation.steps if step.state != "ok"] == ["endpoints"]
+    assert all(node.rank for node in explanation.nodes), "the candidates are those of the speakers"
+
+
+def test_a_simulation_knows_that_the_address_stays_without_the_last_pod() -> None:
+    state = with_pods(with_egress(), endpoint("iris1"))
+    for report, stays in ((sends, True), (lambda _: EgressStatus(), False)):
+        after = without(elect(change_documents(state, egress=report)), "iris1")
+        assert bool(after.owner(after.plan.decisions["default/web"])) == stays
+
+
+def test_many_nodes_give_one_finding_and_a_short_table() -> None:
+    state = with_egress()
+    document = state.documents["iris1"]
+    speakers = []
+    for node in (f"node-{number}" for number in range(100, 300)):
+        problems = [EgressProblem("host_network", (), f"pod of {node}")] if node >= "node-250" else []
+        report = sends(node, *problems, pods=tuple(f"{node}-{number}" for number in range(50)))
+        speakers.append(Speaker(pod(node), change(document, node=node, vips=(), egress=report, view="own")))
+    state = replace(state, speakers=(*state.speakers, *speakers))
+    (step,) = [step for step in egress_steps(state) if step.state == "warn"]
+    assert step.text.endswith("of node-250; a similar problem is on node-251, node-252, node-253 and 46 more")
+    explanation = why(state)
+    short = show(explanation)
+    assert "Egress, 10 of 203 nodes" in short
+    assert "node-250-2 and 47 more" in short, "the nodes with a problem come first"
+    assert "node-100-49" in show(explanation, render_all)
+
+
+def test_the_words_of_a_speaker_stay_text() -> None:
+    problem = EgressProblem("pool\x1b[2J", (), "[bold]a\x1b[2J")
+    explanation = why(with_egress(lambda node: sends(node, problem, pods=("[red]b\x1b[H",))))
+    for how in (render, render_all):
+        text = show(explanation, how)
+        assert "\x1b" not in text
+        assert r"[bold]a\x1b[2J" in text
+        assert r"[red]b\x1b[H" in text
+
+
+@pytest.mark.parametrize(
+    ("address", "words"),
+    [
+        (EgressAddress(VIP, 4096, 7), "too old to report replies"),
+        (EgressAddress(VIP, 4096, 7, connections=7), "no recent reply"),
+        (EgressAddress(VIP, unreplied=("192.0.2.9",), connections=0), "192.0.2.9, which may be down"),
+    ],
+)
+def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
+    state = with_egress(lambda node: sends(node, addresses=(address,)) if node == "iris3" else sends(node))
+    works, unknown = egress_steps(state)
+    assert (works.state, unknown.state, why(state).healthy) == ("ok", "skipped", True)
+    assert unknown.text.startswith("not tested: 1 pod on iris3")
+    assert unknown.text.endswith(words)
+    assert "egress" in why(state).untested
+    nowhere = with_egress(lambda node: sends(node, addresses=(address,)))
+    assert [check.state for check in examine(nowhere) if check.name == "egress"] == ["skipped"]
+
+
+def test_a_doubt_is_a_warning_with_the_annotation_to_paste() -> None:
+    def find_command(annotation: str) -> str:
+        doubt = EgressProblem("doubtful_network", ("10.50.0.0/24",), "replies may not arrive", annotation)
+        return find_only_problem(with_egress(lambda node: sends(node, doubt)), is_broken=False).command
+
+    annotation = "crier.dev/egress-except=10.50.0.0/24"
+    assert find_command(annotation) == f"kubectl -n default annotate --overwrite service web {annotation}"
+    assert "--all" not in find_command("--all")
+
+
+def test_a_service_between_two_jobs_is_healthy() -> None:
+    state = with_pods(with_egress(lambda _: EgressStatus(True)))
+    assert overview(state).healthy
+    assert why(state).healthy
+    assert why(state).conclusion.startswith("It is idle")
+
+
+def test_a_drain_counts_outgoing_connections() -> None:
+    assert count_outgoing(with_egress(), "iris1") == 33
+    older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, 4096, 7),)))
+    assert count_outgoing(older, "iris1") == 7

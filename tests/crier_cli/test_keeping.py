@@ -1,0 +1,123 @@
+"""Tests what the verbs say about connections that the nodes keep when an address moves."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.objects import ProgramPod
+from crier.inspect.pod_client import Unreachable
+from crier.inspect.speaker_documents import KeepingStatus, SpeakerDocument, decode
+from crier_cli.common.command import Exit
+from crier_cli.drain import command as drain
+from crier_cli.drain.command import report_connections
+from crier_cli.why.command import explain
+from tests.crier_cli.builders import cluster, examine
+
+WORKS = KeepingStatus(enabled=True)
+BROKEN = KeepingStatus(enabled=True, problem="the speaker lacks the capability NET_ADMIN")
+OFF = KeepingStatus()
+
+
+def keeping(*statuses: KeepingStatus, **fields: Any) -> ClusterState:
+    state = cluster(**fields)
+    speakers = (
+        replace(speaker, document=msgspec.structs.replace(speaker.document, keeping=status))
+        for speaker, status in zip(state.speakers, statuses, strict=True)
+        if speaker.document
+    )
+    return replace(state, speakers=tuple(speakers))
+
+
+def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
+    checks = examine(state)
+    steps = explain(state, state.services["default/web"]).steps
+    return {
+        "doctor": [(check.text, check.advice) for check in checks if check.state != "ok"],
+        "status": [(str(problem), problem.remedy) for problem in overview(state).problems],
+        "why": [(step.text, step.remedy) for step in steps if step.state != "ok"],
+    }
+
+
+def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
+    state = keeping(BROKEN, OFF, BROKEN)
+    for verb, ((broken, remedy), (off, _)) in find_hints(state).items():
+        assert (broken[:13], off[:6]) == ("iris1, iris3:", "iris2:"), verb
+        assert "NET_ADMIN" in remedy
+        assert broken.endswith(BROKEN.problem), verb
+        assert off.endswith("--keep-connections=false"), verb
+    assert overview(state).healthy
+    assert "fail" not in {check.state for check in examine(state)}
+    assert explain(state, state.services["default/web"]).conclusion.startswith("It works up to")
+
+
+def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -> None:
+    why = "Linux 8.0.0 refuses the BPF program: Permission denied (verifier: R2 !read_ok)"
+    state = keeping(WORKS, KeepingStatus(enabled=True, problem=why), WORKS)
+    (problem,) = overview(state).problems
+    assert (problem.severity, str(problem)[:6], str(problem)[-len(why) :]) == ("warning", "iris2:", why)
+    assert not [check for check in examine(state) if "have connection persistence" in check.text]
+
+
+@pytest.mark.parametrize("status", [WORKS, OFF])
+def test_nothing_is_said_if_all_nodes_keep_connections_or_it_is_off(status: KeepingStatus) -> None:
+    assert not any(find_hints(keeping(status, status, status)).values())
+
+
+def test_why_leaves_out_nodes_that_cannot_get_the_address() -> None:
+    assert find_hints(keeping(WORKS, BROKEN, WORKS, local={"web": "iris1"}))["why"] == []
+
+
+@pytest.mark.parametrize(
+    ("counts", "waits", "result", "text"),
+    [
+        ([3, 0], False, (6, Exit.OK), "still need iris1: 6; --wait-for-connections"),
+        ([3, "gone", 1, 0], True, (0, Exit.OK), "no open connection needs iris1"),
+        ([3, 2], True, (4, Exit.WRONG), "still need iris1: 4 after 9 s"),
+        ([None], True, (None, Exit.OK), "none to wait for"),
+        (["gone"], False, (None, Exit.OK), "not counted: the speaker on iris1 does not answer"),
+        ([3, "gone"], True, (None, Exit.PARTIAL), "not counted"),
+    ],
+)
+async def test_a_drain_counts_the_connections_and_can_wait_for_them(
+    autojump_clock: object, counts: list[Any], waits: bool, result: tuple[int | None, Exit], text: str
+) -> None:
+    """`counts`: the connections of each of two VIPs, in one answer after the other."""
+    answers, said = iter(counts), list[str]()
+
+    async def ask(pod: ProgramPod, path: str, *_: object) -> SpeakerDocument:
+        await trio.lowlevel.checkpoint()
+        assert (pod.node, path.partition("#")[0]) == ("iris1", "/status?connections=now")
+        if isinstance(count := next(answers, counts[-1]), str):
+            raise Unreachable(count)
+        by_vip = None if count is None else {"10.20.30.1": count, "2001:db8::1": count}
+        status = {"node": "iris1", "keeping": {"enabled": True, "problem": "", "connections": by_vip}}
+        return decode(msgspec.json.encode(status), SpeakerDocument)
+
+    options = SimpleNamespace(wait_for_connections=waits, connections_timeout=9.0)
+    command: Any = SimpleNamespace(pods=SimpleNamespace(ask=ask), options=options, say=said.append)
+    assert await report_connections(command, cluster(), "iris1") == result
+    assert text in said[-1]
+
+
+@pytest.mark.parametrize(
+    ("flags", "warns"),
+    [
+        ("--connections-timeout 9", True),
+        ("--connections-timeout 9 --wait-for-connections", False),
+        ("", False),
+    ],
+)
+def test_a_timeout_without_waiting_gets_a_warning(
+    flags: str, warns: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    drain.main(["iris1", "--kubeconfig", str(tmp_path / "missing"), *flags.split()])
+    assert ("no effect without --wait-for-connections" in capsys.readouterr().err) == warns

@@ -1,0 +1,151 @@
+"""`crier manifest`: the static pod and the systemd unit."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from crier_cli import manifest
+from crier_cli.common.command import Exit
+from crier_cli.main import main
+from lab.kube import Kube
+from lab.kube.install import Accounts
+from speaker.standalone.settings import parse
+
+IMAGE = "--image=registry.example.org/crier:1"
+FLAGS = ["--vip=192.0.2.10", "--peers=192.0.2.11,192.0.2.12,192.0.2.13"]
+
+
+def test_the_static_pod_checks_the_api_server(capsys: pytest.CaptureFixture[str]) -> None:
+    assert manifest.main(["api-server", IMAGE, *FLAGS]) == Exit.OK
+    pod = yaml.safe_load(capsys.readouterr().out)
+    (container,) = pod["spec"]["containers"]
+    assert container["image"] == "registry.example.org/crier:1"
+    assert container["args"] == [
+        *FLAGS,
+        f"--check={manifest.API_SERVER_CHECK}",
+        "--key-file=/etc/kubernetes/crier-key",
+    ]
+    volumes = {volume["name"]: volume["hostPath"] for volume in pod["spec"]["volumes"]}
+    assert volumes == {
+        "key": {"path": "/etc/kubernetes/crier-key", "type": "File"},
+        "state": {"path": "/var/lib/crier", "type": "DirectoryOrCreate"},
+    }
+    assert {mount["name"]: mount["readOnly"] for mount in container["volumeMounts"]} == {
+        "key": True,
+        "state": False,
+    }
+    assert pod["spec"]["hostNetwork"]
+
+
+def test_the_unit_quotes_the_check(capsys: pytest.CaptureFixture[str]) -> None:
+    flags = [*FLAGS, "--check=/usr/bin/check 'at 50%' '$HOME'", "--key-file=/etc/key"]
+    assert manifest.main(["systemd", "--program=/opt/crier-speaker", *flags]) == Exit.OK
+    lines = capsys.readouterr().out.splitlines()
+    check = "\"--check=/usr/bin/check 'at 50%%' '$$HOME'\""
+    assert f"ExecStart=/opt/crier-speaker {' '.join(FLAGS)} {check} --key-file=/etc/key" in lines
+    assert "Description=Crier: virtual IP address 192.0.2.10" in lines
+
+
+@pytest.mark.parametrize(
+    ("program", "needs_capability"),
+    [("/opt/crier/bin/crier-speaker", False), ("/root/.local/bin/crier-speaker", False),
+     ("/home/ada/.local/share/pipx/venvs/crier-lb/bin/crier-speaker", True)],
+)  # fmt: skip
+def test_the_unit_can_start_a_program_in_a_home_directory(
+    program: str, needs_capability: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """`pipx install` puts the program there."""
+    monkeypatch.setattr(sys, "executable", "/usr/bin/python3")
+    assert manifest.main(["systemd", f"--program={program}", "--state-dir=/root/crier", *FLAGS]) == Exit.OK
+    unit = capsys.readouterr().out
+    assert "\nProtectHome=read-only\n" in unit
+    assert "\nReadWritePaths=-/root/crier\n" in unit
+    assert ("CAP_DAC_READ_SEARCH" in unit) == needs_capability
+
+
+def test_a_long_dash_before_a_flag(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["manifest", "systemd", *(flag.replace("--", "\u2013") for flag in FLAGS)]) == Exit.OK
+    assert f" {' '.join(FLAGS)} " in capsys.readouterr().out
+
+
+def test_a_check_on_several_lines_stays_on_one_line_of_the_unit(capsys: pytest.CaptureFixture[str]) -> None:
+    assert manifest.main(["systemd", *FLAGS, "--check=/bin/sh -c 'a\nb'"]) == Exit.OK
+    (line,) = (line for line in capsys.readouterr().out.splitlines() if line.startswith("ExecStart="))
+    assert "\"--check=/bin/sh -c 'a\\nb'\"" in line
+
+
+def test_the_static_pod_gets_the_check_as_typed(capsys: pytest.CaptureFixture[str]) -> None:
+    """Kubernetes makes one $ of two."""
+    manifest.main(["api-server", IMAGE, *FLAGS, "--check=/usr/bin/python3.11 -c 'open(\"/run/$$\")'"])
+    (container,) = yaml.safe_load(capsys.readouterr().out)["spec"]["containers"]
+    assert "--check=/usr/bin/python3.11 -c 'open(\"/run/$$$$\")'" in container["args"]
+
+
+def test_a_mistake_is_reported_before_the_manifest_is_in_use(capsys: pytest.CaptureFixture[str]) -> None:
+    assert manifest.main(["api-server", "--vip=192.0.2.10", "--peers=cp1"]) == Exit.USAGE
+    output = capsys.readouterr()
+    assert output.out == ""
+    assert output.err.startswith("crier manifest: --peers: 'cp1' is not an IP address")
+
+
+@pytest.mark.parametrize(
+    ("words", "said"),
+    [
+        ("systemd --key-file=key", "--key-file: key is relative"),
+        ("api-server --state-dir=state", "--state-dir: state is relative"),
+        ("systemd --program=bin/crier-speaker", "--program: bin/crier-speaker is relative"),
+        ("systemd --image=crier:1", "--image: has no effect with systemd"),
+        ("api-server --program=/opt/crier-speaker", "--program: has no effect with api-server"),
+        ("api-server --check=/etc/check.sh", "the pod has no /etc/check.sh"),
+        ("api-server", "--image: name an image"),
+    ],
+)
+def test_a_flag_that_cannot_work_is_refused(
+    words: str, said: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert manifest.main([*words.split(), *FLAGS]) == Exit.USAGE
+    assert said in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("flags", [FLAGS, FLAGS[1:]])
+def test_a_file_of_vips_leaves_the_api_server_its_check(
+    flags: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "vips").write_text("- address: 192.0.2.20")
+    assert manifest.main(["api-server", IMAGE, f"--vips-file={tmp_path}/vips", *flags]) == Exit.OK
+    assert f"--check={manifest.API_SERVER_CHECK}" in capsys.readouterr().out
+
+
+@pytest.mark.system
+def test_an_api_server_accepts_the_static_pod(
+    real: tuple[Kube, Accounts], capsys: pytest.CaptureFixture[str]
+) -> None:
+    manifest.main(["api-server", IMAGE, "--vips-file=/etc/vips", *FLAGS])
+    kube, _ = real
+    assert "/etc/vips" in capsys.readouterr().err, "the file must exist here, so that mistakes are found now"
+    manifest.main(["api-server", IMAGE, *FLAGS])
+    pod = capsys.readouterr().out
+    kube.kubectl("apply", "--dry-run=server", "--validate=strict", "--filename=-", stdin=pod)
+
+
+def test_an_empty_check_in_the_file_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    vips = tmp_path / "vips.yaml"
+    vips.write_text("- address: 192.0.2.20\n  check:\n")
+    assert manifest.main(["systemd", f"--vips-file={vips}", FLAGS[1]]) == Exit.USAGE
+    assert "the check of 192.0.2.20 is empty" in capsys.readouterr().err
+    assert parse([f"--vips-file={vips}", FLAGS[1]])[1], "a speaker that runs with this file starts again"
+
+
+@pytest.mark.parametrize(
+    ("flag", "words"),
+    [("--check=", "is empty"), ("--check-interval=500", "without --check"), ("--interface=${NIC}", "${NIC}")],
+)
+def test_a_flag_without_effect_gets_a_warning(
+    flag: str, words: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert manifest.main(["systemd", *FLAGS, flag]) == Exit.OK
+    assert words in capsys.readouterr().err

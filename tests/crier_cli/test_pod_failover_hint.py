@@ -1,0 +1,49 @@
+"""Tests what `crier doctor` says if `--pod-failover` is off or inactive."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, cast
+
+import pytest
+
+from crier.diagnosis.overview import overview
+from crier.inspect.cluster import ClusterState
+from crier.inspect.speaker_documents import ControllerDocument
+from crier_cli import doctor
+from tests.crier_cli.builders import cluster
+
+
+def with_controllers(speakers: int = 3, **fields: Any) -> ClusterState:
+    """Return a cluster with two controllers whose documents have these fields."""
+    state = cluster()
+    document = ControllerDocument(leading=True, synced=True, **fields)
+    controllers = tuple(replace(controller, document=document) for controller in state.controllers * 2)
+    return replace(state, controllers=controllers, speakers=state.speakers[:speakers])
+
+
+@pytest.mark.parametrize(
+    ("state", "said"),
+    [
+        (with_controllers(pod_failover_enabled=False), [("warn", "is off")]),
+        (
+            with_controllers(pod_failover_enabled=True, pod_failover_inactive="old"),
+            [("ok", "is inactive: old")],
+        ),
+        (with_controllers(pod_failover_enabled=True), []),
+        (with_controllers(2, pod_failover_enabled=False), []),
+        (with_controllers(), []),
+    ],
+    ids=["off", "inactive", "on", "off, but of no use", "earlier version"],
+)
+async def test_only_doctor_says_it_and_only_once(
+    state: ClusterState, said: list[tuple[str, str]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def all_permitted(_: object) -> tuple[()]:
+        return ()
+
+    monkeypatch.setattr(doctor, "check_permissions", all_permitted)
+    report = await doctor.examine(cast("Any", None), state)
+    found = [check for check in report.checks if check.name == "pod-failover"]
+    assert [(check.state, check.text.partition(",")[0]) for check in found] == said
+    assert [problem for problem in overview(state).problems if problem.check == "pod-failover"] == []

@@ -1,0 +1,176 @@
+"""Tests `crier simulate`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from msgspec import structs
+
+from crier.inspect.cluster import ClusterState, Speaker
+from crier.kube.model.states import ServiceBgpStatus
+from crier_cli.common.cluster import check_node
+from crier_cli.common.command import CliError, Exit
+from crier_cli.common.election import elect
+from crier_cli.simulate import Shift, simulate
+from crier_cli.why.command import explain
+from tests.crier_cli.builders import NODES, change_documents, cluster
+from tests.speaker.controlplane.builders import ad_object
+
+SERVICES = {f"s{number}": (f"10.20.30.{number}",) for number in range(20)}
+
+
+def shifts(state: ClusterState, action: str, node: str) -> dict[str, Shift]:
+    return {shift.service: shift for shift in simulate(state, action, node).shifts}
+
+
+@pytest.mark.parametrize("action", ["drain", "fail"])
+def test_only_the_vips_of_the_node_move_and_to_the_next_candidate(action: str) -> None:
+    state = cluster(SERVICES)
+    document = state.speakers[0].document
+    assert document
+    candidates = {vip.services[0]: vip.candidates for vip in document.vips}
+    simulation = simulate(state, action, "iris1")
+    assert simulation.moves > 0
+    assert simulation.lost == 0
+    for shift in simulation.shifts:
+        order = candidates[shift.service]
+        assert shift.before == order[0]
+        assert shift.after == next(name for name in order if name != "iris1")
+        assert shift.outcome == ("moves" if order[0] == "iris1" else "stays")
+
+
+@pytest.mark.parametrize("action", ["drain", "fail"])
+def test_the_speakers_elect_the_owners_that_the_simulation_names(action: str) -> None:
+    simulated = {key: shift.after for key, shift in shifts(cluster(SERVICES), action, "iris2").items()}
+    after = (
+        cluster(SERVICES, dead=["iris2"]) if action == "fail" else cluster(SERVICES, drains={"iris2": "*"})
+    )
+    document = after.speakers[0].document
+    assert document
+    assert {vip.services[0]: vip.owner for vip in document.vips} == simulated
+
+
+def test_a_dead_node_takes_over_nothing() -> None:
+    moved = shifts(cluster(SERVICES, dead=["iris3"]), "fail", "iris1")
+    assert {shift.after for shift in moved.values()} == {"iris2"}
+
+
+def test_a_node_without_a_working_interface_gets_nothing() -> None:
+    """Its speaker is reachable, but reports that no interface of the L2Advertisement works."""
+    state = cluster({"web": ("10.20.30.2",)}, l2_advertisements=(ad_object(interfaces=["eth1"]),))
+    (decision,) = elect(state).plan.decisions.values()
+    first, second, third = decision.candidates
+
+    def report(speaker: Speaker) -> Speaker:
+        assert speaker.document
+        members = tuple(
+            structs.replace(member, unable=(decision.restriction,) if member.name == second else ())
+            for member in speaker.document.members
+        )
+        return replace(speaker, document=structs.replace(speaker.document, members=members))
+
+    state = replace(state, speakers=tuple(map(report, state.speakers)))
+    (shift,) = simulate(state, "fail", first).shifts
+    assert (shift.before, shift.after) == (first, third)
+    role = next(node for node in explain(state, state.services["default/web"]).nodes if node.node == second)
+    assert role.obstacle == "none of its interfaces for the address works"
+
+
+def test_all_vips_are_lost_with_the_last_node() -> None:
+    simulation = simulate(cluster(SERVICES, dead=["iris2", "iris3"]), "fail", "iris1")
+    assert simulation.lost == len(SERVICES)
+    assert all("its speaker is not reachable" in shift.why for shift in simulation.shifts)
+
+
+def test_a_service_with_local_policy_is_lost_with_its_only_endpoint() -> None:
+    state = cluster({"web": ("10.20.30.1",)}, local={"web": "iris1"})
+    drained, failed = (shifts(state, action, "iris1")["default/web"] for action in ("drain", "fail"))
+    assert (drained.outcome, failed.outcome) == ("lost", "lost")
+    assert "externalTrafficPolicy is Local" in drained.why
+    assert failed.why == "no endpoint is ready or serving"
+
+
+def test_the_assumption_is_named_if_no_speaker_answers() -> None:
+    simulation = simulate(cluster(silent=NODES), "fail", "iris1")
+    assert any("no speaker answered" in text for text in simulation.assumptions)
+
+
+def test_the_other_nodes_keep_announcing_bgp_routes() -> None:
+    statuses = tuple(
+        ServiceBgpStatus(
+            namespace="metallb-system", name=f"bgp-{name}", node=name, status_service_key="default/web",
+            peers=("tor",),
+        )
+        for name in NODES
+    )  # fmt: skip
+    (shift,) = shifts(cluster(bgp_statuses=statuses), "fail", "iris1").values()
+    assert shift.bgp_before == NODES
+    assert shift.bgp_after == ("iris2", "iris3")
+
+
+def test_an_unknown_node_is_refused_with_the_existing_names() -> None:
+    with pytest.raises(CliError, match="iris9; existing nodes: iris1, iris2, iris3") as caught:
+        check_node(cluster(), "iris9")
+    assert caught.value.status is Exit.NOT_FOUND
+
+
+def test_a_vip_that_has_moved_is_where_the_speakers_have_it() -> None:
+    """Its annotation still names the old node, which has another VIP."""
+    services = {"moved": ("10.20.30.1",), "other": ("10.20.30.2",)}
+    state = cluster(services, placed=dict.fromkeys(services, "iris1"), owners={"10.20.30.1": "iris2"})
+    moved = shifts(state, "fail", "iris2")["default/moved"]
+    assert (moved.before, moved.after, moved.outcome) == ("iris2", "iris1", "moves")
+    assert shifts(state, "fail", "iris3")["default/moved"].after == "iris2"
+    for name, is_explained in (("moved", True), ("other", False)):
+        texts = [step.text for step in explain(state, state.services[f"default/{name}"]).steps]
+        assert ("iris1 returned after a failure; VIPs do not move back" in texts) is is_explained
+
+
+def with_faults(state: ClusterState, **faults: dict[str, object]) -> ClusterState:
+    """Let all speakers report these fields of `SpeakerMember` about some nodes."""
+    assert state.speakers[0].document
+    members = state.speakers[0].document.members
+    return change_documents(
+        state, members=tuple(structs.replace(each, **faults.get(each.name, {})) for each in members)
+    )
+
+
+NO_KUBE_PROXY: dict[str, object] = {"lacks_kube_proxy": True, "kube_proxy_failed": True}
+
+
+@pytest.mark.parametrize(
+    ("fault", "why"),
+    [
+        (NO_KUBE_PROXY, "its kube-proxy does not work"),
+        ({"lacks_kube_proxy": True}, "its kube-proxy is not known to work"),
+        ({"missing": (0,)}, "it has none of the interfaces"),
+        ({"unheard": (0,), "cut_off": (0,)}, "it is cut off"),
+        ({"unheard": (0,)}, "other nodes do not hear"),
+    ],
+)
+def test_an_address_is_lost_on_a_node_that_cannot_serve_it(fault: dict[str, object], why: str) -> None:
+    state = with_faults(cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), iris3=fault)
+    shift = shifts(state, "drain", "iris1")["default/web"]
+    assert shift.outcome == "lost"
+    assert shift.why.startswith(f"iris3: {why}")
+    state = with_faults(cluster(placed={"web": "iris1"}), iris3=fault)
+    assert shifts(state, "drain", "iris1")["default/web"].after == "iris2"
+
+
+def test_a_drain_cannot_break_what_is_broken() -> None:
+    state = with_faults(
+        cluster(placed={"web": "iris1"}, drains={"iris2": "*"}), iris1=NO_KUBE_PROXY, iris3=NO_KUBE_PROXY
+    )
+    assert shifts(state, "drain", "iris1")["default/web"].outcome == "moves"
+
+
+def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
+    statuses = tuple(
+        ServiceBgpStatus(
+            namespace="x", name=name, node=name, status_service_key="default/web", peers=("tor",)
+        )
+        for name in ("iris1", "iris3")
+    )
+    state = with_faults(cluster(bgp_statuses=statuses, l2_advertisements=()), iris3=NO_KUBE_PROXY)
+    assert shifts(state, "drain", "iris1")["default/web"].outcome == "lost"

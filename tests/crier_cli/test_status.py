@@ -1,0 +1,234 @@
+"""Tests what `crier status` shows: causes before effects, and no more than fits on a screen."""
+
+from __future__ import annotations
+
+import io
+import re
+from argparse import Namespace
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+import pytest
+
+from allocator.page.html import page
+from crier.diagnosis.overview import Overview, Problem, overview
+from crier.inspect.cluster import Speaker
+from crier.inspect.speaker_documents import (
+    DataPlaneStatus,
+    HinderedServices,
+    KernelRoute,
+    KubeProxyStatus,
+    SpeakerMember,
+)
+from crier.inspect.surroundings import ObjectName, Surroundings
+from crier.kube.model.timestamps import format_time
+from crier_cli.common.command import Command, _explain_outage
+from crier_cli.common.output import Output, Styled, Table
+from crier_cli.main import main, verbs
+from crier_cli.status import render
+from crier_cli.why.command import explain
+from tests.crier.diagnosis.builders import UP, with_host, with_ports, with_sessions
+from tests.crier_cli.builders import AT, NODES, change_documents, cluster
+
+SIX = "fd00:c71e:7:ffff:eeee:dddd:cccc:1200"
+
+
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
+
+
+def shown(summary: Overview, monkeypatch: pytest.MonkeyPatch, *, width: int = 80) -> list[str]:
+    """Return the lines that a terminal shows."""
+    monkeypatch.setenv("COLUMNS", str(width))
+    stream = Terminal()
+    unused: Any = None
+    render(Command(Namespace(), unused, unused, Output(stream)), summary)
+    return re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue()).splitlines()
+
+
+def test_no_problem_is_no_claim_that_routers_accept_the_routes(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit = "Not tested: whether the routers accept the routes."
+    routed = overview(with_sessions(cluster(), **dict.fromkeys(NODES, UP)))
+    assert shown(routed, monkeypatch)[0] == f"No problems found. {limit}"
+    assert limit in page(routed, "1")
+    assert "only the owner answers" not in page(routed, "1")
+    assert limit not in page(overview(cluster()), "1")
+
+
+def test_a_thousand_addresses_with_one_cause_fit_on_one_screen(monkeypatch: pytest.MonkeyPatch) -> None:
+    services = {f"s{n:03}": (f"10.20.{30 + n // 250}.{n % 250}",) for n in range(1000)}
+    state = cluster(services, l2_advertisements=())
+    why = HinderedServices("no L2Advertisement selects it", "create one", "", tuple(state.services))
+    summary = overview(change_documents(state, unannounced=(why,)))
+    (problem,) = summary.problems
+    assert (problem.text, problem.remedy) == ("no L2Advertisement selects it", "create one")
+    assert len(problem.addresses) == 1000
+    lines = shown(summary, monkeypatch)
+    assert len(lines) <= 24
+    assert "1000 addresses" in lines[1], "the most important comes first"
+    assert "-> create one" in lines[2]
+    assert lines[-1] == "`crier status --all` lists 1000 VIPs."
+
+
+def test_a_command_is_never_broken(monkeypatch: pytest.MonkeyPatch) -> None:
+    """So people can paste it."""
+    command = "kubectl -n metallb-system delete pod " + "speaker-of-a-node-with-a-long-name " * 3
+    problem = Problem("error", "mtu", "small " * 20, f"restart it: {command}", check="mtu", command=command)
+    lines = shown(replace(overview(cluster()), problems=(problem,)), monkeypatch, width=60)
+    assert command.strip() in map(str.strip, lines)
+    assert lines[1].startswith("error    small small"), "the name of a check says nothing"
+
+
+def test_an_advertisement_in_another_namespace_explains_the_missing_one() -> None:
+    state = cluster(l2_advertisements=())
+    why = HinderedServices("no L2Advertisement selects it", "create an L2Advertisement", "", ("default/web",))
+    misplaced = Surroundings((ObjectName("L2Advertisement", "default", "lan"),))
+    problem, ignored = overview(
+        replace(change_documents(state, unannounced=(why,)), surroundings=misplaced)
+    ).problems
+    assert problem.text.startswith("no L2Advertisement selects it; Crier ignores L2Advertisement default/lan")
+    assert "kubectl -n metallb-system create" in problem.command
+    assert ignored.check == "namespace"
+
+
+def test_a_broken_kube_proxy_is_one_problem() -> None:
+    state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)})
+    here = [vip.address for vip in overview(state).vips if vip.owner == "iris1"]
+    states = {name: KubeProxyStatus("silent" if name == "iris1" else "works", AT) for name in NODES}
+    state = with_host(state, "iris2", kube_proxy="iptables")
+    (problem,) = overview(change_documents(state, kube_proxy=states.get)).problems
+    assert (problem.severity, problem.about, list(problem.addresses)) == ("error", "iris1", here)
+    assert len(here) > 1
+    assert "spec.nodeName=iris1" in problem.remedy
+
+
+def without(node: str) -> Any:
+    """Return the members that each speaker sees if the gossip port of `node` is closed."""
+    return lambda here: tuple(
+        SpeakerMember(name, "192.0.2.1", 7946, "alive", name == here or node not in (name, here))
+        for name in NODES
+    )
+
+
+def test_a_node_without_gossip_is_the_cause_of_its_effects() -> None:
+    state = cluster(answering={"10.20.30.1": ("iris1", "iris2")})
+    state = change_documents(state, members=without("iris1"))
+    (problem,) = overview(state).problems
+    assert (problem.severity, problem.about) == ("error", "iris1")
+    assert "do not reach each other; ruled out: closed ports" in problem.text
+    keys = {pair: {"other_key": True} for other in NODES[1:] for pair in (("iris1", other), (other, "iris1"))}
+    (better,) = overview(with_ports(state, keys)).problems
+    assert better.check == "gossip-key"
+    assert better.addresses == problem.addresses == ("10.20.30.1",)
+
+
+def test_a_cause_hides_only_the_addresses_that_it_explains() -> None:
+    """An effect must not stand first, with a remedy that does not help.  But no fault may get lost."""
+    for services, checks in (({}, ["subnets"]), ({"db": ("10.20.30.1",)}, ["answers", "subnets"])):
+        state = cluster({"web": ("10.20.30.255",), **services})
+        state = with_host(state, "iris1", routes=(KernelRoute("10.20.30.0/24", "eth0"),))
+        vips = tuple(
+            msgspec.structs.replace(vip, owner=None, answering=False) for vip in state.documents["iris1"].vips
+        )
+        problems = overview(change_documents(state, vips=vips)).problems
+        assert [each.check for each in problems if each.severity == "error"] == checks
+
+
+@pytest.mark.parametrize("skew", [-4000.0, 0.0, 4000.0])
+def test_other_clocks_make_no_answer_old(skew: float) -> None:
+    """The clocks of the nodes agree, and that of the user's machine differs."""
+    state = change_documents(
+        with_host(cluster(), "iris2", kube_proxy="iptables"),
+        time=AT,
+        kube_proxy=lambda node: KubeProxyStatus("silent" if node == "iris1" else "works", AT),
+    )
+    found = overview(replace(state, at=AT + skew))
+    assert [vip.health for vip in found.vips] != ["unknown"] or found.vips[0].owner == "iris1"
+    assert [problem.about for problem in found.problems if problem.severity == "error"] != []
+
+
+def test_a_speaker_that_has_just_started_may_still_be_joining() -> None:
+    state = change_documents(cluster(), members=without("iris1"))
+
+    def uptime(seconds: float) -> Any:
+        return lambda node: DataPlaneStatus(uptime=seconds if node == "iris1" else 9999.0)
+
+    assert overview(change_documents(state, dataplane=uptime(5.0))).problems == ()
+    assert len(overview(change_documents(state, dataplane=uptime(60.0))).problems) == 1
+
+
+def test_addresses_without_any_report_are_one_problem() -> None:
+    """Older speakers do not say why no node may announce a Service."""
+    state = cluster({f"s{n}": (f"10.20.30.{n}",) for n in range(9)}, l2_advertisements=())
+    (problem,) = overview(state).problems
+    assert (problem.about, problem.text) == ("9 addresses of pool default", "no node may announce it")
+    assert problem.remedy == "read the reason for each node: crier why default/s0 -o wide"
+
+
+def test_an_update_of_a_speaker_is_no_problem() -> None:
+    state = cluster(dead=["iris1"], answering={"10.20.30.1": ("iris2",)})
+    speakers = []
+    for speaker in state.speakers:
+        if (document := speaker.document) is not None:
+            members = tuple(
+                msgspec.structs.replace(each, away=each.name == "iris1") for each in document.members
+            )
+            vips = tuple(
+                msgspec.structs.replace(
+                    each, owner="iris1", stand_in_for="iris1" if speaker.node == "iris2" else ""
+                )
+                for each in document.vips
+            )
+            document = msgspec.structs.replace(document, members=members, vips=vips)
+        pod = replace(speaker.pod, changed=format_time(AT - 5))
+        speakers.append(replace(speaker, pod=pod, document=document))
+    state = replace(state, speakers=tuple(speakers))
+    summary = overview(state)
+    assert [(each.severity, each.text) for each in summary.problems] == [
+        ("info", "its speaker is away; the node serves its addresses")
+    ]
+    assert [vip.health for vip in summary.vips] == ["ok"]
+    explanation = explain(state, state.services["default/web"])
+    assert {step.state for step in explanation.steps} == {"ok"}
+    assert "iris1: its speaker is away" in " ".join(step.text for step in explanation.steps)
+
+
+def test_an_api_server_that_does_not_answer_is_named_in_one_sentence() -> None:
+    long = "GET /api: HTTPConnection(host='k', port=6443): Failed to connect: [Errno 111] Connection refused"
+    text = _explain_outage("https://k:6443", long)
+    assert text.startswith("the Kubernetes API at https://k:6443 does not answer: Connection refused. ")
+
+
+def test_help_begins_with_what_a_beginner_needs(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--help"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert [line.split()[0] for line in lines if line.startswith("  ")][:2] == ["status", "why"]
+    assert sorted(line.split()[0] for line in lines if line.startswith("  ")) == verbs()
+
+
+def test_a_node_with_an_old_and_a_new_pod_responds() -> None:
+    state = cluster()
+    for name in ("a-old", "z-old"):
+        old = Speaker(replace(state.speakers[0].pod, name=name, terminating=True), error="it is gone")
+        speakers = sorted((*state.speakers, old), key=lambda speaker: (speaker.node, speaker.pod.name))
+        found = overview(replace(state, speakers=tuple(speakers)))
+        assert found.problems == ()
+        assert found.nodes[0].responding
+    first, *others = state.speakers
+    ended = Speaker(replace(first.pod, terminating=True), error="it is gone")
+    found = overview(replace(state, speakers=(ended, *others)))
+    assert {problem.severity for problem in found.problems} <= {"info"}
+
+
+@pytest.mark.parametrize("width", [200, 100, 60, 40])
+def test_no_address_is_broken(width: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", str(width))
+    stream = Terminal()
+    table = Table("VIP", "SERVICE", "OWNER", "NOTE", title="VIPs")
+    table.add_row(SIX, "default/web", "iris1", Styled(f"{SIX} is also an address of iris2", "red"))
+    Output(stream).table(table)
+    text = re.sub(r"\x1b\[[0-9;]*m", "", stream.getvalue())
+    assert text.count(SIX) == 2
+    assert max(map(len, text.splitlines())) <= width

@@ -1,0 +1,95 @@
+"""Tests `crier support-bundle`: secrets, logs and file permissions."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from crier_cli.support_bundle import logs_of, redact, redact_text, write
+from tests.crier_cli.builders import pod
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "http://somebody:abcdefghijkl@proxy:3128", "redis://:abcdefghijkl@cache:6379",
+        "Authorization: Bearer abcdefghijkl", "token=abcdefghijkl", '"password": "abcdefghijkl"',
+        "-----BEGIN EC PRIVATE KEY-----\nabcdefghijkl\n-----END EC PRIVATE KEY-----",
+    ],
+)  # fmt: skip
+def test_a_secret_in_a_text_is_removed(text: str) -> None:
+    assert "abcdefghijkl" not in redact_text(f"before {text} after")
+    assert "after" in redact_text(f"before {text} after")
+
+
+@pytest.mark.parametrize(
+    ("containers", "restarts", "files"),
+    [
+        ((), 0, ["x.log"]),
+        (("speaker",), 0, ["x.log"]),
+        (("speaker",), 1, ["x.log", "x.previous.log"]),
+        (("speaker", "frr"), 0, ["x.speaker.log", "x.frr.log"]),
+        (
+            ("speaker", "frr"),
+            2,
+            ["x.speaker.log", "x.speaker.previous.log", "x.frr.log", "x.frr.previous.log"],
+        ),
+    ],
+)
+def test_each_container_has_a_log_with_its_name(
+    containers: tuple[str, ...], restarts: int, files: list[str]
+) -> None:
+    found = logs_of(replace(pod("iris1"), name="x", containers=containers, restarts=restarts))
+    assert [log.file for log in found] == [f"logs/{name}" for name in files]
+    for log in found:
+        named = [part.partition("=")[2] for part in log.query.split("&") if part.startswith("container=")]
+        assert named == [name for name in containers if log.file.count(f".{name}.") or len(containers) == 1]
+        assert log.query.endswith("&previous=true") is ("previous" in log.file)
+        assert log.required is ("previous" not in log.file)
+
+
+def test_a_bundle_that_replaces_a_public_file_is_private(tmp_path: Path) -> None:
+    target = tmp_path / "bundle"
+    target.touch(mode=0o644)
+    write(target, "x", {"README.txt": b"hello"}, 0.0)
+    assert target.stat().st_mode & 0o777 == 0o600
+
+
+def test_names_of_secrets_stay_and_their_content_is_removed() -> None:
+    thing = {
+        "spec": {
+            "passwordSecret": {"name": "router"}, "password": "p",
+            "volumes": [{"secret": {"secretName": "memberlist"}}],
+            "env": [{"name": "API_TOKEN", "value": "t"}, {"name": "PORT", "value": "1"}],
+        },
+        "metadata": {
+            "annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{p}"}, "managedFields": [1]
+        },
+    }  # fmt: skip
+    assert redact(thing) == {
+        "spec": {
+            "passwordSecret": {"name": "router"}, "password": "(removed)",
+            "volumes": [{"secret": {"secretName": "memberlist"}}],
+            "env": [{"name": "API_TOKEN", "value": "(removed)"}, {"name": "PORT", "value": "1"}],
+        },
+        "metadata": {"annotations": {}},
+    }  # fmt: skip
+
+
+TOKEN = "eyJhbGciOiJSUzI1NiIsImtpZCI6IjEifQ.eyJzdWIiOiJhYmNkZWZnaCJ9.c2lnbmF0dXJl"
+
+
+@pytest.mark.parametrize("before", ["", "%22", "a.b.", "eyJ.", "eyJabc.", "abcdefghij.klmnopqrst."])
+def test_a_web_token_is_removed_wherever_it_begins(before: str) -> None:
+    assert redact_text(f"x {before}{TOKEN} y").partition("(removed)")[2] == " y"
+
+
+@pytest.mark.parametrize(
+    "part", ["eyJ", "eyJ.", "eyJabcdefgh.", "-----BEGIN PRIVATE KEY-----", "token=", "://a:"]
+)
+def test_long_texts_take_no_longer_for_each_letter(part: str) -> None:
+    """Tenants write such texts.  If the time grew with the square of the length, this would take an hour."""
+    text = part * (3_000_000 // len(part))
+    assert len(redact_text(text)) <= 2 * len(text)

@@ -1,0 +1,79 @@
+"""Runs the client of `crier verify` on a LAN with another host that has a VIP."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import IO
+
+import msgspec
+import pytest
+
+from crier_cli.verify.reports import Report, VipReport
+from tests.speaker.lan import Station, lan
+
+pytestmark = pytest.mark.netns
+VIPS = ("10.77.0.200", "fd77::200")
+PYTHON = (sys.executable, "-m")
+
+
+def wait_for(log: IO[bytes], right: Callable[[VipReport], object]) -> Report:
+    """Read reports until one has the expected values for all VIPs."""
+    while True:
+        report = msgspec.json.decode(log.readline(), type=Report)
+        if all(right(report.vips[address]) for address in VIPS):
+            return report
+
+
+def test_a_client_sees_who_answers_and_if_the_service_does() -> None:
+    with lan(("client", "server")) as (client, server):
+        for address, bits in zip(VIPS, (24, 64), strict=True):
+            server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
+        backend = _start(server, "crier.cli._verify.backend", "80")
+        process = _start(client, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
+        assert process.stdout is not None
+        try:
+            report = wait_for(process.stdout, lambda vip: not vip.error and vip.connected)
+            assert report.macs == (client.mac(),)
+            assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
+            assert {vip.served_by for vip in report.vips.values()} == {(server.mac(),)}
+
+            backend.kill()
+            report = wait_for(process.stdout, lambda vip: vip.error and vip.queries and not vip.connected)
+            assert "refused" in report.vips[VIPS[0]].error
+            assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
+
+            server.ip("link", "set", "eth0", "down")
+            report = wait_for(process.stdout, lambda vip: vip.queries and not vip.macs)
+            assert min(vip.gap for vip in report.vips.values()) > 0.1
+        finally:
+            process.kill()
+            process.stdout.close()
+            process.wait()
+            backend.wait()
+
+
+def test_kube_proxy_may_have_given_the_vips_to_the_clients_node() -> None:
+    """In IPVS mode, another interface of every node has them."""
+    with lan(("client", "server")) as (client, server):
+        for address, bits in zip(VIPS, (24, 64), strict=True):
+            server.ip("address", "add", f"{address}/{bits}", "dev", "eth0", "nodad")
+            client.ip("address", "add", address, "dev", "lo")
+        backend = _start(server, "crier.cli._verify.backend", "80")
+        process = _start(client, "crier.cli._verify.client", "--lan", "0.1", *VIPS)
+        assert process.stdout is not None
+        try:
+            report = wait_for(process.stdout, lambda vip: vip.connected)
+            assert {vip.macs for vip in report.vips.values()} == {(server.mac(),)}
+        finally:
+            process.kill()
+            process.stdout.close()
+            process.wait()
+            backend.kill()
+            backend.wait()
+
+
+def _start(station: Station, module: str, *arguments: str) -> subprocess.Popen[bytes]:
+    command = station.command(*PYTHON, module, *arguments)
+    return subprocess.Popen(command, stdout=subprocess.PIPE if "client" in module else None)

@@ -1,0 +1,171 @@
+"""Tests what `crier why` makes of its tests from this machine.  test_lan.py sends them on a LAN."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from crier.inspect.lan_document import LanConnection
+from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
+from crier.net import tcp_check
+from crier_cli.common.address_query import Answer
+from crier_cli.why.client_location import Machine, Place, find_place
+from crier_cli.why.client_path import OwnTest
+from crier_cli.why.command import Explanation, explain
+from crier_cli.why.conclusion import NODES_OPEN, OPENS, OPENS_AND_CLOSES
+from crier_cli.why.local_probes import confirm_with_kernel, try_closing
+from tests.crier.diagnosis.builders import with_host
+from tests.crier_cli.admission_states import CLIENTS, VIP, limited
+
+NODE_MAC, STRANGER, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30.50"
+STATE = with_host(limited(), "iris1", interfaces=(SpeakerInterface("eth0", True, NODE_MAC),))
+DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10.20.0.0/16", "eth0")
+BESIDE, FAR = Place(SOURCE, "eth0"), Place("192.168.1.5", doubt="it may have no way there")
+NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
+
+
+@pytest.mark.parametrize(
+    ("machine", "source", "interface", "is_doubted", "is_sent"),
+    [
+        (Machine([DEFAULT, LAN], api_host="10.20.31.101"), SOURCE, "eth0", False, True),
+        (Machine([LAN], [NODE_MAC], "127.0.0.1"), SOURCE, "eth0", False, True),  # kind
+        (Machine([DEFAULT, LAN], [STRANGER], "k8s.example.org"), SOURCE, "eth0", True, True),
+        (Machine([DEFAULT], api_host="10.20.31.101"), "192.168.1.5", "", True, True),
+        (Machine([DEFAULT], api_host="127.0.0.1"), "192.168.1.5", "", False, False),  # an SSH tunnel
+        (Machine([LAN], api_host="10.20.31.101"), "10.20.31.102", "", False, False),  # a node
+        (Machine([], api_host="10.20.31.101"), "", "", False, False),
+    ],
+)
+def test_the_place(machine: Machine, source: str, interface: str, is_doubted: bool, is_sent: bool) -> None:
+    place = find_place(STATE, machine, VIP, source)
+    assert (place.interface, bool(place.doubt), not place.obstacle) == (interface, is_doubted, is_sent)
+
+
+def why(place: Place, accepted: int, *macs: str, asks: bool = True) -> Explanation:
+    nodes = tuple("iris1" if mac == NODE_MAC else "" for mac in macs)
+    answer = Answer(VIP, macs, nodes=nodes) if asks else None
+    own = OwnTest(VIP, place, answer, (LanConnection("", VIP, 80, 3, accepted),))
+    return explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+
+
+def test_the_node_that_answers_is_named() -> None:
+    found = why(BESIDE, 3, NODE_MAC)
+    assert (found.conclusion, found.remedy) == (OPENS, "")
+    assert f"{VIP}: iris1 ({NODE_MAC}) answers this machine" in [step.text for step in found.steps]
+
+
+def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> None:
+    found = why(BESIDE, 3, NODE_MAC, STRANGER)
+    assert (found.healthy, found.grade) == (False, "seen")
+    assert f"iris1 and host {STRANGER}, which has no speaker, both answer" in found.conclusion
+    found = why(BESIDE, 3, STRANGER)
+    assert (found.healthy, found.grade) == (True, "possible"), "an access point may answer for the node"
+    assert f"{STRANGER} answers this machine, and is no node" in found.conclusion
+
+
+def test_a_machine_without_a_way_there_finds_no_fault() -> None:
+    for found in (why(FAR, 0, asks=False), why(replace(BESIDE, doubt="it may be another LAN"), 0)):
+        assert found.healthy
+        assert found.conclusion.startswith(f"{NODES_OPEN} This machine gets no")
+    assert not why(BESIDE, 0).healthy
+    assert why(FAR, 3, asks=False).conclusion == OPENS
+
+
+@pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
+def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -> None:
+    state = with_host(STATE, "iris1", routes=routes)
+    own = OwnTest(VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, 3),))
+    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert found.healthy, "this machine may have no way there"
+    assert (found.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
+
+
+def test_a_machine_outside_the_source_ranges_finds_no_fault() -> None:
+    state = limited(has_source_ranges=True, source_ranges=(CLIENTS,))
+    own = OwnTest(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3),))
+    assert explain(state, state.services["default/web"], {}, [own]).healthy
+
+
+def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
+    own = OwnTest(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3, 3),))
+    found = explain(
+        STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]}, [own]
+    )
+    assert found.conclusion == OPENS
+
+
+@pytest.mark.parametrize("error", [None, TimeoutError()])
+async def test_it_works_from_here_only_if_programs_can_connect(
+    error: OSError | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The kernel may choose another source address than the frames had, to which the node has no route."""
+
+    async def connect(*_: object) -> OSError | None:
+        await trio.lowlevel.checkpoint()
+        return error
+
+    monkeypatch.setattr(tcp_check, "connect", connect)
+    answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",))
+    own = await confirm_with_kernel(OwnTest(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 12, 12),)))
+    found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+    assert found.healthy == (error is None)
+    assert ("route back to this machine" in found.conclusion) == (error is not None)
+    assert ("old MAC address" in found.conclusion) == (error is not None)
+    assert "admits only the cluster" not in found.conclusion, "its frames have passed"
+
+
+@pytest.mark.parametrize(("node", "has_moved"), [("iris1", False), ("iris3", True), ("", False)])
+def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, has_moved: bool) -> None:
+    own = OwnTest(VIP, BESIDE, Answer(VIP, (NODE_MAC,), nodes=(node,)))
+    assert explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own]).has_moved == has_moved
+
+
+@pytest.mark.parametrize(
+    ("answers", "verdict"),
+    [
+        ([True] * 3, OPENS_AND_CLOSES),
+        ([False] * 3, "It does not work"),
+        ([True, False, True], "It works only in"),
+    ],
+)
+async def test_a_handshake_alone_is_not_enough(
+    answers: list[bool], verdict: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def close(*_: object) -> bool:
+        await trio.lowlevel.checkpoint()
+        return next(results)
+
+    results = iter(answers)
+    monkeypatch.setattr(tcp_check, "is_closing_answered", close)
+    state = with_host(STATE, "iris1", routes=(LAN,))
+    place = find_place(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
+    own = await try_closing(OwnTest(VIP, place, connections=(LanConnection("", VIP, 80, 3, 3),)))
+    found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
+    assert found.conclusion.startswith(verdict)
+    path = "the SYN went to the router 10.20.0.1, and the answer came straight from iris1"
+    assert (path in found.conclusion, found.healthy) == (not all(answers), all(answers))
+
+
+@pytest.mark.parametrize(
+    ("known", "asks", "accepted", "is_old"),
+    [
+        (STRANGER, True, 3, True),
+        (NODE_MAC, True, 3, False),
+        (STRANGER, False, 0, True),
+        (STRANGER, False, 3, False),
+    ],
+)
+def test_an_old_entry_of_the_neighbor_table_is_named(
+    known: str, asks: bool, accepted: int, is_old: bool
+) -> None:
+    answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if asks else None
+    own = OwnTest(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 3, accepted),), known_mac=known)
+    found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
+    assert (f"still had the MAC address of a former owner ({known})" in found.conclusion) == is_old
+    assert found.healthy != is_old
+
+
+def test_a_machine_whose_connections_work_in_part_has_a_way_there() -> None:
+    assert why(FAR, 1, asks=False).conclusion.startswith("It works only in part")

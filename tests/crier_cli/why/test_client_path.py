@@ -1,0 +1,110 @@
+"""Tests that the conclusion of `crier why` says what was tested, and from where."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from crier.diagnosis.vips import vip_lines
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import LanConnection
+from crier_cli.why.client_location import Place
+from crier_cli.why.client_path import ClientPath, OwnTest
+from crier_cli.why.command import Explanation, explain
+from tests.crier.diagnosis.builders import TWO_NETWORKS, clones, losing, with_host
+from tests.crier_cli.builders import cluster
+
+VIP = "10.20.30.1"
+STATE = cluster(placed={"web": "iris1"})
+NO_FORWARDING = {"all": {"forwarding": 0}}
+
+
+def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) -> Explanation:
+    """Explain `web`, after iris1 has accepted so many of the 3 SYNs of iris2, and of iris3."""
+    tests = {f"iris{n}": [LanConnection("iris1", VIP, 80, 3, count)] for n, count in enumerate(accepted, 2)}
+    own = [] if here is None else [OwnTest(VIP, Place(), None, (LanConnection("", VIP, 80, 12, here),))]
+    return explain(state, state.services["default/web"], tests, own)
+
+
+def test_it_works_names_the_limit_of_the_test() -> None:
+    found = why(3, 3)
+    assert found.conclusion == "It works from other nodes, over the LAN, as far as a handshake shows."
+    assert found.untested == (
+        "requests (the test only opens connections)",
+        "the way between a client and the node",
+    )
+    assert found.command == "crier why default/web"
+    assert found.steps[-1].text.endswith(
+        "on iris1 answers other nodes over the LAN (tried from iris2, iris3)"
+    )
+    assert why(3, 3, here=12).conclusion == "It works from this machine, as far as a handshake shows."
+    assert why(0, 3).conclusion == found.conclusion, "the fault is that of the sender"
+
+
+def test_each_node_that_serves_must_be_tested() -> None:
+    (vip,) = vip_lines(STATE)
+    vip = replace(vip, shares={"iris1": 0.5, "iris2": 0.5, "iris3": 0.0}, bgp_nodes=("far",))
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3), LanConnection("far", VIP, 80)]}
+    well, open_ = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests)
+    assert (well.state, open_.state) == ("ok", "skipped")
+    assert "no connection went to far, iris2 " in open_.text
+
+
+def test_a_silent_node_gets_no_fix_for_a_guess() -> None:
+    strict = with_host(STATE, "iris1", interfaces=TWO_NETWORKS, sysctls={"all": {"rp_filter": 1}})
+    for state in (STATE, strict, losing(STATE, "iris1"), with_host(STATE, "iris2", sysctls=NO_FORWARDING)):
+        found = why(0, 0, state=state)
+        assert found.conclusion.startswith(f"It does not work: {VIP} port 80: iris1 answers no connections")
+        assert (found.grade, found.command.split()[0]) == ("possible", "tcpdump")
+        assert not found.healthy
+
+
+def test_a_known_cause_is_named() -> None:
+    found = why(0, 0, state=with_host(STATE, "iris1", sysctls=NO_FORWARDING))
+    assert found.command == "sysctl net.ipv4.ip_forward=1"
+    assert why(2, 1).conclusion.startswith(f"It works only in part: {VIP} port 80: iris1 accepts only 3 of 6")
+    assert "perhaps related: 20% of" in why(2, 1, state=losing(STATE, "iris1")).conclusion
+    (vip,) = vip_lines(STATE)
+    tests = {"iris2": [LanConnection("iris1", VIP, 80, 3, 2)]}
+    (partly,) = ClientPath(STATE, STATE.services["default/web"], vip).judge(tests)
+    assert [each.name for each in partly.suspects] == ["iris2"], "the sender may have the fault"
+
+
+def test_a_failed_test_has_the_remedy_of_its_cause() -> None:
+    found = why(2, 1, state=clones("eth0", cluster(placed={"web": "iris1"})))
+    assert "same MAC address" in found.conclusion
+    assert {step.remedy for step in found.steps if step.remedy} == {found.remedy}
+
+
+def test_a_service_that_works_only_in_part_is_a_problem() -> None:
+    assert not why(2, 1).healthy
+    assert not why(3, 3, here=7).healthy
+    assert why(3, 3, state=losing(STATE, "iris1")).healthy, "a warning, but all connections were accepted"
+
+
+def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
+    found = why(3, 3, here=0)
+    assert found.conclusion.startswith(
+        f"It does not work: {VIP} port 80: it answers no connections from this"
+    )
+    assert "other nodes get answers" in found.conclusion
+
+
+def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> None:
+    assert "admits clients" in why(0, 0).conclusion
+    assert "admits clients" not in why(0, 0, here=0).conclusion
+
+
+def test_source_ranges_may_keep_the_nodes_out() -> None:
+    web = replace(STATE.services["default/web"], source_ranges=("10.0.0.0/8",), has_source_ranges=True)
+    for accepted in (0, 3):
+        found = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
+        assert found.healthy
+        assert "loadBalancerSourceRanges" in found.untested[1]
+        assert found.conclusion.startswith("It works from other nodes") == bool(accepted)
+
+
+def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:
+    (vip,) = vip_lines(STATE)
+    way = ClientPath(STATE, STATE.services["default/web"], replace(vip, health="conflict"))
+    (refused,) = way.judge({"iris2": [LanConnection("iris1", VIP, 80, 3, refused=3)]})
+    assert refused.state == "skipped"

@@ -1,3 +1,0 @@
-from tests.grades import guesses_give_no_orders
-
-__all__ = ["guesses_give_no_orders"]

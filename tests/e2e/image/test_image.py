@@ -1,0 +1,177 @@
+"""Checks the content of the image, and that all of our modules can be loaded in it."""
+
+from __future__ import annotations
+
+import configparser
+import email.parser
+import json
+import os
+import re
+import runpy
+import stat
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib.metadata import distributions
+from pathlib import Path
+
+import pytest
+
+from crier.version import version
+
+CHECKOUT = Path(__file__).parents[3]
+SITE = "usr/lib/python3/dist-packages"
+LARGEST = 120 * 1000 * 1000
+VERSION = version().partition("+")[0]
+"""Without the hash of the commit, which a Dockerfile does not know."""
+OURS = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
+
+CONFIG = configparser.ConfigParser()
+CONFIG.read(CHECKOUT / "setup.cfg", encoding="utf-8")
+
+LOAD = """
+import importlib, pkgutil, sys
+for top in sys.argv[1:]:
+    package = importlib.import_module(top)
+    for found in pkgutil.walk_packages(package.__path__, top + "."):
+        if not found.name.endswith("__main__"):
+            importlib.import_module(found.name)
+# what is found by name at run time
+import importlib.metadata
+print(importlib.metadata.version("crier-lb"))
+"""
+
+
+def files(root: Path) -> Iterator[Path]:
+    for directory, _, names in os.walk(root):
+        yield from (Path(directory, name) for name in names)
+
+
+def inside(root: Path, *command: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        ["/usr/sbin/chroot", root, *command], capture_output=True, text=True, timeout=120, env={}, check=False
+    )
+
+
+def test_the_image_is_small(image: Path) -> None:
+    size = sum(path.lstat().st_size for path in files(image))
+    assert 50_000_000 < size < LARGEST, f"{size / 1e6:.0f} MB"
+
+
+@pytest.mark.system
+def test_all_of_our_modules_load_in_the_image(image: Path) -> None:
+    done = inside(image, "/usr/bin/python3.11", "-B", "-c", LOAD, *OURS)
+    assert done.returncode == 0, done.stderr[-2000:]
+    assert done.stdout.strip().partition("+")[0] == VERSION
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("program", ["crier", "crier-controller", "crier-speaker"])
+def test_every_program_is_there(image: Path, program: str) -> None:
+    done = inside(image, f"/usr/bin/{program}", "--help")
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.startswith(f"usage: {program}")
+    assert inside(image, f"/usr/bin/{program}", "--version").stdout.partition("+")[0].strip() == VERSION
+
+
+@pytest.mark.system
+def test_libbpf_loads_in_the_image(image: Path) -> None:
+    script = "import ctypes; print(ctypes.CDLL('libbpf.so.1').libbpf_major_version())"
+    done = inside(image, "/usr/bin/python3.11", "-B", "-c", script)
+    assert (done.stdout, done.stderr) == ("1\n", "")
+
+
+def test_the_bpf_programs_are_in_the_image(image: Path) -> None:
+    programs = list((CHECKOUT / "speaker").rglob("*.bpf.o"))
+    assert programs
+    for program in programs:
+        assert (image / SITE / program.relative_to(CHECKOUT)).read_bytes() == program.read_bytes()
+
+
+def test_there_is_nothing_to_break_out_with(image: Path) -> None:
+    lines = CONFIG["options.entry_points"]["console_scripts"].strip().splitlines()
+    scripts = {line.partition("=")[0].strip() for line in lines}
+    programs = {path.name for path in files(image) if path.parent.name in ("bin", "sbin")}
+    assert programs == {*scripts, "python3.11"}
+    for path in files(image):
+        mode = path.lstat().st_mode
+        assert not mode & (stat.S_ISUID | stat.S_ISGID), path
+        assert stat.S_ISLNK(mode) or not mode & stat.S_IWOTH, path
+
+
+def test_nothing_is_compiled_at_run_time(image: Path) -> None:
+    """The image is read-only at run time, so a module without bytecode would be compiled at every start."""
+    for path in (image / SITE).rglob("*.py"):
+        if path.relative_to(image / SITE).parts[0] in ("speaker", "allocator", "trio", "msgspec", "urllib3"):
+            assert (path.parent / "__pycache__" / f"{path.stem}.cpython-311.pyc").exists(), path
+
+
+def packages(file: str) -> dict[str, str]:
+    """Return name and version of each line with `==`."""
+    lines = re.findall(r"^([\w.-]+)==(\S+)", (CHECKOUT / file).read_text(encoding="utf-8"), re.MULTILINE)
+    return {re.sub(r"[-_.]+", "-", name).lower(): version for name, version in lines}
+
+
+def test_python_packages_are_pinned_with_hashes(image: Path) -> None:
+    pinned = packages("hack/image-requirements.txt")
+    installed = {
+        re.sub(r"[-_.]+", "-", distribution.metadata["Name"]).lower(): distribution.version
+        for distribution in distributions(path=[str(image / SITE)])
+    }
+    del installed["crier-lb"]
+    assert installed == pinned
+    assert pinned.items() <= packages("constraints.txt").items(), "run `make hashes`"
+    required = {*CONFIG["options"]["install_requires"].lower().split()} - {"scapy"}
+    assert required <= pinned.keys(), "run `make hashes`"
+
+
+def test_the_image_does_not_contain_the_lab(image: Path) -> None:
+    """The image holds neither the lab nor the packages that only the lab and the tests need."""
+    extras = {name.lower() for group in CONFIG["options.extras_require"].values() for name in group.split()}
+    installed = {
+        distribution.metadata["Name"].lower() for distribution in distributions(path=[str(image / SITE)])
+    }
+    assert "blessed" in extras
+    assert not {*extras, "scapy"} & installed
+    assert not (image / SITE / "lab").exists()
+    done = inside(image, "/usr/bin/crier", "demo")
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+    assert "make demo" in done.stderr
+
+
+def test_the_bill_of_materials_is_complete(image: Path) -> None:
+    text = (image / "usr/share/crier/sbom.cdx.json").read_text(encoding="utf-8")
+    document = json.loads(text)
+    assert (document["bomFormat"], document["specVersion"]) == ("CycloneDX", "1.5")
+    listed = {component["name"] for component in document["components"]}
+    installed = {distribution.metadata["Name"] for distribution in distributions(path=[str(image / SITE)])}
+    packages = {
+        email.parser.Parser().parsestr(file.read_text(encoding="utf-8"))["Package"]
+        for file in (image / "var/lib/dpkg/status.d").iterdir()
+    }
+    assert document["metadata"]["component"]["name"] == "crier-lb"
+    assert listed == (installed - {"crier-lb"}) | packages
+    assert all(component["version"] and component["purl"] for component in document["components"])
+    assert all(component["licenses"] for component in document["components"] if "pypi" in component["purl"])
+    again = subprocess.run(
+        [sys.executable, CHECKOUT / "hack" / "sbom.py", image], capture_output=True, text=True, check=True
+    )
+    assert again.stdout == text, "the same tree, the same list"
+
+
+def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
+    lines = (CHECKOUT / "Dockerfile").read_text(encoding="utf-8").splitlines()
+    stages = [n for n, line in enumerate(lines) if line.startswith("FROM ")]
+    assert lines[stages[-1] :] == ["FROM crier"], "the default target"
+    image = lines[stages[1] : stages[2]]
+    words = [line.split()[0] for line in image if line and not line.startswith("#")]
+    assert words == ["FROM", "COPY", "USER", "CMD"]
+    assert image[0] == "FROM scratch AS crier"
+    assert "COPY --from=build /rootfs /" in image
+    assert "hack/rootfs.py /rootfs" in "\n".join(lines)
+
+
+def test_the_docker_context_has_all_sources() -> None:
+    kept = {line[1:] for line in (CHECKOUT / ".dockerignore").read_text().split() if line.startswith("!")}
+    ours = runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["OURS"]
+    assert kept >= {*ours, "hack", "setup.cfg", "constraints.txt", "pyproject.toml", "README.md", "LICENSE"}

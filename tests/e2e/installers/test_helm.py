@@ -1,0 +1,154 @@
+"""Tests what only a release of Helm has: the ownership of CRDs, parent charts, and refusals."""
+
+import re
+import shutil
+
+import pytest
+import yaml
+
+from lab.comparison import metallb
+from lab.kube.install import SYSTEM
+from tests.docs.blocks import find_block
+from tests.e2e.installers.site import CRDS, POOLS, ROLES, WORKLOADS
+from tests.e2e.installers.tools import POOL, README_POOL, Helm3, Helm4, chart_values
+from tests.e2e.migration.metallb_source import source
+from tests.e2e.migration.releases import unpack
+
+CHART = "dist/manifests/chart"
+CONFIGURATION = {
+    "ipAddressPools": {"lan": {"addresses": ["192.0.2.200-192.0.2.250"], "labels": {"rack": 1}}},
+    "l2Advertisements": {"lan": {}},
+    "bgpAdvertisements": {"all": {"ipAddressPoolSelectors": [{"matchLabels": {"rack": 1}}]}},
+    "bgpPeers": {"tor": {"myASN": 4200000001, "peerASN": 64501, "peerAddress": "192.0.2.1"}},
+    "bfdProfiles": {"fast": {"receiveInterval": 100}},
+    "communities": {"own": {"communities": [{"name": "local", "value": "64500:1"}]}},
+}
+
+
+@pytest.fixture(params=[pytest.param(Helm3, marks=pytest.mark.long), Helm4])
+def tool(request, site):
+    return request.param(site)
+
+
+def write_parent_chart(site, alias, template):
+    """Write a user's chart that depends on Crier's into the directory `own`."""
+    shutil.copytree(site.directory / CHART, site.directory / "own/charts/crier")
+    dependencies = [{"name": "crier", "version": "*", "alias": alias}]
+    chart = {"apiVersion": "v2", "name": "own", "version": "1.0.0", "dependencies": dependencies}
+    site.write("own/Chart.yaml", chart)
+    (site.directory / "own/templates").mkdir()
+    (site.directory / "own/templates/own.yaml").write_text(template)
+
+
+def change_crd(site, chart=CHART):
+    """Give the pools a short name, as a later version might."""
+    file = f"{chart}/files/crds/metallb.io_ipaddresspools.yaml"
+    crd = yaml.safe_load((site.directory / file).read_text())
+    crd["spec"]["names"]["shortNames"] = ["later"]
+    site.write(file, crd)
+
+
+def has_changed_crd(site):
+    return site.rest.get(f"{CRDS}/ipaddresspools.metallb.io")["spec"]["names"].get("shortNames") == ["later"]
+
+
+def run_printed_step(site, refusal):
+    site.run(re.findall("kubectl .*", refusal)[0])
+
+
+def test_the_configuration_follows_the_values_and_the_crds_stay(site, tool):
+    def objects():
+        found = site.run(f"kubectl get {','.join(CONFIGURATION).lower()} --namespace {SYSTEM} --output yaml")
+        return {each["kind"]: each for each in yaml.safe_load(found)["items"]}
+
+    tool.helm(f"install metallb {CHART}", CONFIGURATION)
+    created = objects()
+    assert len(created) == len(CONFIGURATION)
+    assert created["IPAddressPool"]["metadata"]["labels"]["rack"] == "1"
+    assert created["BGPPeer"]["spec"]["myASN"] == 4200000001
+
+    change_crd(site)
+    tool.apply()
+    assert has_changed_crd(site)
+    assert objects().keys() == {"IPAddressPool"}
+
+    crds = site.metadata("uid", CRDS)
+    tool.uninstall()
+    assert objects() == {}
+    tool.install()
+    assert site.metadata("uid", CRDS) == crds
+    assert site.list(POOLS)
+
+
+def test_a_users_chart_has_a_pool_as_a_template(site, tool):
+    write_parent_chart(site, "metallb", README_POOL)
+    tool.helm("install site own", {})
+    tool.helm("upgrade site own")
+
+    change_crd(site, "own/charts/crier")
+    refusal = site.refusal_of(lambda: tool.helm("upgrade site own"))
+    run_printed_step(site, refusal)
+    tool.helm("upgrade site own" + "".join(re.findall("repeat the command with( --[a-z-]+)", refusal)))
+    assert has_changed_crd(site)
+
+    tool.helm("uninstall site")
+    shutil.copytree(site.directory / CHART, site.directory / "own/charts/crier", dirs_exist_ok=True)
+    tool.helm("install site own")
+    assert site.serve("web") == "192.0.2.200"
+
+
+@pytest.mark.long
+def test_an_upgrade_from_a_chart_without_pools(site, tool):
+    unpack("bbd6de4", site.directory / "old")
+    images = {name: value for name, value in chart_values().items() if name not in POOL}
+    tool.helm("install lb old/manifests/chart", images)
+    change_crd(site)
+    tool.helm(f"upgrade lb {CHART}", POOL)
+    assert has_changed_crd(site)
+    assert site.serve("web") == "192.0.2.200"
+    tool.helm("rollback lb 1")
+    assert len(site.list(CRDS)) == 9
+
+
+@pytest.mark.parametrize("alias", [pytest.param("crier", marks=pytest.mark.long), "metallb"])
+def test_no_crd_is_created_if_the_values_say_so(site, tool, alias):
+    write_parent_chart(site, alias, "")
+    tool.helm("install site own", {alias: {"crds": {"enabled": False}}})
+    assert site.list(CRDS) == []
+
+
+def test_a_migration_with_the_printed_step_and_recreate(site):
+    """Earlier versions of the manual prescribed Recreate.  MetalLB's defaults include FRR-K8s."""
+    tool = Helm4(site)
+    tool.helm(f"install metallb {source(metallb.VERSION)}/charts/metallb", {})
+    site.inject_ca()
+    run_printed_step(site, site.refusal_of(tool.migrate))
+    too_early = f"upgrade metallb {CHART} --set podFailover.enabled=true"
+    assert "migrate with one controller" in site.refusal_of(lambda: tool.helm(too_early))
+    for strategy, has_old_roles in (("RollingUpdate", True), ("Recreate", False)):
+        tool.helm(f"upgrade metallb {CHART} --set controller.strategy.type=Recreate")
+        assert [each["spec"]["strategy"]["type"] for each in site.list(WORKLOADS["Deployment"])] == [strategy]
+        assert ("metallb:speaker-before-upgrade" in site.metadata("uid", *ROLES)) == has_old_roles
+
+
+@pytest.mark.long
+def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
+    Helm3(site).install_metallb(source(metallb.VERSION))
+    site.inject_ca()
+    tool = Helm4(site)
+    tool.migrate()
+    site.check_workloads(tool.manifests())
+    assert site.conversion() == "None"
+
+
+def test_a_trial_beside_metallb(site, tool):
+    """Both speakers use the node's ports.  MetalLB's webhook, which has no pod here, must not be asked."""
+    tool.install_metallb(source(metallb.VERSION))
+    site.inject_ca()
+    trial = find_block("docs/trying.md", "helm install")
+    site.refusal_of(lambda: site.run(trial.replace("crds: {enabled: false}", "")))
+    site.run(trial)
+    pods = [each["spec"]["template"]["spec"] for each in site.list("/apis/apps/v1/daemonsets")]
+    ours, metallbs = ({port["containerPort"] for port in pod["containers"][0]["ports"]} for pod in pods)
+    assert not ours & metallbs
+    site.kube.kubectl("apply", "--filename=-", stdin=README_POOL.replace(SYSTEM, "crier"))

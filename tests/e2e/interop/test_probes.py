@@ -1,0 +1,109 @@
+"""Tests members that cannot reach each other directly.  Indirect pings and TCP pings must keep them alive."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final
+
+from memberlist.wire.messages import Ping
+from memberlist.wire.packet import Wire as Packets
+from tests.e2e.interop.cluster import departures, open_cluster
+from tests.e2e.interop.gobuild import MODULE_FILES
+from tests.e2e.interop.peer import Peer
+from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.story import gather
+
+ROUNDS: Final = 4
+"""Number of failed direct probes in each test.  Without indirect or TCP pings, each one would cause a
+suspicion."""
+WITHIN: Final = 90.0
+
+LONG_WAY: Final[dict[str, Any]] = {"ProbeInterval": "1500ms", "ProbeTimeout": "300ms"}
+"""Settings with more time for indirect pings, because a busy machine may be slow."""
+ONLY_RELAYS: Final[dict[str, Any]] = {
+    "settings": {**LONG_WAY, "DisableTcpPings": True}, "logs": True, "capture": True
+}  # fmt: skip
+
+
+async def relayed_by_ours(programs: Programs, go: str) -> None:
+    """Check that two Go members without a direct connection stay alive through our members."""
+    async with open_cluster(programs, ONLY_RELAYS) as cluster:
+        first, second, third, fourth = await gather(cluster, [go, go, "python", "python"])
+        await first.call("mute", udp=True, peers=[second.host])
+        await lost_pings(first, second)
+        await lost_pings(first, first, sender=second)
+        check_few_suspicions((first, second, third, fourth))
+
+
+async def relayed_by_theirs(programs: Programs, go: str) -> None:
+    """Check that one of our members and a Go member stay alive through another Go member."""
+    async with open_cluster(programs, ONLY_RELAYS) as cluster:
+        deaf, relay, ours = await gather(cluster, [go, go, "python"])
+        await deaf.call("mute", udp=True, peers=[ours.host])
+        await lost_pings(deaf, ours)
+        await lost_pings(deaf, deaf, sender=ours)
+        check_few_suspicions((deaf, relay, ours))
+
+
+async def kept_alive_by_tcp(programs: Programs, go: str) -> None:
+    """Check that a Go member without UDP and our member stay alive to each other through TCP pings."""
+    async with open_cluster(programs, {"settings": LONG_WAY, "logs": True, "capture": True}) as cluster:
+        deaf, ours, other = await gather(cluster, [go, "python", "python"])
+        await deaf.call("mute", udp=True)
+        for peer in (ours, other):
+            await lost_pings(deaf, deaf, sender=peer)
+            await deaf.until(
+                partial(fields, deaf, f"Was able to connect to {peer.name} over TCP"),
+                within=WITHIN,
+                what=f"reaching {peer.name} over TCP",
+            )
+        check_few_suspicions((deaf, ours, other))
+
+
+async def lost_pings(muted: Peer, target: Peer, *, sender: Peer | None = None) -> None:
+    """Wait until the muted member has dropped this many pings to the target."""
+    host = target.host if sender is None else sender.host
+    direction = "out" if sender is None else "in"
+    packets = Packets()
+
+    def enough() -> bool:
+        lost = (
+            bytes.fromhex(event["data"])
+            for event in muted.seen("packet", direction=direction, lost=True)
+            if event["address"].startswith(f"{host}:")
+        )
+        pings = [
+            m for data in lost for m in packets.open(data) if isinstance(m, Ping) and m.node == target.name
+        ]
+        return len(pings) >= ROUNDS
+
+    await muted.until(enough, within=WITHIN, what=f"{ROUNDS} lost pings to {target.name}")
+
+
+def fields(peer: Peer, text: str) -> int:
+    """Return the number of events of this kind."""
+    return sum(text in event["line"] for event in peer.seen("log"))
+
+
+def check_few_suspicions(peers: Iterable[Peer]) -> None:
+    """Check that there were few suspicions.  A busy machine may cause some."""
+    for peer in peers:
+        assert departures(peer) == []
+        assert len(peer.seen("suspect")) <= ROUNDS // 2
+        assert fields(peer, "has failed, no acks received") <= ROUNDS // 2
+
+
+@scenes(relayed_by_ours, go=MODULE_FILES)
+def test_our_members_relay_pings(stage: Stage, scene: Scene) -> None:
+    stage.outcome(scene)
+
+
+@scenes(relayed_by_theirs, go=MODULE_FILES)
+def test_go_members_relay_our_pings(stage: Stage, scene: Scene) -> None:
+    stage.outcome(scene)
+
+
+@scenes(kept_alive_by_tcp, go=MODULE_FILES)
+def test_tcp_pings_keep_a_member_without_udp_alive(stage: Stage, scene: Scene) -> None:
+    stage.outcome(scene)

@@ -1,0 +1,33 @@
+"""Tests the fast failure detector of all drivers beside a Go member.  It reports a crash before SWIM does."""
+
+from __future__ import annotations
+
+from tests.e2e.interop.cluster import CRASH_SECONDS, Cluster, marks, open_cluster
+from tests.e2e.interop.gobuild import MODULE_FILES
+from tests.e2e.interop.peer import Peer
+from tests.e2e.interop.stage import Programs, Scene, Stage, scenes
+from tests.e2e.interop.story import come_back, gather
+
+
+async def watched(programs: Programs, go: str) -> None:
+    async with open_cluster(programs, {"watch": True, "logs": True}) as cluster:
+        theirs, *ours = await gather(cluster, [go, "python", "asyncio", "blocking"])
+        for victim in (*ours, theirs):
+            await crash(cluster, victim, [peer for peer in ours if peer is not victim])
+
+
+async def crash(cluster: Cluster, victim: Peer, watchers: list[Peer]) -> None:
+    before = marks(cluster.peers.values())
+    victim.kill()
+    for peer in cluster.others(victim):
+        dead = await peer.expect("leave", about=victim.name, since=before[peer.name], within=CRASH_SECONDS)
+        if peer in watchers:
+            lost = peer.seen("unreachable", before[peer.name], about=victim.name)
+            assert lost
+            assert lost[0]["at"] < dead["at"]
+    await come_back(cluster, victim, before)
+
+
+@scenes(watched, go=MODULE_FILES)
+def test_watchers_beside_go_members(stage: Stage, scene: Scene) -> None:
+    stage.outcome(scene)

@@ -1,0 +1,196 @@
+"""Downloads kernels from this machine's mirror of Debian, and keeps them in the user's cache.
+
+apt gets lists of its own for that, so the machine's sources stay as they are.
+"""
+
+from __future__ import annotations
+
+import lzma
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+import zlib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from lab.errors import LabError
+from lab.host.gobuild import BUILD_TIMEOUT, cache_directory
+from tests.tools.places import alone_in
+
+SUITES: Final = ("bullseye", "bookworm", "bookworm-backports", "trixie", "trixie-backports")
+NEWEST: Final = "newest"
+WITHOUT_BTF: Final = "without-btf"
+"""User-mode Linux: Debian builds this kernel without BTF, as Raspberry Pi OS builds its own."""
+TOO_OLD: Final = "5.10"
+COMMON: Final = ("6.1", "6.12", "6.18", NEWEST)
+"""The series with long-term support, and the newest."""
+MODULES: Final = {
+    "modules": ("ipv6", "veth", "bridge", "sch_ingress", "cls_bpf"),
+    "netfilter": (
+        *("crc32c_generic", "nf_conntrack_netlink", "nft_chain_nat", "nft_ct", "nft_fib_inet"),
+        *("nft_limit", "nft_masq", "nft_nat", "nft_numgen"),
+    ),
+}
+"""The guests need these, unless they are built in.  Each group gets a directory."""
+LIST_LIFETIME: Final = 86400
+"""Seconds after which apt looks for newer kernels."""
+_USER_MODE: Final = "user-mode-linux"
+
+
+class Kernel(NamedTuple):
+    package: str
+    architecture: str
+    directory: Path
+
+    @property
+    def file(self) -> Path:
+        return self.directory / "kernel"
+
+    @property
+    def additions(self) -> Path:
+        """A directory with busybox, and with the modules in the order in which they must be loaded."""
+        return self.directory / "additions"
+
+    @property
+    def is_user_mode(self) -> bool:
+        return self.package == _USER_MODE
+
+
+def fetch(progress: Callable[[str], None], name: str) -> Kernel:
+    """Return the newest kernel of a series.  Raises LabError.
+
+    `name`: a series such as `6.1`, `NEWEST` or `WITHOUT_BTF`.  `6.1-arm64` is one of another architecture.
+    """
+    series = name.removesuffix("-arm64")
+    mirror = _Mirror("amd64" if series == name else "arm64")
+    with alone_in(mirror.directory):
+        offered = mirror.list_kernels()
+        offered |= {NEWEST: next(reversed(offered.values())), WITHOUT_BTF: _USER_MODE}
+        if series not in offered:
+            raise LabError(f"the mirror of Debian has no kernel {name} in {', '.join(SUITES)}")
+        directory = mirror.directory / f"{offered[series]}-{zlib.crc32(repr(MODULES).encode()):08x}"
+        kernel = Kernel(offered[series], mirror.architecture, directory)
+        if not kernel.directory.exists():
+            progress(f"downloading {kernel.package}: only once")
+            with tempfile.TemporaryDirectory(dir=mirror.directory) as scratch:
+                _pick_files(mirror.unpack(kernel.package, Path(scratch)), Path(scratch, "picked"))
+                Path(scratch, "picked").rename(kernel.directory)
+    return kernel
+
+
+def fetch_some(progress: Callable[[str], None], *names: str) -> None:
+    """Download these kernels; without a name, those of `make test-system`."""
+    for name in names or (*COMMON, WITHOUT_BTF, TOO_OLD):
+        fetch(progress, name)
+
+
+def list_series() -> list[str]:
+    """Return all series that Debian offers for amd64, oldest first."""
+    mirror = _Mirror("amd64")
+    with alone_in(mirror.directory):
+        return list(mirror.list_kernels())
+
+
+class _Mirror:
+    def __init__(self, architecture: str) -> None:
+        self.architecture = architecture
+        self.directory = cache_directory("kernels") / architecture
+        self._apt = self.directory / "apt"
+
+    def _run_apt(self, program: str, *arguments: str, cwd: Path | None = None) -> str:
+        settings = {
+            "APT::Architecture": self.architecture,
+            "APT::Architectures": self.architecture,
+            "APT::Sandbox::User": "root",
+            "Acquire::Languages": "none",
+            "Acquire::Retries": "3",
+            "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled": "false",
+            "Dir::Etc::SourceList": self._apt / "sources.list",
+            "Dir::Etc::SourceParts": "/dev/null",
+            "Dir::State::Lists": self._apt / "lists",
+            "Dir::State::Status": "/dev/null",
+            "Dir::Cache": self._apt,
+        }
+        return _run(program, *(f"-o{name}={value}" for name, value in settings.items()), *arguments, cwd=cwd)
+
+    def _list_packages(self) -> list[str]:
+        names = self._apt / "names"
+        if not names.exists() or time.time() - names.stat().st_mtime > LIST_LIFETIME:
+            for folder in ("lists", "archives"):
+                (self._apt / folder / "partial").mkdir(parents=True, exist_ok=True)
+            address = _find_mirror()
+            (self._apt / "sources.list").write_text("".join(f"deb {address} {at} main\n" for at in SUITES))
+            self._run_apt("apt-get", "update", "--error-on=any")
+            names.write_text(self._run_apt("apt-cache", "pkgnames", "linux-"))
+        return names.read_text().split()
+
+    def list_kernels(self) -> dict[str, str]:
+        """Return the newest package of each series, oldest series first."""
+        pattern = re.compile(rf"linux-image-(\d+\.\d+)\..*-cloud-{self.architecture}")
+        by_age = sorted(self._list_packages(), key=lambda name: [int(n) for n in re.findall(r"\d+", name)])
+        return {found[1]: name for name in by_age if (found := pattern.fullmatch(name))}
+
+    def unpack(self, package: str, scratch: Path) -> Path:
+        """Return a new directory in `scratch` with the files of a kernel and of busybox."""
+        # Newer kernels have their binary and their modules in packages of their own.
+        parts = {package.replace("-image-", part) for part in ("-binary-", "-modules-")}
+        parts &= set(self._list_packages())
+        # Both run with the libraries of Debian 12.
+        wanted = f"{package}/bookworm" if package == _USER_MODE else package
+        self._run_apt(
+            "apt-get", "download", wanted, *parts - {package}, "busybox-static/bookworm", cwd=scratch
+        )
+        for file in scratch.glob("*.deb"):
+            _run("dpkg-deb", "--extract", str(file), str(scratch / "files"))
+        return scratch / "files"
+
+
+def _find_mirror() -> str:
+    asked = ("apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian")
+    if not (addresses := _run(*asked).split()):
+        raise LabError("apt knows no mirror of Debian: run `apt-get update` on Debian")
+    return addresses[0]
+
+
+def _run(*command: str, cwd: Path | None = None) -> str:
+    try:
+        done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, timeout=BUILD_TIMEOUT)
+    except (OSError, subprocess.TimeoutExpired) as problem:
+        raise LabError(f"the kernels of Debian need {command[0]}: {problem}") from None
+    if done.returncode != 0:
+        raise LabError(f"{command[0]} failed: {done.stderr[-2000:]}")
+    return done.stdout
+
+
+def _pick_files(unpacked: Path, target: Path) -> None:
+    files = {file.name: file for file in unpacked.rglob("*") if file.is_file() and not file.is_symlink()}
+    (target / "additions").mkdir(parents=True)
+    kernel = next(
+        file
+        for name, file in files.items()
+        if name.startswith(("vmlinuz", "linux.uml")) and file.suffix != ".gz"
+    )
+    shutil.copy(kernel, target / "kernel")
+    shutil.copy(files["busybox"], target / "additions")
+    modules = {
+        name.partition(".")[0].replace("-", "_"): file for name, file in files.items() if ".ko" in name
+    }
+    for group, names in MODULES.items():
+        (target / "additions" / group).mkdir()
+        needed = dict(each for name in names if name in modules for each in _read_module(name, modules))
+        for place, (name, content) in enumerate(needed.items()):
+            (target / f"additions/{group}/{place:02}-{name}.ko").write_bytes(content)
+
+
+def _read_module(name: str, modules: dict[str, Path]) -> Iterator[tuple[str, bytes]]:
+    """Yield the names and the contents of the modules that a module needs, and then its own."""
+    content = modules[name].read_bytes()
+    if modules[name].suffix == ".xz":
+        content = lzma.decompress(content)
+    for other in re.search(rb"\0depends=([^\0]*)", content)[1].decode().replace("-", "_").split(","):
+        if other:
+            yield from _read_module(other, modules)
+    yield name, content

@@ -1,0 +1,37 @@
+"""Runs the tests of the egress table on Debian's kernels, which differ in NAT and conntrack."""
+
+from __future__ import annotations
+
+import functools
+
+import pytest
+
+from tests.e2e.kernels import debian, machine, pytest_guest
+
+pytestmark = [pytest.mark.system, pytest.mark.timeout(3600)]
+
+TESTS = "tests/speaker/controlplane/egress/test_kernel.py"
+OLDEST, *NEWER = debian.COMMON
+QUICK = "not short_connections and not large_table"
+"""The two load tests take long in an emulator."""
+
+
+@pytest.fixture(scope="module")
+def pack(tmp_path_factory):
+    @functools.cache
+    def pack_selected(selection):
+        return pytest_guest.pack([TESTS, "-k", selection], tmp_path_factory.mktemp("egress"))
+
+    return pack_selected
+
+
+@pytest.mark.parametrize(
+    ("series", "selection"),
+    [
+        pytest.param(OLDEST, "", id=OLDEST),
+        *(pytest.param(each, QUICK, id=f"{each}-quick") for each in NEWER),
+        *(pytest.param(each, "", id=each, marks=pytest.mark.long) for each in NEWER),
+    ],
+)
+def test_the_egress_table_works(series, selection, pack, progress):
+    assert machine.boot(debian.fetch(progress, series), pack(selection)) == {"exit_status": 0}

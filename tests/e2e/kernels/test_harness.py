@@ -1,0 +1,45 @@
+"""Tests how the output of a machine and of a verifier is read."""
+
+from __future__ import annotations
+
+import struct
+
+import pytest
+
+from tests.e2e.kernels.effort import read_effort
+from tests.e2e.kernels.machine import BEGINS, REPORT, EmulatorFailed, GuestFailed, read_report
+
+
+@pytest.mark.parametrize(
+    ("status", "console", "blamed"),
+    [
+        (0, "Kernel panic - not syncing: IO-APIC + timer doesn't work!", EmulatorFailed),
+        (None, "", EmulatorFailed),
+        (-11, BEGINS, EmulatorFailed),
+        (0, f"{BEGINS}\nKernel panic - not syncing: Fatal exception", GuestFailed),
+        (-6, f"{BEGINS}\nKernel panic - not syncing: Fatal exception", GuestFailed),
+        (0, f"{BEGINS}\nTimeoutError: nothing arrives", GuestFailed),
+        (None, BEGINS, GuestFailed),
+    ],
+)
+def test_a_crash_of_the_emulator_is_not_blamed_on_the_program(status, console, blamed):
+    with pytest.raises(blamed):
+        read_report(status, console)
+
+
+def test_a_refusal_is_a_report_and_no_crash():
+    assert read_report(0, f'{BEGINS}\n{REPORT}{{"refusal": "no"}}\nPower down') == {"refusal": "no"}
+
+
+@pytest.mark.parametrize(
+    ("line", "stack"), [("100+90+10+0", 128 + 96), ("100+10+40+40", 128 + 64 + 64), ("max 208", 208)]
+)
+def test_the_stack_is_that_of_the_deepest_chain_of_calls(line, stack):
+    """Function 0 calls 1 and 2, and 2 calls 3."""
+
+    def call(distance):
+        return struct.pack("<BB2xi", 0x85, 0x10, distance)
+
+    leave = struct.pack("<B7x", 0x95)
+    program = b"".join([call(2), call(2), leave, leave, call(1), leave, leave])
+    assert read_effort(f"stack depth {line}\nprocessed 77 insns (limit 1000000)", program) == (77, stack)

@@ -1,0 +1,58 @@
+"""Runs the programs of earlier versions, from the history of this repository."""
+
+from __future__ import annotations
+
+import io
+import subprocess
+import sys
+import tarfile
+from configparser import ConfigParser
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from lab.cluster import Programs
+
+ROOT: Final = Path(__file__).parents[3]
+RELEASES: Final = ("95e721b", "9d0d9e2", "400494e", "bbd6de4", "4121519")
+"""The versions from which users may update, oldest first.  Add the tag of each release."""
+
+
+def unpack(version: str, directory: Path) -> None:
+    """Write the source of a version to `directory`.
+
+    Skip the test if the history is missing, as in an archive of the source.
+    """
+    archive = subprocess.run(
+        ["git", "-C", str(ROOT), "archive", "--format=tar", version], capture_output=True, check=False
+    )
+    if archive.returncode != 0:
+        pytest.skip(f"the source of {version} is missing: run this in a clone with the whole history")
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(directory, filter="data")
+
+
+def programs(version: str, directory: Path) -> Programs:
+    """Write the source of a version to `directory`, and return the commands that run its programs."""
+    unpack(version, directory)
+    return programs_in(directory)
+
+
+def programs_in(directory: Path) -> Programs:
+    """Return the commands that run the programs of the source in `directory`."""
+    setup = ConfigParser()
+    setup.read(directory / "setup.cfg")
+    scripts = dict(
+        line.split(" = ") for line in setup["options.entry_points"]["console_scripts"].split("\n") if line
+    )
+
+    def command(script: str) -> tuple[str, ...]:
+        module, _, function = scripts[script].partition(":")
+        code = (
+            f"import sys; sys.argv[0] = {script!r}; from {module} import {function}; sys.exit({function}())"
+        )
+        # The current directory must not come before the old source.
+        return ("env", "PYTHONSAFEPATH=1", f"PYTHONPATH={directory}", sys.executable, "-c", code)
+
+    return Programs((*command("crier-controller"), "--webhook-mode=disabled"), command("crier-speaker"))

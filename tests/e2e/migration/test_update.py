@@ -1,0 +1,122 @@
+"""Updates a cluster from each earlier version to this one, node by node, and back.
+
+While versions mix, all VIPs move between nodes of both versions, and a node of each fails and returns.  After
+each change, one node answers for each VIP.  A VIP that need not move has no second owner at any time, and
+keeps its connections.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from operator import eq
+from pathlib import Path
+
+import pytest
+import trio
+
+from lab.cluster import ClusterSettings, Programs, our_programs
+from lab.services import CATALOGUE, NAMESPACE
+from tests.e2e.migration import releases
+from tests.e2e.migration.stage import Stage, logs, open_stage
+from tests.e2e.migration.steps import change_controller, label
+from tests.tools.waiting import PATIENCE, eventually
+
+pytestmark = pytest.mark.system
+
+OUR_TRACEBACK = re.compile(rf'File "{re.escape(str(releases.ROOT))}/(?!\.venv)')
+"""Matches the traceback of an exception in this version, not in an earlier one."""
+NODE = "crier.dev/node"
+KEEPING = releases.RELEASES[releases.RELEASES.index("400494e") :]
+"""The releases that keep connections when a VIP moves."""
+SERVICES = (CATALOGUE["web"], CATALOGUE["voice"], CATALOGUE["web6"])
+
+
+async def settle(stage: Stage) -> dict[str, str]:
+    """Wait until each Service names the node that answers for it, and return these nodes by address.
+
+    Then nothing moves any more.
+    """
+    api = stage.cluster.kubelet.api
+    async for attempt in eventually():
+        with attempt:
+            owners = await stage.owners()
+            for vip in stage.vips:
+                service = api.request("GET", f"/api/v1/namespaces/{NAMESPACE}/services/{vip.service.name}")
+                assert service["metadata"].get("annotations", {}).get(NODE) == owners[vip.address]
+    with trio.fail_after(PATIENCE):
+        await stage.prober.connected()
+    return owners
+
+
+async def gather(stage: Stage, target: str) -> None:
+    """Move all VIPs to one node, and then let the other nodes be candidates again."""
+    others = frozenset(stage.cluster.lan.nodes) - {target}
+    for node in others:
+        await label(stage, node, "moving")
+    await stage.owners(frozenset({target}))
+    for node in others:
+        await label(stage, node, None)
+    await stage.owners()
+
+
+async def fail(stage: Stage, node: str, programs: Programs) -> None:
+    """Move all VIPs to a node, let it lose its power, and start it again."""
+    await gather(stage, node)
+    stage.cluster.power_off(node)
+    await stage.owners(frozenset(stage.cluster.lan.nodes) - {node})
+    stage.cluster.programs = programs
+    await stage.cluster.power_on(node)
+    await stage.owners()
+
+
+@pytest.mark.parametrize(
+    "version",
+    [*(pytest.param(old, marks=pytest.mark.long) for old in releases.RELEASES[:-1]), releases.RELEASES[-1]],
+)
+async def test_there_and_back(version: str, tmp_path: Path) -> None:
+    old, new = releases.programs(version, tmp_path), our_programs()
+    async with open_stage(ClusterSettings(3, SERVICES, programs=old)) as stage:
+        cluster, nodes = stage.cluster, tuple(stage.cluster.lan.nodes)
+        addresses = cluster.kubelet.addresses()
+
+        @asynccontextmanager
+        async def step(
+            what: str, stays: Callable[[str], bool], *, keeps: bool = False
+        ) -> AsyncIterator[None]:
+            """Check that a change disturbs no VIP whose owner `stays` accepts.  `keeps`: ends nothing."""
+            owners, since = await settle(stage), time.monotonic()
+            yield
+            await settle(stage)
+            for address, record in (await stage.records(since)).items():
+                where = f"{what}: {address} at {owners[address]}: {record}"
+                assert record.probes.recovered, where
+                if stays(owners[address]):
+                    assert record.asks.answerers == (owners[address],), f"another node answered; {where}"
+                if keeps or stays(owners[address]):
+                    assert record.connections.reset == 0, where
+            assert cluster.kubelet.addresses() == addresses
+
+        for before, after, name in ((old, new, "new"), (new, old, "old")):
+            for node in nodes:
+                async with step(f"{node} is {name}", lambda _: True):
+                    await cluster.stop_speaker(node)
+                    cluster.programs = after
+                    await stage.start_speaker(node)
+                if node == nodes[0]:
+                    for target in (nodes[0], nodes[1], nodes[0], nodes[2]):
+                        async with step(
+                            f"VIPs moved to {target}", partial(eq, target), keeps=version in KEEPING
+                        ):
+                            await gather(stage, target)
+                    for failing, programs in ((nodes[0], after), (nodes[1], before)):
+                        async with step(f"{failing} failed and returned", lambda _: False):
+                            await fail(stage, failing, programs)
+            async with step(f"the controller is {name}", lambda _: True):
+                await change_controller(stage, after, addresses)
+        for process in cluster.processes.all.values():
+            failed = OUR_TRACEBACK.search(process.log.read_text(encoding="utf-8", errors="replace"))
+            assert failed is None, logs(cluster)

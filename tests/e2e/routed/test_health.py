@@ -1,0 +1,110 @@
+"""Tests that `crier` reports routes that the router has not received."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
+from typing import Any
+
+import pytest
+
+from crier_cli.main import main
+from tests.e2e.routed.stage import Stage
+from tests.tools.waiting import wait_until
+
+pytestmark = [pytest.mark.system, pytest.mark.netns]
+
+WEB, WEB6 = "198.51.100.1", "fd00:c71e:8::1"
+
+
+def crier(stage: Stage, *words: str) -> dict[str, Any]:
+    out = io.StringIO()
+    with redirect_stdout(out):
+        main([*words, "--json", "--kubeconfig", str(stage.outside)])
+    return dict(json.loads(out.getvalue()))
+
+
+def health(stage: Stage) -> dict[str, str]:
+    return {vip["address"]: vip["health"] for vip in crier(stage, "status")["vips"]}
+
+
+def problems(stage: Stage) -> str:
+    return "\n".join(
+        problem["text"] for problem in crier(stage, "status")["problems"] if "192.0.2" not in problem["text"]
+    )
+
+
+def findings(stage: Stage, name: str) -> set[tuple[str, str]]:
+    """Return the state and the remedy of these checks of `crier doctor`."""
+    checks = crier(stage, "doctor", "--timeout", "20")["checks"]
+    return {(check["state"], check["advice"]) for check in checks if check["name"] == name}
+
+
+def bgp_steps(stage: Stage) -> dict[str, str]:
+    """Return the states of the BGP steps of `crier why`, by address."""
+    steps = crier(stage, "why", "web")["steps"]
+    return {step["text"].partition(": ")[0]: step["state"] for step in steps if step["step"] == "bgp"}
+
+
+@contextmanager
+def told(stage: Stage, *commands: str, undo: tuple[str, ...]) -> Iterator[None]:
+    """Run commands for each node's neighbor on the router, and undo them at the end."""
+    try:
+        for address in sorted(stage.addresses):
+            stage.frr.do(f"router bgp {stage.frr.asn}", *(each.format(address) for each in commands))
+        yield
+    finally:
+        for address in sorted(stage.addresses):
+            stage.frr.do(f"router bgp {stage.frr.asn}", *(each.format(address) for each in undo))
+
+
+def test_what_the_router_does_not_receive_is_no_health(stage: Stage) -> None:
+    stage.make("BFDProfile", "calm", receiveInterval=350, transmitInterval=350)
+    towards = stage.towards(stage.frr, dualStackAddressFamily=True, bfdProfile="calm")
+    stage.make("BGPPeer", "frr", **towards)
+    stage.make("BGPAdvertisement", "ad")
+    stage.service("web", WEB, WEB6)
+    stage.hops(stage.frr, WEB, stage.addresses)
+    both = {WEB: "ok", WEB6: "ok"}
+    wait_until(lambda: health(stage), lambda found: found == both)
+    wait_until(lambda: "BGP" not in problems(stage))
+    assert findings(stage, "bgp") == {("ok", "")}
+
+    six = "address-family ipv6 unicast"
+    with told(stage, six, "no neighbor {} activate", undo=(six, "neighbor {} activate")):
+        wait_until(lambda: health(stage), lambda found: found == {WEB: "ok", WEB6: "unanswered"})
+        assert "IPv6 unicast routes are not sent" in problems(stage)
+        assert bgp_steps(stage) == {WEB: "ok", WEB6: "fail", "node-1, node-2, node-3": "warn"}
+        assert findings(stage, "bgp") == {("fail", "activate IPv6 unicast for this neighbor on the router")}
+
+    four = "address-family ipv4 unicast"
+    limit = ("neighbor {} maximum-prefix 1",)
+    with told(stage, four, *limit, undo=(four, "no neighbor {} maximum-prefix 1")):
+        for name, address in (("db", "198.51.100.2"), ("mail", "198.51.100.3")):
+            stage.service(name, address)
+        wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
+        wait_until(lambda: "accepts fewer prefixes from this neighbor" in problems(stage))
+        for name in ("db", "mail"):
+            stage.rest.delete(f"/api/v1/namespaces/default/services/{name}")
+    stage.frr.do("do clear bgp *")
+    wait_until(lambda: health(stage), lambda found: found == both)
+
+    with told(stage, "neighbor {} shutdown", undo=("no neighbor {} shutdown",)):
+        wait_until(lambda: health(stage), lambda found: set(found.values()) == {"unanswered"})
+        assert "an administrator shut this neighbor down" in problems(stage)
+
+
+def test_bfd_that_never_comes_up_is_reported(stage: Stage) -> None:
+    """The router has BFD for a neighbor on its network, and the speakers for a distant one."""
+    stage.make("BFDProfile", "calm", receiveInterval=350, transmitInterval=350)
+    stage.make("BGPPeer", "frr", **stage.towards(stage.frr, bfdProfile="calm", ebgpMultiHop=True))
+    stage.make("BGPAdvertisement", "ad")
+    stage.service("web", WEB)
+    stage.hops(stage.frr, WEB, stage.addresses)
+    wait_until(lambda: "BFD is Down: no BFD packet has arrived from" in problems(stage))
+    assert "only one side has multihop" in problems(stage)
+    ((state, advice),) = findings(stage, "bfd")
+    assert state == "warn"
+    assert advice.endswith("tcpdump -eni any udp port 3784 or 4784")

@@ -1,0 +1,313 @@
+"""Tests FrrK8sBackend with the embedded API.  The test plays the role of FRR-K8s."""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import json
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+import yaml
+
+from bgp_lite.wire.attributes import Path as RoutePath
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import AlreadyExists
+from crier.kube.model.bfdprofile import BfdProfile
+from crier.kube.model.errors import DecodeError
+from crier.kube.resources import Resource
+from lab.api.faults import FaultRule
+from speaker.controlplane.bgp.backend import SessionView
+from speaker.controlplane.bgp.frr import k8sdocument as document
+from speaker.controlplane.bgp.frr.k8s import FrrK8sBackend
+from speaker.controlplane.bgp.frr.k8sdocument import BGP_SESSION_STATES, FRR_CONFIGURATIONS, FRR_NODE_STATES
+from tests.speaker.controlplane import lab
+from tests.speaker.controlplane.bgp.frr.rig import NODE, paths, peer
+from tests.tools.fuzzing import fuzz_json
+from tests.tools.shared_api import at_rest
+from tests.tools.virtual.api import open_embedded
+from tests.tools.waiting import until
+
+SPACE = "metallb-system"
+NAME = "metallb-node-2"
+CRDS = Resource(
+    "apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", namespaced=False
+)
+
+
+EVERY_FIELD = """
+nodeSelector: {matchLabels: {kubernetes.io/hostname: node-2}}
+bgp:
+  routers:
+  - asn: 65001
+    id: 1.2.3.4
+    prefixes: &all ["2001:db8::9/128", 203.0.113.10/32, 203.0.113.9/32]
+    neighbors:
+    - {asn: 65000, address: 10.9.0.1, port: 1179, sourceaddress: 10.9.0.22, password: geheim,
+       holdTime: 9s, keepaliveTime: 3s, connectTime: 1s, bfdProfile: fast, ebgpMultiHop: true,
+       enableGracefulRestart: true, dualStackAddressFamily: true,
+       toAdvertise: {
+         allowed: {prefixes: *all},
+         withCommunity: [{community: "65001:7", prefixes: [203.0.113.10/32]},
+                         {community: "large:65001:1:2", prefixes: [203.0.113.10/32]}],
+         withLocalPref: [{localPref: 250, prefixes: [203.0.113.10/32]}],
+         withAsPathPrepend: [{asPathPrepend: 2, prefixes: [203.0.113.10/32]}]}}
+  - asn: 65002
+    vrf: red
+    prefixes: []
+    neighbors:
+    - {dynamicASN: external, interface: eth0, port: 179, holdTime: 90s, keepaliveTime: 30s, connectTime: 1s,
+       toAdvertise: {allowed: {prefixes: []}}}
+  bfdProfiles:
+  - {name: fast, receiveInterval: 100, transmitInterval: 300, detectMultiplier: 3, echoInterval: 50,
+     echoMode: false, passiveMode: false, minimumTtl: 254}
+"""
+
+
+def test_every_field() -> None:
+    routes = paths("203.0.113.9/32", "2001:db8::9/128") | paths(
+        "203.0.113.10/32",
+        path=RoutePath(
+            communities=(65001 << 16 | 7,), large_communities=((65001, 1, 2),), local_pref=250, prepend=2
+        ),
+    )
+    profile = BfdProfile(name="fast", receive_interval=100)
+    found = document.spec(
+        [
+            peer(
+                "tor",
+                router_id=ip_address("1.2.3.4"),
+                source=ip_address("10.9.0.22"),
+                password=b"geheim",
+                port=1179,
+                hold_time=9,
+                bfd=profile,
+                multihop=True,
+                graceful_restart=True,
+                dual_stack=True,
+            ),
+            peer("un", interface="eth0", peer_asn="external", vrf="red", my_asn=65002),
+        ],
+        {"tor": routes},
+        "node-2",
+        secrets=False,
+    )
+    assert found == yaml.safe_load(EVERY_FIELD)
+
+
+def test_an_as_number_for_one_peer() -> None:
+    found = document.spec([peer(local_asn=65009)], {}, "node-2", secrets=True)["bgp"]["routers"][0]
+    assert (found["asn"], found["neighbors"][0]["localASN"]) == (65001, 65009)
+
+
+def test_a_secret_is_referred_to_if_frr_k8s_can_read_it() -> None:
+    peers = [peer(password=b"geheim", password_secret="tor-password")]
+
+    def neighbor(*, secrets: bool) -> dict[str, Any]:
+        found = document.spec(peers, {}, "node-2", secrets=secrets)["bgp"]["routers"][0]["neighbors"][0]
+        return {key: value for key, value in found.items() if "password" in key}
+
+    assert neighbor(secrets=True) == {"passwordSecret": {"name": "tor-password"}}
+    assert neighbor(secrets=False) == {"password": "geheim"}
+
+
+@pytest.mark.parametrize(
+    ("decode", "fields"),
+    [
+        (document.Existing.decode, {"spec": yaml.safe_load(EVERY_FIELD)}),
+        (
+            document.SessionState.decode,
+            {"status": {"peer": "10.9.0.1", "vrf": "red", "bgpStatus": "Established", "bfdStatus": "Up"}},
+        ),
+        (
+            document.decode_node_problem,
+            {"status": {"lastConversionResult": "success", "lastReloadResult": "failed"}},
+        ),
+    ],
+)
+def test_a_damaged_object_is_decoded_or_raises_decode_error(decode: Any, fields: dict[str, Any]) -> None:
+    metadata = {"name": NAME, "namespace": SPACE, "resourceVersion": "7", "labels": {"node": "node-2"}}
+    fuzz_json(decode, DecodeError, json.dumps({"metadata": metadata, **fields}).encode())
+
+
+# ------------------------------------------------------------------------------------- with an API
+
+
+class Cluster(lab.Cluster):
+    """The API, with the writes of FRR-K8s and of other clients."""
+
+    async def configuration(self) -> dict[str, Any] | None:
+        return await self.found(FRR_CONFIGURATIONS, NAME, SPACE)
+
+    async def neighbors(self) -> list[str]:
+        found = await self.configuration()
+        routers = found["spec"]["bgp"]["routers"] if found else []
+        return [each.get("address", "") for router in routers for each in router["neighbors"]]
+
+    async def wait_for_neighbors(self, *addresses: str) -> None:
+        """Wait until the FRRConfiguration has these neighbors."""
+        await until(self.neighbors, lambda found: found == list(addresses))
+
+    async def say(self, name: str, **status: str) -> None:
+        labels = {document.NODE_LABEL: "node-2"}
+        with suppress(AlreadyExists):
+            await self.make(BGP_SESSION_STATES, name, SPACE, metadata={"labels": labels})
+        await self.set_status(BGP_SESSION_STATES, name, SPACE, status)
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[Cluster]:
+    async with open_embedded(metallb_crds=False) as server:
+        found = Cluster(server)
+        await found.make(resources.NAMESPACES, SPACE)
+        for crd in yaml.safe_load_all((Path(__file__).parent / "frrk8s-crds.yaml").read_text()):
+            await found.api.create(CRDS, crd)
+        yield found
+
+
+def view(routers: FrrK8sBackend, name: str = "tor") -> SessionView:
+    return next(each for each in routers.sessions() if each.peer == name)
+
+
+async def soon(routers: FrrK8sBackend, name: str, **fields: Any) -> None:
+    await until(lambda: all(getattr(view(routers, name), key) == value for key, value in fields.items()))
+
+
+async def test_one_object_has_all_peers_and_routes(cluster: Cluster, nursery: trio.Nursery) -> None:
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(routers.run)
+    first, second = peer("tor"), peer("two", "10.9.0.3")
+    routers.apply([first], {"tor": paths("203.0.113.9/32")}, NODE)
+    await cluster.wait_for_neighbors("10.9.0.1")
+    made = await cluster.configuration()
+    assert made is not None
+    assert made["spec"]["bgp"]["routers"][0]["prefixes"] == ["203.0.113.9/32"]
+
+    routers.apply([first, second], {}, NODE)
+    await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
+    restored_lines = await cluster.configuration()
+    assert restored_lines is not None
+    assert restored_lines["metadata"]["uid"] == made["metadata"]["uid"]
+    await trio.sleep(0.7)
+    assert (await cluster.configuration() or {})["metadata"]["resourceVersion"] == restored_lines["metadata"][
+        "resourceVersion"
+    ], "defaults the API adds are no reason to write again"
+
+    await cluster.api.patch(FRR_CONFIGURATIONS, NAME, {"spec": {"bgp": {"routers": []}}}, namespace=SPACE)
+    await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
+    await cluster.api.delete(FRR_CONFIGURATIONS, NAME, namespace=SPACE)
+    await cluster.wait_for_neighbors("10.9.0.1", "10.9.0.3")
+    nursery.cancel_scope.cancel()
+    with trio.CancelScope(shield=True):
+        await routers.close()
+        assert await cluster.configuration() is None
+
+
+async def test_the_object_selects_the_node_by_its_host_name(cluster: Cluster, nursery: trio.Nursery) -> None:
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(routers.run)
+    labels = {document.HOSTNAME: "worker"}
+    routers.apply([peer()], {}, dataclasses.replace(NODE, labels=labels))
+    await cluster.wait_for_neighbors("10.9.0.1")
+    assert (await cluster.configuration() or {})["spec"]["nodeSelector"] == {"matchLabels": labels}
+
+
+async def test_with_passthrough_frr_k8s_gets_the_name_of_a_secret(
+    cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, own_namespace="other", secret_passthrough=True)
+    nursery.start_soon(routers.run)
+    routers.apply([peer(password_secret="tor-password")], {}, NODE)
+    await cluster.wait_for_neighbors("10.9.0.1")
+    made = await cluster.configuration()
+    assert made is not None
+    (neighbor,) = made["spec"]["bgp"]["routers"][0]["neighbors"]
+    assert neighbor["passwordSecret"] == {"name": "tor-password"}
+
+
+async def test_a_write_under_way_does_not_outlive_the_speaker(
+    cluster: Cluster, nursery: trio.Nursery
+) -> None:
+    """Otherwise FRR-K8s would keep the sessions of a speaker that has left."""
+    faults = cluster.faults
+    faults.set(FaultRule(verb="create", resource="frrconfigurations.frrk8s.metallb.io", latency=0.2))
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(routers.run)
+    routers.apply([peer("tor")], {}, NODE)
+    await until(lambda: faults.counted.get("create frrconfigurations.frrk8s.metallb.io"))
+    await routers.close()
+    await at_rest([cluster.api])
+    assert await cluster.configuration() is None
+
+
+async def test_the_state_of_sessions_is_that_of_frr_k8s(cluster: Cluster, nursery: trio.Nursery) -> None:
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05, wall=lambda: 1000.0)
+    nursery.start_soon(routers.run)
+    peers = [
+        peer("bad", "10.9.0.7", local_asn=65009, peer_asn="internal"),
+        peer("six", "fd09::1", bfd=BfdProfile(name="b")),
+        peer("tor"),
+    ]
+    routers.apply(peers, {"tor": paths("203.0.113.9/32")}, NODE)
+    await cluster.wait_for_neighbors("fd09::1", "10.9.0.1")
+    assert "has not reported this session yet" in view(routers).last_error
+    assert "another AS number than spec.myASN" in view(routers, "bad").last_error
+    await cluster.say("one", peer="10.9.0.1", vrf="", bgpStatus="Established", bfdStatus="N/A")
+    await cluster.say(
+        "two", peer="fd09-0000-0000-0000-0000-0000-0000-0001", bgpStatus="Active", bfdStatus="down"
+    )
+    await soon(routers, "tor", state="Established", sent=1, bfd="", last_error="", since=1000.0)
+    await soon(routers, "six", state="Active", sent=0, bfd="Down", last_error="")
+    await cluster.say("two", bgpStatus="Established", bfdStatus="up")
+    await soon(routers, "six", state="Established", bfd="Up")
+
+
+async def test_an_older_frr_k8s_does_not_get_what_it_would_drop(
+    cluster: Cluster, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The API server drops fields that the CRD lacks.  The session would have the wrong AS number."""
+    request = Api._request
+
+    async def as_stored(self: Api, method: str, path: str, *, body: Any = None, **more: Any) -> bytes:
+        body = copy.deepcopy(body)
+        if body and body.get("kind") == "FRRConfiguration":
+            for neighbor in body["spec"]["bgp"]["routers"][0]["neighbors"]:
+                neighbor.pop("localASN", None)
+                neighbor["toAdvertise"].pop("withAsPathPrepend", None)
+        return await request(self, method, path, body=body, **more)
+
+    monkeypatch.setattr(Api, "_request", as_stored)
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE, pause=0.05)
+    nursery.start_soon(routers.run)
+    longer = paths("203.0.113.9/32", path=RoutePath(prepend=3))
+    routers.apply([peer("own", "10.9.0.7", local_asn=65009), peer("tor")], {"tor": longer}, NODE)
+    await cluster.wait_for_neighbors("10.9.0.1")
+    assert "update it to 0.0.24 or newer" in view(routers, "own").last_error
+    await cluster.say("one", peer="10.9.0.1", vrf="", bgpStatus="Established")
+    await soon(routers, "tor", last_error="asPathPrepend has no effect: update FRR-K8s to 0.0.27 or newer")
+
+
+async def test_errors_of_frr_k8s_are_reported(cluster: Cluster, nursery: trio.Nursery) -> None:
+    status = {"lastConversionResult": "failed: peer\n x", "runningConfig": "password geheim"}
+    await cluster.make(FRR_NODE_STATES, "node-2", status=status)
+    routers = FrrK8sBackend(cluster.api, "node-2", SPACE)
+    nursery.start_soon(routers.run)
+    routers.apply([peer()], {}, NODE)
+    await soon(routers, "tor", last_error="FRR-K8s: failed: peer x")
+
+
+async def test_without_frr_k8s(nursery: trio.Nursery) -> None:
+    """The sessions report that the kinds do not exist."""
+    async with open_embedded(metallb_crds=False) as server:
+        api = Cluster(server).api
+        routers = FrrK8sBackend(api, "node-2", SPACE)
+        nursery.start_soon(routers.run)
+        routers.apply([peer()], {}, NODE)
+        await until(lambda: "FRRConfigurations cannot be read" in view(routers).last_error)
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,173 @@
+"""A plugin of pytest that keeps the parts of the suite apart, and tells hack/tests.py what happened."""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import shutil
+import sys
+from collections.abc import Generator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+from xdist.scheduler import LoadScopeScheduling
+
+REAL_PROGRAMS: Final = frozenset(
+    ["go", "helm", "kubectl", "kube-apiserver", "etcd", "promtool", "prometheus", "runc", "serf", "chromium"]
+) | {
+    "bgpd",
+    "bfdd",
+    "zebra",
+    "vtysh",
+    "bird",
+    "gobgpd",
+    "keepalived",
+    "qemu-system-x86_64",
+    "qemu-system-aarch64",
+}
+"""The programs that only a test with the marker `system` may start."""
+WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "timeout", "chrt", "env"])
+"""Programs that start another one, which their arguments name."""
+TOGETHER: Final = {
+    "tests/e2e/differential/": "differential",
+    "tests/e2e/routed/": "routed",
+    "tests/crier_cli/test_docs.py": "cli",
+    "tests/crier_cli/test_like_kubectl.py": "cli",
+    "tests/crier_cli/common/test_output.py": "cli",
+    "tests/crier_cli/test_verbs.py": "cli",
+    "tests/crier_cli/verify/test_verify.py": "cli",
+    "tests/lab/test_api_": "contract",
+    "tests/lab/kube/test_kube_crds.py": "kube",
+    "tests/lab/kube/test_kube_roles.py": "kube",
+    "tests/manifests/test_pod_failover.py": "policies",
+    "tests/manifests/test_tokens.py": "policies",
+    "tests/e2e/image/": "image",
+}
+"""Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--no-skips", action="store_true", help="a skipped test fails")
+    parser.addoption("--only", action="append", metavar="TEST", help="ignore the paths, and run this test")
+    parser.addoption("--notes", type=Path, metavar="FILE", help="write down failures and tests left out")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.args = config.option.only or config.args
+    config.pluginmanager.register(Guard())
+    if config.option.notes:
+        config.pluginmanager.register(Notes(config))
+
+
+class Guard:
+    """Fails a test without the marker `system` when it starts a real program."""
+
+    def __init__(self) -> None:
+        self._armed = False
+        sys.addaudithook(self._audit)
+
+    def _audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "subprocess.Popen" and self._armed and (program := real_program(arguments[1])):
+            pytest.fail(f"this test starts {program}, so it needs the marker `system`")
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, object, object]:
+        self._armed = item.get_closest_marker("system") is None
+        try:
+            return (yield)
+        finally:
+            self._armed = False
+
+
+def real_program(command: Sequence[str | os.PathLike[str]]) -> str | None:
+    """Return the real program that a command starts.  A script that a test wrote is none."""
+    words = [Path(os.fsdecode(word)) for word in command]
+    wraps = words[0].name in WRAPPERS or words[:3] == [Path("ip"), Path("netns"), Path("exec")]
+    for word in words if wraps else words[:1]:
+        if word.name in REAL_PROGRAMS:
+            return None if "/pytest-of-" in str(shutil.which(word) or word) else word.name
+    return None
+
+
+class Notes:
+    """Writes one line of JSON for each failure, skip and test that is left out: what, test and details."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self._config = config
+        self._worker = getattr(config, "workerinput", {}).get("workerid")
+
+    def _write(self, what: str, test: str, details: str = "") -> None:
+        with self._config.option.notes.open("a", encoding="utf-8") as file:
+            print(json.dumps([what, test, details]), file=file)
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """Leave out the tests with the marker `alone`.  hack/tests.py runs them afterwards."""
+        if not self._config.option.only:
+            alone = [item for item in items if item.get_closest_marker("alone")]
+            items[:] = [item for item in items if not item.get_closest_marker("alone")]
+            for item in alone if self._worker in (None, "gw0") else ():
+                self._write("alone", item.nodeid)
+
+    def pytest_deselected(self, items: Sequence[pytest.Item]) -> None:
+        for item in items if self._worker in (None, "gw0") else ():
+            if item.get_closest_marker("system") and not item.get_closest_marker("long"):
+                self._write("system", item.nodeid)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if self._worker is None:
+            if report.failed:
+                self._write("failed", report.nodeid, report.longreprtext)
+            elif report.skipped or report.when == "call":
+                self._write(report.outcome, report.nodeid)
+
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        if report.failed and self._worker is None:
+            self._write("broken", report.nodeid)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _without_skip(item.config, (yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _without_skip(collector.config, (yield))
+
+
+def _without_skip(config: pytest.Config, report: Any) -> Any:
+    if config.option.no_skips and report.skipped and not hasattr(report, "wasxfail"):
+        report.outcome, report.longrepr = "failed", f"{report.longrepr[2]} (--no-skips forbids that)"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, trylast=True)
+def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
+    """Collect garbage after a test with processes, so that one that it has left fails no later test."""
+    try:
+        return (yield)
+    finally:
+        if item.get_closest_marker("system") or item.get_closest_marker("netns"):
+            gc.collect()
+
+
+def pytest_collection_finish() -> None:
+    gc.collect()
+    gc.freeze()  # later collections need not look at the modules and the thousands of tests
+
+
+class _Scheduler(LoadScopeScheduling):  # type: ignore[misc]
+    def _split_scope(self, nodeid: str) -> str:
+        groups = (group for start, group in TOGETHER.items() if nodeid.startswith(start))
+        return next(groups, nodeid.partition("::")[0])
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> LoadScopeScheduling:
+    """Give each file, or each group of `TOGETHER`, to one worker."""
+    return _Scheduler(config, log)

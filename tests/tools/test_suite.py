@@ -1,0 +1,142 @@
+"""Tests the rules of the suite itself: the guard, skips, second tries, imports and hypothesis."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from tests.tools.suite import real_program
+
+ROOT = Path(__file__).parents[2]
+IMPORT = re.compile(r"^ *(?:from tests[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
+"""Matches an import from `tests`, also in the text of a program that a test starts."""
+FAILS_ONCE = """
+def test_it(request):
+    tried = request.path.with_name("tried")
+    first = not tried.exists()
+    tried.touch()
+    assert not first, "bad luck"
+"""
+
+
+def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, str]:
+    """Run hack/tests.py on a suite of one file, and return its exit status and output."""
+    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n")
+    (directory / "test_one.py").write_text(f"import pytest, subprocess\n{source}")
+    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "xdist.plugin,tests.tools.suite"}
+    done = subprocess.run(
+        [sys.executable, ROOT / "hack" / "tests.py", part, "-n0", *arguments],
+        cwd=directory,
+        env={**os.environ, **plugins, "PYTHONPATH": str(ROOT)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return done.returncode, done.stdout + done.stderr
+
+
+def test_a_system_test_that_passes_its_second_try_is_unsteady(tmp_path: Path) -> None:
+    status, output = run(tmp_path, "system", f"@pytest.mark.system{FAILS_ONCE}")
+    assert status == 0, output
+    assert "bad luck" in output.partition("unsteady: test_one.py::test_it")[2]
+    assert output.endswith("1 passed, 1 unsteady\n")
+
+
+def test_a_system_test_that_fails_twice_fails(tmp_path: Path) -> None:
+    status, output = run(tmp_path, "system", "@pytest.mark.system\ndef test_it(): assert False")
+    assert (status, output.count("second try"), "unsteady" in output) == (1, 1, False), output
+
+
+def test_other_tests_get_no_second_try(tmp_path: Path) -> None:
+    status, output = run(tmp_path, "test", FAILS_ONCE)
+    assert (status, "second try" in output) == (1, False), output
+
+
+def test_a_test_that_runs_alone_is_last_and_the_last_line_names_the_rest(tmp_path: Path) -> None:
+    source = """
+@pytest.mark.alone
+def test_alone(request): assert request.path.with_name("other").exists()
+def test_other(request): request.path.with_name("other").touch()
+@pytest.mark.system
+def test_system(): assert False
+"""
+    status, output = run(tmp_path, "test", source)
+    assert status == 0, output
+    assert output.splitlines()[-1].startswith("2 passed; `make test-all` adds 1 tests")
+
+
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        ("def test_it(): pytest.skip('no tool')", "no tool (--no-skips"),
+        ("pytest.skip('no tool', allow_module_level=True)", "no tool (--no-skips"),
+        ("def test_it(): subprocess.run(['helm', 'version'])", "starts helm, so it needs the marker"),
+    ],
+)
+def test_skips_and_real_programs_without_the_marker_fail(tmp_path: Path, source: str, reason: str) -> None:
+    status, output = run(tmp_path, "test", f"def test_good(): assert True\n{source}", "--no-skips")
+    assert status != 0
+    assert reason in output
+
+
+def test_the_guard_sees_a_router_in_a_namespace_but_no_script_of_a_test(tmp_path: Path) -> None:
+    assert real_program(["ip", "netns", "exec", "host", "/usr/lib/frr/bgpd"]) == "bgpd"
+    assert real_program(["nice", "-n", "10", tmp_path / "go"]) is None
+    assert real_program(["ip", "route", "add", "default", "proto", "bird"]) is None
+
+
+def test_examples_do_not_depend_on_imported_modules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pytestconfig: pytest.Config
+) -> None:
+    def examples() -> list[int]:
+        seen: list[int] = []
+
+        @settings(settings.get_profile("seeded"), max_examples=300)
+        @given(st.integers())
+        def collect(number: int) -> None:
+            seen.append(number)
+
+        collect()
+        return seen
+
+    before = examples()
+    (tmp_path / "more_constants.py").write_text(f"NUMBERS = {list(range(770_000, 770_500))}")
+    monkeypatch.syspath_prepend(tmp_path)
+    importlib.import_module("more_constants")
+    same = examples() == before
+    assert same != (pytestconfig.getoption("hypothesis_profile") == "random")
+
+
+def find_imports_of_tests(source: str) -> list[str]:
+    """Return the imports of a module or a function whose name begins with `test_`."""
+    return [found for found in IMPORT.findall(source) if re.search(r"(?<!\bas )\btest_", found)]
+
+
+@pytest.mark.parametrize(
+    ("source", "is_found"),
+    [
+        ("from tests.crier_cli.test_verbs import crier", True),
+        ("from tests.crier_cli import (\n    builders,\n    test_verbs,\n)", True),
+        ("    import tests.crier_cli.test_verbs", True),
+        ("from tests.crier_cli.command import crier\ntest_it = 1", False),
+    ],
+    ids=["a name", "a module", "in a function", "a helper"],
+)
+def test_an_import_of_a_test_module_is_found(source: str, is_found: bool) -> None:
+    assert bool(find_imports_of_tests(source)) == is_found
+
+
+def test_no_file_imports_from_a_test_module() -> None:
+    """A helper that two files need belongs in a module of its own.  tests/README.md says where."""
+    files = [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]
+    assert ROOT / "tests" / "conftest.py" in files
+    imports = {file: find_imports_of_tests(file.read_text(encoding="utf-8")) for file in files}
+    assert {file: found for file, found in imports.items() if found} == {}
