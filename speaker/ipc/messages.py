@@ -66,7 +66,8 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
     services: tuple[str, ...]
     """`namespace/name` of every Service with this address, sorted."""
     candidates: tuple[str, ...]
-    """Node names in election order.  The owner is the first one that is reachable and has an interface."""
+    """Node names in election order.  The order says who gets a VIP that needs a new owner; the present owner
+    is the node in the VIP's record."""
     interfaces: tuple[str, ...] | None = None
     """Names of the interfaces on which this node answers, or patterns with `*` and `?`; None means all that
     qualify."""

@@ -1,4 +1,4 @@
-"""Performs a row of the table (`decision`): changes the phase and the record, and asks for the effects."""
+"""The actions that `table` names.  They change the phase and the record, and request effects."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 from speaker.dataplane.ownership import without_records
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_delay
 from speaker.dataplane.ownership.context import Context
-from speaker.dataplane.ownership.decision import Decision, Result, Row
+from speaker.dataplane.ownership.decision import Decision, Result
 from speaker.dataplane.ownership.effects import (
     Announce,
     AskPredecessor,
@@ -21,8 +21,8 @@ from speaker.dataplane.ownership.effects import (
     StopAnswering,
     TellRecord,
 )
+from speaker.dataplane.ownership.facts import Facts
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, NO_TIMEOUT, Questions
-from speaker.dataplane.ownership.outlook import Outlook
 from speaker.dataplane.ownership.record import NOBODY, Record
 from speaker.dataplane.ownership.state import (
     IDLE,
@@ -48,7 +48,7 @@ class Step(NamedTuple):
 
     vip: VipState
     before: Phase
-    peers: Outlook
+    facts: Facts
     decision: Decision
 
 
@@ -60,12 +60,9 @@ class Actions:
         self._election, self._timers = context.election, context.timers
         self._me = context.election.me
 
-    def perform(self, row: Row, step: Step) -> None:
-        """Enter the next phase, and perform the actions in their order."""
-        if row.next_phase is not None:
-            self._enter(step.vip, self._make_phase(row.next_phase, step))
-        for action in row.actions:
-            getattr(self, action.value)(step)
+    def enter_phase(self, kind: type[Phase], step: Step) -> None:
+        """Enter a new phase, and stop the VIP's timers."""
+        self._enter(step.vip, self._make_phase(kind, step))
 
     def remove(self, vip: VipState) -> None:
         """End all work for a VIP that is no longer in the desired state."""
@@ -190,7 +187,7 @@ class Actions:
 
     def note_take_over(self, step: Step) -> None:
         """Remember from which node this one takes the VIP without a hand-over."""
-        vip, node = step.vip, step.peers.record.node
+        vip, node = step.vip, step.facts.record.node
         assert isinstance(vip.phase, Answering)
         if node not in ("", self._me) and not self._election.reaches(node, vip.entry, vip.phase.interfaces):
             vip.taken_from = node
@@ -199,7 +196,7 @@ class Actions:
     def note_place(self, step: Step) -> None:
         """Remember that the API names the owner.  If it names the former node again, the VIP moves."""
         if step.vip.owner == step.vip.entry.candidates[0]:
-            step.vip.first_then = step.vip.owner
+            step.vip.first_candidate_at_takeover = step.vip.owner
 
     # ------------------------------------------------------------------------------------------ records
 
@@ -210,14 +207,14 @@ class Actions:
     def outbid_record(self, step: Step) -> None:
         """Write a higher record than the rival's, and win back the hosts that have heard the rival."""
         self.write_record(step)
-        if step.peers.record.speaker != self._me:
+        if step.facts.record.speaker != self._me:
             step.vip.insisted_at = self._now
             self._effects.append(Announce(step.vip.address, None))
 
     def mark_record(self, step: Step) -> None:
         """Note in the record that this speaker is alone.  It may have lost the last other one only now."""
         if _is_lone_owner(step):
-            step.vip.replace(Record(step.peers.record.version, self._me, self._me, was_alone=True))
+            step.vip.replace(Record(step.facts.record.version, self._me, self._me, was_alone=True))
 
     def release_record(self, step: Step) -> None:
         """Write that this speaker does not answer, unless the kernel does, because it has the address.
@@ -225,7 +222,7 @@ class Actions:
         If this speaker was a stand-in, the other node keeps the VIP.
         """
         if step.vip.address not in self._context.node_addresses:
-            node = step.peers.record.node
+            node = step.facts.record.node
             self.write(step.vip, node if node != self._me else "", "")
 
     def appoint_owner(self, step: Step) -> None:
@@ -241,7 +238,7 @@ class Actions:
         is_first = vip.record is None
         vip.replace(Record((vip.record or NOBODY).version + 1, node, speaker, was_alone))
         if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
-            vip.first_then = node
+            vip.first_candidate_at_takeover = node
         if self._election.membership:
             vip.written_at = self._now
             self._context.repeats.tell_all(vip.address, self._now, self._effects)
@@ -261,4 +258,4 @@ class Actions:
 
 
 def _is_lone_owner(step: Step) -> bool:
-    return step.peers.is_alone and step.vip.stand_in_for is None
+    return step.facts.is_alone and step.vip.stand_in_for is None

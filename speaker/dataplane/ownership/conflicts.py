@@ -5,8 +5,8 @@ to 9 seconds, because a switch port may still be blocked by the spanning tree, a
 Here the interfaces have been up for a long time, hosts on a LAN answer within milliseconds, and the user
 waits for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
 
-The node sends probes only for addresses that appear after the first desired state.  A take-over, a hand-over
-or a restart never waits for probes.
+The node probes addresses that appear after the first desired state.  After a restart or a failure, it probes
+only untried addresses (`Vip.untried`) that have no record yet, because no client uses those.
 
 Switches and hosts use the last announcement that they received.  So the owner announces the VIP
 again, at most once every `DEFEND_INTERVAL`.  It never stops answering, because any host can forge an

@@ -190,14 +190,14 @@ class OwnerElection:
         others = (name for name in vip.candidates if name != without)
         return find_speaker(self.peers, others, vip.restriction)
 
-    def find_place(self, state: VipState) -> str | None:
+    def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should have a VIP; None if none can.
 
         The first candidate replaces the node in the record if the API has named it since, or if this node has
         the VIP only provisionally.
         """
         vip, node = state.entry, state.record.node if state.record is not None else None
-        moves = vip.candidates[0] != state.first_then or (
+        moves = vip.candidates[0] != state.first_candidate_at_takeover or (
             node == self.me and state.address in self.provisional
         )
         return find_owner(self.peers, vip.candidates, vip.restriction, vip.tiers, node, moves=moves)

@@ -152,7 +152,7 @@ class Inputs:
         if question.takes_over or isinstance(vip.phase, InUse) or not self._context.may_begin(vip):
             return
         # Both must agree.  If they know different candidates, the VIP would move back and forth.
-        if election.me in (election.find_place(vip), election.find_speaker(vip.entry)):
+        if election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
             self._timers.set(vip.address, self._now + OFFER_TIME, Offer(question.speaker, vip.record))
 
     def _replied(self, vip: VipState, reply: Replied) -> Decide | None:

@@ -1,4 +1,4 @@
-"""Moves one VIP from phase to phase: it looks, decides, and follows the table (`decision`)."""
+"""Moves one VIP from phase to phase: collects the facts, decides, and follows `table`."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from typing import Final
 from speaker.dataplane.ownership import without_records
 from speaker.dataplane.ownership.actions import Actions, Step
 from speaker.dataplane.ownership.context import Context
-from speaker.dataplane.ownership.decision import ROWS, Decision, Result, decide
+from speaker.dataplane.ownership.decision import Decision, Result, decide
 from speaker.dataplane.ownership.effects import Effect, TellRecord
-from speaker.dataplane.ownership.outlook import Outlook, look
+from speaker.dataplane.ownership.facts import Facts, collect_facts
 from speaker.dataplane.ownership.state import Decide, Idle, Owned, VipState
+from speaker.dataplane.ownership.table import ROWS
 
 MAX_STEPS: Final = 3
 """Number of decisions for one event.  A stand-in may insist, take the VIP of its node, and hand it over."""
@@ -23,17 +24,21 @@ def advance(context: Context, vip: VipState, cause: Decide, now: float, effects:
     was_owned, returned = isinstance(vip.phase, Owned), cause.returned
     vip.entry = election.choose_entry(vip.entries)
     for _ in range(MAX_STEPS):
-        peers = without_records.adapt_outlook(election, vip, look(context, vip, now), now)
-        decision = decide(vip, peers, cause, now)
-        decision = without_records.adapt_decision(election, vip, peers, cause, decision, now)
-        step = Step(vip, vip.phase, peers, decision)
+        facts = without_records.adapt_facts(election, vip, collect_facts(context, vip, now), now)
+        decision = decide(vip, facts, cause, now)
+        decision = without_records.adapt_decision(election, vip, facts, cause, decision, now)
+        step = Step(vip, vip.phase, facts, decision)
         _remember(step, now)
-        actions.perform(ROWS[type(vip.phase), decision.result], step)
-        if not _is_halfway(peers, decision, has_new_record=vip.record not in (None, peers.record)):
+        row = ROWS[type(vip.phase), decision.result]
+        if row.next_phase is not None:
+            actions.enter_phase(row.next_phase, step)
+        for action in row.actions:
+            action(actions, step)
+        if not _is_halfway(facts, decision, has_new_record=vip.record not in (None, facts.record)):
             break
         cause = Decide(cause.why)
-    context.repeats.wait_for(vip.address, _find_awaited(context, vip, peers), now)
-    is_followed = peers.holder_runs and isinstance(vip.phase, Idle)
+    context.repeats.wait_for(vip.address, _find_awaited(context, vip, facts), now)
+    is_followed = facts.holder_runs and isinstance(vip.phase, Idle)
     _mark(context.answered, vip.address, vip.answering)
     _mark(context.unsettled, vip.address, not (vip.answering or is_followed))
     if returned and vip.answering:
@@ -73,24 +78,24 @@ def _may_have_answered(context: Context, vip: VipState, returned: frozenset[str]
     return vip.taken_from in returned or not older.isdisjoint(vip.entry.candidates)
 
 
-def _is_halfway(peers: Outlook, decision: Decision, *, has_new_record: bool) -> bool:
+def _is_halfway(facts: Facts, decision: Decision, *, has_new_record: bool) -> bool:
     """Return whether a step has only put the record in order, so that the VIP may have to move on."""
     if decision.result is Result.ANSWER:
-        return has_new_record and decision.owner != peers.place
+        return has_new_record and decision.owner != facts.desired_node
     return decision.result in (Result.INSIST, Result.APPOINT)
 
 
-def _find_awaited(context: Context, vip: VipState, peers: Outlook) -> str | None:
+def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
     """Return the speaker that must answer for the VIP, or hand it over to this one, if one must."""
     election = context.election
-    if not isinstance(vip.phase, Idle) or not peers.has_joined:
+    if not isinstance(vip.phase, Idle) or not facts.has_joined:
         return None
-    if peers.holder_runs:
+    if facts.holder_runs:
         # It may have restarted and forgotten the VIP.  Then it would never hand it over.
-        speaker = peers.record.speaker if peers.place == peers.me else None
+        speaker = facts.record.speaker if facts.desired_node == facts.me else None
     else:
         # It may have missed the last record.  Reminders from all speakers would flood it.
         speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
-    if speaker is None or speaker == peers.me or without_records.is_older(election, speaker):
+    if speaker is None or speaker == facts.me or without_records.is_older(election, speaker):
         return None
     return speaker

@@ -74,7 +74,7 @@ def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[b
                 yield address, Record(version, one.node, one.speaker, one.was_alone)
 
 
-KEPT: Final = 60.0
+SPARE_RECORD_TTL: Final = 60.0
 """Seconds for which the record of an unknown VIP is kept."""
 
 
@@ -108,6 +108,6 @@ class SpareRecords:
     def _drop_expired(self, now: float) -> None:
         while self._records:
             address, (_, since) = next(iter(self._records.items()))
-            if now < since + KEPT:
+            if now < since + SPARE_RECORD_TTL:
                 break
             del self._records[address]

@@ -188,7 +188,7 @@ class VipState:
     """The one of `entries` whose candidates count."""
     record: Record | None = None
     """The highest record that this speaker knows."""
-    first_then: str | None = None
+    first_candidate_at_takeover: str | None = None
     """The first candidate when the VIP came to its node.  If the API names another one, the VIP moves."""
     written_at: float = LONG_AGO
     """The time at which this speaker last changed the record."""
@@ -210,7 +210,7 @@ class VipState:
     def replace(self, record: Record) -> None:
         """Replace the record."""
         if self.record is None or self.record.node != record.node:
-            self.first_then = self.entry.candidates[0]
+            self.first_candidate_at_takeover = self.entry.candidates[0]
         self.record = record
 
     @property

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from speaker.dataplane.ownership.decision import Decision, Result
 from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.facts import Facts
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, RETURN_TIMEOUT
-from speaker.dataplane.ownership.outlook import Outlook
 from speaker.dataplane.ownership.state import Decide, Trigger, VipState, Waiting
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
@@ -26,24 +26,24 @@ def is_mute(election: OwnerElection, speaker: str) -> bool:
     return not election.can(speaker, Ability.HANDS_OVER)
 
 
-def adapt_outlook(election: OwnerElection, vip: VipState, peers: Outlook, now: float) -> Outlook:
+def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
     """Correct the facts that hold only for speakers with records."""
-    holder = peers.record.speaker
-    if peers.holder_runs and peers.holder_runs_until == NEVER and is_mute(election, holder):
+    holder = facts.record.speaker
+    if facts.holder_runs and facts.holder_runs_until == NEVER and is_mute(election, holder):
         # It stops without a word as soon as its election names another node.
-        peers.holder_runs = election.find_place(vip) == holder
-        peers.turn = max(peers.turn, 1)
-    if peers.node_stays and peers.successor is not None and is_older(election, peers.successor):
-        peers.node_stays = False  # it stands in only if it is asked
-    if now < peers.listens_until:
-        others = election.list_speakers(vip.entry, without=peers.me)
+        facts.holder_runs = election.find_desired_node(vip) == holder
+        facts.turn = max(facts.turn, 1)
+    if facts.node_stays and facts.successor is not None and is_older(election, facts.successor):
+        facts.node_stays = False  # it stands in only if it is asked
+    if now < facts.listens_until:
+        others = election.list_speakers(vip.entry, without=facts.me)
         if all(is_older(election, name) for name in others):
-            peers.listens_until = LONG_AGO  # no record will come
-    return peers
+            facts.listens_until = LONG_AGO  # no record will come
+    return facts
 
 
 def adapt_decision(
-    election: OwnerElection, vip: VipState, peers: Outlook, cause: Decide, decision: Decision, now: float
+    election: OwnerElection, vip: VipState, facts: Facts, cause: Decide, decision: Decision, now: float
 ) -> Decision:
     """Keep this speaker from beginning while another one may answer without a record."""
     begins = decision.result in (Result.ANSWER, Result.STAND_IN, Result.AWAIT_RECORD) and not vip.answering
@@ -52,9 +52,9 @@ def adapt_decision(
     if vip.record is None:
         if asked := _list_unasked(election, vip):
             return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, asked)
-    elif peers.me not in (peers.first, peers.record.speaker) and is_older(election, peers.first or ""):
+    elif facts.me not in (facts.first, facts.record.speaker) and is_older(election, facts.first or ""):
         # It seems to have missed its turn only because it writes no record.
-        return Decision(Result.APPOINT, peers.first, cause.why)
+        return Decision(Result.APPOINT, facts.first, cause.why)
     return decision
 
 

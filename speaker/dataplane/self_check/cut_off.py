@@ -24,7 +24,7 @@ from crier.ops.hold_down import HoldDown
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check.monitor import VipMonitor
-from speaker.dataplane.self_check.unheard import DOUBT_TIME, MAX_ASKED, may_give_up
+from speaker.dataplane.self_check.unheard import MAX_ASKED, SUSPICION_TIMEOUT, may_give_up
 
 EVIDENCE_TIME: Final = 3.0
 """Seconds in which the answers for further VIPs, and the replies of other speakers, can arrive."""
@@ -37,7 +37,7 @@ ADVICE: Final = (
 
 
 @dataclass(slots=True)
-class _Doubt:
+class _Suspicion:
     since: float
     address: str
     """The VIP for which this node gets no answer."""
@@ -71,10 +71,10 @@ class Change:
 class CutOffTest:
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
-        self._doubts: dict[int, _Doubt] = {}
+        self._suspicions: dict[int, _Suspicion] = {}
         self._quiet_until: dict[int, float] = {}
-        """For each network, the time before which no new doubt begins.  Speakers that are asked may have
-        doubts themselves, and would ask each other again and again."""
+        """For each network, the time before which no new suspicion begins.  Speakers that are asked may have
+        suspicions themselves, and would ask each other again and again."""
         self._tests: dict[int, _Test] = {}
         """For each network from which this node is cut off."""
         self._hold_downs: dict[int, HoldDown] = {}
@@ -102,10 +102,10 @@ class CutOffTest:
             return {}
         if not self._ownership.peers.has_interface(self._ownership.me, restriction):
             return {}  # the cause is known, and the node would stay out after its carrier has returned
-        self._quiet_until[restriction] = now + DOUBT_TIME
+        self._quiet_until[restriction] = now + SUSPICION_TIMEOUT
         examples = self._ownership.list_examples(restriction)
         own = examples.pop(self._ownership.me, None)
-        self._doubts[restriction] = _Doubt(now, address, own, self._query(examples.values(), now))
+        self._suspicions[restriction] = _Suspicion(now, address, own, self._query(examples.values(), now))
         others = speakers - {self._ownership.me}
         ordered = dict.fromkeys(
             name for name in chain(vip.entry.candidates, sorted(others)) if name in others
@@ -122,33 +122,35 @@ class CutOffTest:
 
     def other_got_answer(self, address: str) -> None:
         """Handle the report of another speaker that it gets an answer for a VIP."""
-        for restriction, doubt in tuple(self._doubts.items()):
-            if address == doubt.own:
-                del self._doubts[restriction]
-            elif address == doubt.address:
-                doubt.lan_works = True
+        for restriction, suspicion in tuple(self._suspicions.items()):
+            if address == suspicion.own:
+                del self._suspicions[restriction]
+            elif address == suspicion.address:
+                suspicion.lan_works = True
 
     def other_got_no_answer(self, address: str) -> None:
         """Handle the report of another speaker that it gets no answer for a VIP of this node."""
-        for doubt in self._doubts.values():
-            if address == doubt.own:
-                doubt.is_missed = True
+        for suspicion in self._suspicions.values():
+            if address == suspicion.own:
+                suspicion.is_missed = True
 
     def decide(
         self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float
     ) -> list[Change]:
         """Update `restrictions`, and return the changes.  `unheard`: see `Availability.unheard`."""
         changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._tests)))]
-        for restriction, doubt in tuple(self._doubts.items()):
+        for restriction, suspicion in tuple(self._suspicions.items()):
             has_room = len(self._tests) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, restriction, speakers, unheard)
-            if now >= doubt.since + DOUBT_TIME or self._find_answered(doubt.compared, doubt.since):
-                del self._doubts[restriction]
-            elif is_allowed and _is_proven(doubt, now):
-                del self._doubts[restriction]
+            if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_answered(
+                suspicion.compared, suspicion.since
+            ):
+                del self._suspicions[restriction]
+            elif is_allowed and _is_proven(suspicion, now):
+                del self._suspicions[restriction]
                 self._tests[restriction] = _Test(now)
                 self._hold_downs.setdefault(restriction, HoldDown()).fail(now)
-                changes.append(Change(restriction, doubt.address, is_cut_off=True))
+                changes.append(Change(restriction, suspicion.address, is_cut_off=True))
         return changes
 
     def _test_again(self, restriction: int, now: float) -> Change | None:
@@ -190,7 +192,7 @@ class CutOffTest:
             for speaker, since in tuple(askers.items()):
                 if self._find_answered([address], since):
                     replies.setdefault(address, []).append(speaker)
-                elif now < since + DOUBT_TIME:
+                elif now < since + SUSPICION_TIMEOUT:
                     continue
                 del askers[speaker]
             if not askers:
@@ -198,6 +200,6 @@ class CutOffTest:
         return replies
 
 
-def _is_proven(doubt: _Doubt, now: float) -> bool:
-    is_mute = doubt.own is None or doubt.is_missed
-    return doubt.lan_works and is_mute and now >= doubt.since + EVIDENCE_TIME
+def _is_proven(suspicion: _Suspicion, now: float) -> bool:
+    is_mute = suspicion.own is None or suspicion.is_missed
+    return suspicion.lan_works and is_mute and now >= suspicion.since + EVIDENCE_TIME

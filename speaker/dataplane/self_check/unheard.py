@@ -23,7 +23,7 @@ from speaker.dataplane.self_check.monitor import VipMonitor
 WITNESSES: Final = 2
 MAX_ASKED: Final = 4
 """Largest number of speakers that are asked to send queries, and of other nodes whose VIP is queried."""
-DOUBT_TIME: Final = 15.0
+SUSPICION_TIMEOUT: Final = 15.0
 """Seconds from the first report in which the evidence must be complete."""
 ADVICE: Final = (
     "other speakers get no answers from this node, so others get its VIPs.  Let it answer for addresses that"
@@ -32,7 +32,7 @@ ADVICE: Final = (
 
 
 @dataclass(slots=True)
-class _Doubt:
+class _Suspicion:
     address: str
     since: float
     compared: tuple[str, ...]
@@ -43,7 +43,7 @@ class _Doubt:
 class UnheardOwner:
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
-        self._doubts: dict[int, _Doubt] = {}
+        self._suspicions: dict[int, _Suspicion] = {}
         self.restrictions: tuple[int, ...] = ()
         """See `MemberMetadata.unheard`."""
 
@@ -60,14 +60,16 @@ class UnheardOwner:
         restriction = vip.entry.restriction
         if witness not in others or restriction in self.restrictions:
             return []
-        doubt = self._doubts.get(restriction)
-        if doubt is not None and now < doubt.since + DOUBT_TIME:
-            doubt.witnesses.add(witness)
+        suspicion = self._suspicions.get(restriction)
+        if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
+            suspicion.witnesses.add(witness)
             return []
-        doubt = self._doubts[restriction] = _Doubt(address, now, self._list_similar(vip), {witness})
-        for each in doubt.compared:
+        suspicion = self._suspicions[restriction] = _Suspicion(
+            address, now, self._list_similar(vip), {witness}
+        )
+        for each in suspicion.compared:
             self._monitor.check_soon(each, now)
-        if not doubt.compared:
+        if not suspicion.compared:
             self._monitor.check_soon(address, now, with_control=True)
         return [name for name in others if name != witness][:MAX_ASKED]
 
@@ -82,25 +84,25 @@ class UnheardOwner:
 
         `unheard`: see `Availability.unheard`.
         """
-        for restriction, doubt in tuple(self._doubts.items()):
+        for restriction, suspicion in tuple(self._suspicions.items()):
             has_room = len(self.restrictions) < MAX_UNHEARD
             is_allowed = has_room and may_give_up(self._ownership.me, restriction, speakers, unheard)
-            if now >= doubt.since + DOUBT_TIME:
-                del self._doubts[restriction]
-            elif is_allowed and len(doubt.witnesses) >= WITNESSES and self._are_others_heard(doubt):
-                del self._doubts[restriction]
+            if now >= suspicion.since + SUSPICION_TIMEOUT:
+                del self._suspicions[restriction]
+            elif is_allowed and len(suspicion.witnesses) >= WITNESSES and self._are_others_heard(suspicion):
+                del self._suspicions[restriction]
                 self.restrictions += (restriction,)
-                return doubt.address
+                return suspicion.address
         return ""
 
     def forget(self, restriction: int) -> None:
         """Undo the decision about a network, because another test has shown that the fault is gone."""
         self.restrictions = tuple(each for each in self.restrictions if each != restriction)
 
-    def _are_others_heard(self, doubt: _Doubt) -> bool:
-        if not doubt.compared:
-            return self._monitor.hears_nodes(doubt.address, doubt.since)
-        return any(self._monitor.is_answered(address, doubt.since) for address in doubt.compared)
+    def _are_others_heard(self, suspicion: _Suspicion) -> bool:
+        if not suspicion.compared:
+            return self._monitor.hears_nodes(suspicion.address, suspicion.since)
+        return any(self._monitor.is_answered(address, suspicion.since) for address in suspicion.compared)
 
 
 def may_give_up(

@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from speaker.dataplane.ownership import partitions
-from speaker.dataplane.ownership.decision import ROWS, Action, Result
+from speaker.dataplane.ownership.actions import Actions
+from speaker.dataplane.ownership.decision import Result
 from speaker.dataplane.ownership.state import HandingOver, Idle, Owned, StandingIn
+from speaker.dataplane.ownership.table import ROWS
 from speaker.ipc.connectivity import Connectivity
 from tests.speaker.search.cluster import Bounds
 from tests.speaker.search.explorer import explore
@@ -44,16 +46,16 @@ def test_no_longer_story_breaks_a_promise(bounds: Bounds) -> None:
 
 
 MISTAKES = {
-    "an owner does not answer": (Idle, Result.ANSWER, Action.START_ANSWERING, "no node answers"),
-    "an owner writes no record": (Idle, Result.ANSWER, Action.WRITE_RECORD, "have the VIP"),
-    "a stand-in does not answer": (Idle, Result.STAND_IN, Action.START_ANSWERING, "no node answers"),
-    "a stand-in does not take over": (StandingIn, Result.ANSWER, Action.START_ANSWERING, ""),
-    "the loser of a partition goes on": (Owned, Result.FOLLOW, Action.STOP_ANSWERING, "have the VIP"),
-    "a hand-over never ends": (HandingOver, Result.FOLLOW, Action.STOP_ANSWERING, "have the VIP"),
-    "the winner of a partition is silent": (Owned, Result.INSIST, Action.OUTBID_RECORD, "have the VIP"),
-    "an owner asks no successor": (Owned, Result.HAND_OVER, Action.ASK_SUCCESSOR, "for the owner"),
-    "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Action.ASK_SUCCESSOR, "for the owner"),
-    "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Action.DECIDE_LATER, "no node answers"),
+    "an owner does not answer": (Idle, Result.ANSWER, Actions.start_answering, "no node answers"),
+    "an owner writes no record": (Idle, Result.ANSWER, Actions.write_record, "have the VIP"),
+    "a stand-in does not answer": (Idle, Result.STAND_IN, Actions.start_answering, "no node answers"),
+    "a stand-in does not take over": (StandingIn, Result.ANSWER, Actions.start_answering, ""),
+    "the loser of a partition goes on": (Owned, Result.FOLLOW, Actions.stop_answering, "have the VIP"),
+    "a hand-over never ends": (HandingOver, Result.FOLLOW, Actions.stop_answering, "have the VIP"),
+    "the winner of a partition is silent": (Owned, Result.INSIST, Actions.outbid_record, "have the VIP"),
+    "an owner asks no successor": (Owned, Result.HAND_OVER, Actions.ask_successor, "for the owner"),
+    "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Actions.ask_successor, "for the owner"),
+    "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Actions.decide_later, "no node answers"),
 }
 """The phase and the result of a row, the action that it loses, and words of the broken promise."""
 

@@ -13,7 +13,7 @@ from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.monitor import ANSWER_TIME, Query, VipMonitor
-from speaker.dataplane.self_check.unheard import DOUBT_TIME, UnheardOwner
+from speaker.dataplane.self_check.unheard import SUSPICION_TIMEOUT, UnheardOwner
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import MAC, VIP, apply, desired, member, sees
 
@@ -148,7 +148,7 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     for witness in ("b", "a", "stranger"):
         assert unheard.reported(VIP, witness, SPEAKERS, 2.0) == []
     assert not unheard.decide(SPEAKERS, set(), 2.0)
-    later = 1.0 + DOUBT_TIME
+    later = 1.0 + SUSPICION_TIMEOUT
     assert unheard.reported(VIP, "c", SPEAKERS, later) == ["b"]
     control(monitor, later, "eth0")
     assert not unheard.decide(SPEAKERS, set(), later)

@@ -11,7 +11,7 @@ from speaker.dataplane.ownership.effects import (
     StartAnswering,
     TellRecord,
 )
-from speaker.dataplane.ownership.outlook import NEXT_DELAY
+from speaker.dataplane.ownership.facts import NEXT_DELAY
 from speaker.dataplane.ownership.state import IDLE
 from tests.speaker.announcers import OTHER_HOST, VIP, acts
 from tests.speaker.dataplane.ownership.one_speaker import (

@@ -16,12 +16,12 @@ from speaker.dataplane.ownership.effects import (
     StopAnswering,
     TellRecord,
 )
+from speaker.dataplane.ownership.facts import NEXT_DELAY
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_TIME
 from speaker.dataplane.ownership.inputs import CONFLICT_INTERVAL
 from speaker.dataplane.ownership.messages import Records, decode, encode
-from speaker.dataplane.ownership.outlook import NEXT_DELAY
 from speaker.dataplane.ownership.partitions import SETTLED
-from speaker.dataplane.ownership.record import KEPT, NOBODY, Record, SpareRecords, group, ungroup
+from speaker.dataplane.ownership.record import NOBODY, SPARE_RECORD_TTL, Record, SpareRecords, group, ungroup
 from speaker.dataplane.ownership.record_repeats import REMIND_INTERVAL, TELL_AGAIN
 from speaker.dataplane.ownership.state import Idle, StandingIn, Waiting
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
@@ -289,7 +289,7 @@ def test_a_speaker_that_starts_waits_for_records() -> None:
 
 
 def test_a_record_can_come_before_its_vip() -> None:
-    for seconds, answers in ((1.0, False), (KEPT, True)):
+    for seconds, answers in ((1.0, False), (SPARE_RECORD_TTL, True)):
         announcer = member("a", others={"b"})
         apply(announcer, DesiredState(2, ()), 1.0)
         announcer.learn([(VIP, Record(5, "b", "b"))], 2.0)
@@ -304,9 +304,9 @@ def test_spare_records_are_the_newest_and_leave_room_when_they_expire(monkeypatc
     assert early.pop("3", 3.0) is None, "there were too many"
     assert early.pop("1", 3.0) == Record(5, "b", "b"), "an older record came later"
     early.put("1", Record(5, "b", "b"), 3.0)
-    early.put("3", Record(1, "b", "b"), 1.0 + KEPT)
-    assert early.pop("2", 1.0 + KEPT) is None
-    assert early.pop("3", 1.0 + KEPT) == Record(1, "b", "b")
+    early.put("3", Record(1, "b", "b"), 1.0 + SPARE_RECORD_TTL)
+    assert early.pop("2", 1.0 + SPARE_RECORD_TTL) is None
+    assert early.pop("3", 1.0 + SPARE_RECORD_TTL) == Record(1, "b", "b")
 
 
 # ------------------------------------------------------------------------------------ VIPs that vanish
@@ -326,9 +326,9 @@ def test_a_speaker_that_missed_the_gap_reminds_the_old_owner_which_lets_the_vip_
         old, new = member("a", others={"b"}, tiers=(1,)), member("b", "a", others={"a"}, tiers=(1,))
         new.learn([(VIP, old.record(VIP))], 0.0, "a")
         apply(old, DesiredState(2, ()), 1.0)
-        apply(old, desired(*pods, tiers=(1,), generation=3), 2.0 + KEPT)
-        assert apply(new, desired("b", tiers=(1,), generation=3), 3.0 + KEPT) == []
-        now = 3.0 + KEPT + REMIND_INTERVAL
+        apply(old, desired(*pods, tiers=(1,), generation=3), 2.0 + SPARE_RECORD_TTL)
+        assert apply(new, desired("b", tiers=(1,), generation=3), 3.0 + SPARE_RECORD_TTL) == []
+        now = 3.0 + SPARE_RECORD_TTL + REMIND_INTERVAL
         assert new.tick(now) == [TellRecord(VIP, "a")]
         assert told(old.learn([(VIP, new.record(VIP))], now, "b"))
         assert acts(new.learn([(VIP, old.record(VIP))], now, "a")) == STARTS

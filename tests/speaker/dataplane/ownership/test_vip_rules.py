@@ -12,8 +12,8 @@ from speaker.dataplane.ownership.effects import (
     StartAnswering,
     TellRecord,
 )
+from speaker.dataplane.ownership.facts import NEXT_DELAY
 from speaker.dataplane.ownership.handover import OFFER_TIME
-from speaker.dataplane.ownership.outlook import NEXT_DELAY
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import OTHER_HOST, VIP, acts, told

@@ -19,7 +19,7 @@ NEXT_DELAY: Final = 0.5
 and so on.  They may know another order of the candidates."""
 
 
-class Outlook(msgspec.Struct, kw_only=True, gc=False):
+class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The facts from which `decide` decides.  Those that cannot matter keep their defaults."""
 
     me: str
@@ -51,11 +51,11 @@ class Outlook(msgspec.Struct, kw_only=True, gc=False):
     holder_runs_until: float = NEVER
     """The time at which that ends if only its own message says so, and gossip does not confirm it."""
 
-    place: str | None = None
+    desired_node: str | None = None
     """The node that should have the VIP."""
-    place_is_away: bool = False
+    desired_node_is_away: bool = False
     """True if that node works without its speaker."""
-    place_is_on_lan: bool = False
+    desired_node_is_on_lan: bool = False
     """True if its kernel answers on one of the VIP's interfaces."""
     first: str | None = None
     """The speaker that should answer."""
@@ -72,12 +72,12 @@ class Outlook(msgspec.Struct, kw_only=True, gc=False):
     """The time at which it lost the speaker in the record, if that one has returned only just now."""
 
 
-def look(context: Context, vip: VipState, now: float) -> Outlook:
+def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     """Return the facts about a VIP."""
     election, record = context.election, vip.record or NOBODY
     me, peers, restriction = election.me, election.peers, vip.entry.restriction
     owner_works = peers.works(record.node, restriction)
-    outlook = Outlook(
+    facts = Facts(
         me=me,
         has_joined=context.may_answer,
         stays_out_until=election.stays_out_until(vip.entry) if context.may_answer or owner_works else NEVER,
@@ -93,29 +93,29 @@ def look(context: Context, vip: VipState, now: float) -> Outlook:
     )
     if record.speaker not in ("", me) and now < vip.told_at + NEXT_DELAY:
         # After a partition, the speaker's record can come before gossip knows that the speaker is back.
-        outlook.holder_runs, outlook.holder_runs_until = True, vip.told_at + NEXT_DELAY
+        facts.holder_runs, facts.holder_runs_until = True, vip.told_at + NEXT_DELAY
     # A speaker that stays out reaches few others, so each election would pass nearly all candidates.
-    if vip.answering or record.speaker == me or now >= outlook.stays_out_until:
-        _add_election(outlook, context, vip, election.find_place(vip))
-        if vip.answering or (outlook.may_begin and not outlook.holder_runs):
-            _add_partition(outlook, context, vip, now)
-    if outlook.may_begin and now < context.listens_until and any(election.list_speakers(vip.entry, me)):
-        outlook.listens_until = context.listens_until
-    return outlook
+    if vip.answering or record.speaker == me or now >= facts.stays_out_until:
+        _add_election(facts, context, vip, election.find_desired_node(vip))
+        if vip.answering or (facts.may_begin and not facts.holder_runs):
+            _add_partition(facts, context, vip, now)
+    if facts.may_begin and now < context.listens_until and any(election.list_speakers(vip.entry, me)):
+        facts.listens_until = context.listens_until
+    return facts
 
 
-def _add_election(outlook: Outlook, context: Context, vip: VipState, place: str | None) -> None:
+def _add_election(facts: Facts, context: Context, vip: VipState, desired_node: str | None) -> None:
     election = context.election
-    outlook.place = place
-    if place is not None and place in election.peers.away:
-        outlook.place_is_away = True
-        outlook.place_is_on_lan = election.reaches(place, vip.entry, context.select_own(vip))
-    place_runs = place is not None and election.can_answer(place, vip.entry)
-    outlook.first = place if place_runs else election.find_speaker(vip.entry)
+    facts.desired_node = desired_node
+    if desired_node is not None and desired_node in election.peers.away:
+        facts.desired_node_is_away = True
+        facts.desired_node_is_on_lan = election.reaches(desired_node, vip.entry, context.select_own(vip))
+    desired_node_runs = desired_node is not None and election.can_answer(desired_node, vip.entry)
+    facts.first = desired_node if desired_node_runs else election.find_speaker(vip.entry)
     if election.membership:
-        outlook.successor = election.find_speaker(vip.entry) if election.leaving else place
-    if outlook.may_begin and outlook.first != outlook.me and not (outlook.holder_runs or vip.answering):
-        outlook.turn = _count_turn(election, vip, outlook.first)
+        facts.successor = election.find_speaker(vip.entry) if election.leaving else desired_node
+    if facts.may_begin and facts.first != facts.me and not (facts.holder_runs or vip.answering):
+        facts.turn = _count_turn(election, vip, facts.first)
 
 
 def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> int:
@@ -125,16 +125,16 @@ def _count_turn(election: OwnerElection, vip: VipState, first: str | None) -> in
     return 1 + queue.index(election.me)
 
 
-def _add_partition(outlook: Outlook, context: Context, vip: VipState, now: float) -> None:
-    election, speaker = context.election, outlook.record.speaker
-    rival = speaker if vip.answering and speaker not in ("", outlook.me) else None
+def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) -> None:
+    election, speaker = context.election, facts.record.speaker
+    rival = speaker if vip.answering and speaker not in ("", facts.me) else None
     # The others return one by one.  A record that it writes meanwhile must keep its mark.
-    was_alone = outlook.record.was_alone and speaker == outlook.me
+    was_alone = facts.record.was_alone and speaker == facts.me
     if rival is None and not was_alone and len(election.peers.reachable or ()) != 1:
         return
     interfaces = vip.phase.interfaces if isinstance(vip.phase, Answering) else context.select_own(vip)
     former = election.history.count_side(election.peers.abilities, rival, interfaces, now)
-    outlook.side = former.side
-    outlook.is_alone = former.side is Side.ALONE and former.known > 2
+    facts.side = former.side
+    facts.is_alone = former.side is Side.ALONE and former.known > 2
     if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
-        outlook.parted_at = gap.began
+        facts.parted_at = gap.began
