@@ -11,7 +11,7 @@ import socket
 import statistics
 import time
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from ipaddress import IPv4Address
 from typing import Any, Final
@@ -23,8 +23,10 @@ from memberlist.effects import SendPacket
 from memberlist.testing import Host, secure_wire
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
+from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.effects import Command, Effect, Effects
 from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
-from speaker.dataplane.ownership.effects import Effect, StartAnswering, StopAnswering
+from speaker.dataplane.ownership.effects import StartAnswering, StopAnswering
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
@@ -67,7 +69,10 @@ class LargeCluster(SpeakerSimulation):
         """The last time at which a speaker has stopped answering for a VIP."""
         self.longest: dict[str, float] = {}
         self.busy: dict[str, float] = {}
-        super().__init__(seed=seed, size=nodes, vips=vips, stand_in_time=300.0, equal=True)
+        self._decoded: DecodedState | None = None
+        super().__init__(
+            seed=seed, size=nodes, vips=vips, stand_in_time=300.0, self_check_interval=0.0, equal=True
+        )
         self.places = {vip.address: vip.candidates[0] for vip in self.state.vips}
         records = {address: Record(2, node, node) for address, node in self.places.items()}
         for name, speaker in self.speakers.items():
@@ -93,6 +98,11 @@ class LargeCluster(SpeakerSimulation):
         if self._is_ready:
             super()._configure(speaker)
 
+    def _decode(self, name: str) -> DecodedState:
+        """Share one desired state among all speakers, to save memory.  Each is a candidate for all VIPs."""
+        self._decoded = self._decoded or super()._decode(name)
+        return self._decoded
+
     def _keep_joined(self, speaker: Speaker, dials: int) -> None:
         if self._is_ready and len(speaker.peers.view.members) < len(self._names):
             super()._keep_joined(speaker, dials)
@@ -100,15 +110,14 @@ class LargeCluster(SpeakerSimulation):
     def _look(self) -> None:
         self.log.clear()
 
-    def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        for effect in effects if self._is_ready else ():
-            if isinstance(effect, StartAnswering):
-                node = effect.stand_in_for or speaker.host.name
-                if node != self.places[effect.address]:
-                    self.places[effect.address], self.taken[effect.address] = node, self.now
-            elif isinstance(effect, StopAnswering):
-                self.stopped_at = self.now
-        super()._act(speaker, effects)
+    def _perform_on_lan(self, speaker: Speaker, effect: Effect) -> None:
+        if self._is_ready and isinstance(effect, StartAnswering):
+            node = effect.stand_in_for or speaker.name
+            if node != self.places[effect.address]:
+                self.places[effect.address], self.taken[effect.address] = node, self.now
+        elif self._is_ready and isinstance(effect, StopAnswering):
+            self.stopped_at = self.now
+        super()._perform_on_lan(speaker, effect)
 
     def _announce(self, speaker: Speaker) -> None:
         for vip in speaker.announcements.due(self.now, 64):
@@ -123,7 +132,7 @@ class LargeCluster(SpeakerSimulation):
                 self.charge(self.hosts[name], partial(self._frame, name, vip, sender), packets=1)
 
     def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
-        speaker.peers.kernels.answered(target, interface)  # a real speaker reads frames before its timers
+        speaker.core.handle_node_reply(target, interface)  # a real speaker reads frames before its timers
 
     def _kernel_answers(self, name: str) -> bool:
         self.frames += 1
@@ -200,17 +209,20 @@ class LargeCluster(SpeakerSimulation):
             if len(states) == 1:
                 self._read_state(speaker)
 
-    def _read_state(self, speaker: Speaker, slices: Iterator[list[Effect]] | None = None) -> None:
+    def _read_state(self, speaker: Speaker, slices: Effects | None = None) -> None:
         host, states = speaker.host, self._states[speaker]
-        left = slices or speaker.dialogue.merge_state(states[0], lambda: self.now, self.now)
+        left = slices or speaker.core.merge_state(states[0], lambda: self.now, self.now)
 
-        def take() -> None:
+        def take_slice() -> Effects:
             nonlocal slices
-            effects = next(left, None)
-            slices = None if effects is None else left
-            self._act(speaker, effects or [])
+            slices = None
+            for effect in left:
+                if effect is Command.CHECKPOINT:
+                    slices = left
+                    return
+                yield effect
 
-        self.charge(host, take)
+        self.charge(host, partial(self._act, speaker, take_slice()))
         if slices is None:
             states.popleft()
         if states and host.running:  # packets get their turn in between

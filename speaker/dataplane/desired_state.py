@@ -62,6 +62,22 @@ class DecodedState:
     """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
     known: dict[bytes, _Entry] = field(default_factory=dict)
     """Each encoded entry and the result.  The next desired state uses them again."""
+    generation: int = 0
+    leaving: frozenset[str] = frozenset()
+    claimed: tuple[str, ...] = ()
+    """See `DesiredState` for these three."""
+
+    def add(self, vip: Vip, address: bytes, node: str) -> None:
+        """Add an entry with candidates.  `node`: the name of this node.  Raises MessageError."""
+        if self.texts.setdefault(address, vip.address) != vip.address:
+            raise MessageError(f"vips: {vip.address!r} and {self.texts[address]!r} are the same address")
+        self.blocks.setdefault(len(address), set()).add(block(address))
+        self.lans.update(parse_subnets(vip.subnets))
+        before = self.entries.get(vip.address)
+        self.entries[vip.address] = (vip,) if before is None else (*before, vip)
+        examples = self.restrictions.get(vip.restriction, {})
+        if len(address) not in examples and node in vip.candidates:
+            self.restrictions.setdefault(vip.restriction, examples)[len(address)] = vip
 
 
 class DesiredStateDecoder:
@@ -79,6 +95,8 @@ class DesiredStateDecoder:
         Yields after each `SLICE` of entries, or earlier if there are many nodes, so that the caller can let
         other tasks run.
         """
+        state.generation, state.claimed = message.generation, message.claimed
+        state.leaving = frozenset(message.leaving)
         cluster = msgspec.structs.replace(message.grouped, vips=())
         has_same_nodes = cluster == self._cluster
         if not has_same_nodes:
@@ -97,25 +115,12 @@ class DesiredStateDecoder:
                 entry = _decode_grouped(encoded, cluster, entry, nodes, new_nodes)
                 sorted_nodes += len(nodes)
             state.known[key] = entry
-            self._add(entry, state)
+            if entry.vip is not None:
+                state.add(entry.vip, entry.address, self._node)
             if number % SLICE == 0 or sorted_nodes >= MAX_SORTED:
                 sorted_nodes = 0
                 yield
         self._known, self._cluster, self._sorted = state.known, cluster, nodes
-
-    def _add(self, entry: _Entry, state: DecodedState) -> None:
-        vip, address = entry.vip, entry.address
-        if vip is None:
-            return
-        if state.texts.setdefault(address, vip.address) != vip.address:
-            raise MessageError(f"vips: {vip.address!r} and {state.texts[address]!r} are the same address")
-        state.blocks.setdefault(len(address), set()).add(block(address))
-        state.lans.update(parse_subnets(vip.subnets))
-        before = state.entries.get(vip.address)
-        state.entries[vip.address] = (vip,) if before is None else (*before, vip)
-        examples = state.restrictions.get(vip.restriction, {})
-        if len(address) not in examples and self._node in vip.candidates:
-            state.restrictions.setdefault(vip.restriction, examples)[len(address)] = vip
 
 
 def _decode_grouped(

@@ -23,6 +23,7 @@ from speaker.dataplane.gossip_pings import GossipPings
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import gossip_config, key_rotation
 from speaker.dataplane.peers.gossip import Gossip
+from speaker.dataplane.settings import DataPlaneSettings
 from speaker.dataplane.supervisor import Supervisor
 from speaker.excluded_interfaces import read_patterns_in_child
 from speaker.ipc.messages import LazyControlPlaneMessage, PingMember
@@ -45,16 +46,9 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
     """
     config = _configure_gossip(settings)
     dataplane = DataPlane(
-        settings.node_name,
+        DataPlaneSettings.from_flags(settings),
         config,
         read_excluded(settings.exclude_l2_file),
-        settings.conflict_policy,
-        probe_time=settings.probe_time / 1000,
-        self_check_interval=settings.self_check_interval,
-        stand_in_time=settings.stand_in_time,
-        failover_time=settings.failover_time,
-        metallb_election=settings.metallb_election,
-        balances=settings.balance,
         lost_nodes=LostNodes.inherit(os.environ),
     )
     reports = dataplane.reports
@@ -95,8 +89,6 @@ async def start_tasks(program: trio.Nursery, dataplane: DataPlane) -> None:
     """Start layer 2, timers and reports, but not gossip.  Raises OSError if layer 2 is not available."""
     await program.start(dataplane.l2.run)
     program.start_soon(dataplane.run_timers)
-    if dataplane.checks is not None:
-        program.start_soon(dataplane.checks.run)
     program.start_soon(dataplane.reports.run)
     program.start_soon(dataplane.reports.events.run)
     trio.lowlevel.add_instrument(dataplane.reports.latency)

@@ -1,17 +1,31 @@
-"""Performs the effects that `Ownership` returns."""
+"""Performs the effects of `DataPlaneCore`, on the sockets of layer 2 and gossip."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable
 
+import msgspec
+import trio
+
+from crier.net.bpf import block
+from speaker.connections.lost_nodes import LostNodes
+from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.effects import (
+    Command,
+    Effect,
+    MarkNodesLost,
+    PublishMetadata,
+    QueryNode,
+    SendSelfCheck,
+    SetMemberMacs,
+    SetPacketFilter,
+    Snapshot,
+)
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
     Announce,
-    CheckAnswers,
-    Effect,
-    NoteAnswer,
     QueryVip,
     ReportEvent,
     Send,
@@ -20,61 +34,85 @@ from speaker.dataplane.ownership.effects import (
     StopAnnouncing,
     StopAnswering,
 )
-from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.peers.gossip import Gossip
+from speaker.dataplane.peers.mac_table import MacTable
+from speaker.dataplane.reports.snapshots import StatusReports
 
-_FLUSH_FIRST: Final = 16
-"""Number of effects after which the first frames are sent, so that they do not wait for all effects."""
 
+class Performer(msgspec.Struct, frozen=True):
+    core: DataPlaneCore
+    l2: Layer2Driver
+    gossip: Gossip | None
+    reports: StatusReports
+    macs: MacTable
+    lost_nodes: LostNodes | None
+    on_answering: Callable[[str, bool], None]
+    """See `DataPlane`."""
 
-class Performer:
-    def __init__(
-        self,
-        l2: Layer2Driver,
-        peers: Peers,
-        *,
-        send: Callable[[Iterable[str], bytes], None],
-        check: Callable[[str, str], None],
-        note_answer: Callable[[str], None],
-        report: Callable[[str, str, str, str], None],
-        on_answering: Callable[[str, bool], None] | None,
-    ) -> None:
-        """`on_answering`: see `DataPlane`."""
-        self._l2, self._peers, self._send, self._check, self._report = l2, peers, send, check, report
-        self._note_answer = note_answer
-        self._on_answering = on_answering or (lambda _, __: None)
-
-    def perform(self, effects: Iterable[Effect]) -> None:
-        """Perform the effects that `Dialogue.address` yields.  Frames leave before messages do."""
-        for number, effect in enumerate(effects, 1):
-            self._perform_one(effect)
-            if number == _FLUSH_FIRST:
-                self._l2.flush()
-        self._l2.flush()
-
-    def _perform_one(self, effect: Effect) -> None:
+    def perform(self, effect: Effect) -> None:
         match effect:
-            case StartAnswering(address, interfaces, None):
-                self._on_answering(address, True)
-                self._l2.start_answering(pack(address), interfaces)
-            case StartAnswering(address, interfaces, str(away)):
-                self._l2.start_answering(pack(address), interfaces, self._peers.view.away_macs.get(away, {}))
-            case StopAnnouncing(address):
-                self._l2.stop_announcing(pack(address))
-            case StopAnswering(address):
-                self._l2.stop_answering(pack(address))
-                self._on_answering(address, False)
-            case SendProbe(address, interfaces):
-                self._l2.probe(pack(address), interfaces)
-            case QueryVip(address, interfaces):
-                self._l2.query(pack(address), interfaces)
-            case Announce(address, rounds):
-                self._l2.announce(pack(address), rounds)
-            case Send(speakers, payload):
-                self._l2.flush()
-                self._send(speakers, payload)
-            case CheckAnswers(address, speaker):
-                self._check(address, speaker)
-            case NoteAnswer(address):
-                self._note_answer(address)
+            case StartAnswering():
+                self._start_answering(effect)
             case ReportEvent(what, subject, why, mac):
-                self._report(what, subject, why, mac)
+                self.reports.events.report(what, subject, why, mac)
+            case Command():
+                self._run(effect)
+            case Snapshot():
+                self.reports.outbox.mark(effect.value)
+            case MarkNodesLost(names) if self.lost_nodes is not None:
+                self.lost_nodes.add(names)
+            case Send(speakers, payload) if self.gossip is not None:
+                self.gossip.send(speakers, payload)
+            case PublishMetadata(encoded) if self.gossip is not None:
+                self.gossip.set_metadata(encoded)
+            case SetMemberMacs(members):
+                self.macs.update(members)
+            case _:
+                self._perform_on_lan(effect)
+
+    def _start_answering(self, effect: StartAnswering) -> None:
+        owner_macs = None
+        if effect.stand_in_for is None:
+            self.on_answering(effect.address, True)
+        else:
+            owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
+        self.l2.start_answering(pack(effect.address), effect.interfaces, owner_macs)
+
+    def _run(self, command: Command) -> None:
+        match command:
+            case Command.FLUSH:
+                self.l2.flush()
+            case Command.REPLY_TO_PENDING:
+                self.l2.answer_waiting()
+            case Command.READ_FRAME_COUNTER:
+                self.core.handle_frame_count(self.l2.count_frames(), trio.current_time())
+            case Command.READ_LINKS:
+                self.l2.update_links()
+
+    def _perform_on_lan(self, effect: Effect) -> None:
+        match effect:
+            case QueryNode(target, interfaces):
+                self.l2.query_node(target.address, target.mac, interfaces)
+            case StopAnnouncing(address):
+                self.l2.stop_announcing(pack(address))
+            case StopAnswering(address):
+                self.l2.stop_answering(pack(address))
+                self.on_answering(address, False)
+            case Announce(address, rounds):
+                self.l2.announce(pack(address), rounds)
+            case SendProbe(address, interfaces):
+                self.l2.probe(pack(address), interfaces)
+            case QueryVip(address, interfaces):
+                self.l2.query(pack(address), interfaces)
+            case SendSelfCheck(query):
+                if self.l2.query(pack(query.address), query.interfaces):
+                    self.core.handle_self_check_sent(query, trio.current_time())
+            case SetPacketFilter():
+                self._set_filter(effect)
+
+    def _set_filter(self, effect: SetPacketFilter) -> None:
+        blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
+        for address in effect.queried_nodes:
+            blocks.setdefault(len(address), set()).add(block(address))
+        self.l2.layer2.set_queried_nodes(effect.queried_nodes)
+        self.l2.set_filter(AddressFilter.of(blocks))

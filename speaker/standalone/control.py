@@ -21,6 +21,7 @@ from memberlist import Config, State
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import (
@@ -77,13 +78,15 @@ class Standalone:
         self._node = name_machine(me)
         self.accepted = AcceptedVips(interface)
         self.dataplane = DataPlane(
-            self._node,
+            DataPlaneSettings(
+                self._node,
+                ConflictPolicy.YIELD,
+                probe_time=PROBE_TIME,
+                self_check_interval=SELF_CHECK_INTERVAL,
+                failover_time=settings.failover_time,
+            ),
             config,
             Excluded([f"^(?!{re.escape(interface)}$)"]),  # all others
-            ConflictPolicy.YIELD,
-            probe_time=PROBE_TIME,
-            self_check_interval=SELF_CHECK_INTERVAL,
-            failover_time=settings.failover_time,
             on_answering=self._on_answering,
         )
         self._state = DataPlaneState(Hello(messages.PROTOCOL, self._node, 0, True, 0))

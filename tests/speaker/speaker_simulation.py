@@ -1,44 +1,56 @@
-"""Simulates whole speakers without sockets: gossip and announcer of each node, on one LAN in virtual time.
+"""Simulates whole speakers without sockets: the cores of gossip and data plane, on one LAN in virtual time.
 
+This is a second driver of `DataPlaneCore`, and has no rule of the speaker.
 A node's kernel can live without its speaker.  The same seed gives the same run.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
+from ipaddress import IPv4Address
 from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from memberlist import Delegate
+from memberlist import Delegate, Node
 from memberlist.driver import reconnect
 from memberlist.effects import Effect as GossipEffect
 from memberlist.effects import Notify
+from memberlist.failover_time import DEFAULT_FAILOVER_TIME
 from memberlist.testing import Host, Simulation
 from memberlist.wire.messages import Address, PushPull, StreamMessage
+from speaker.dataplane.core import DataPlaneCore
+from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.effects import (
+    Command,
+    Effect,
+    PublishMetadata,
+    QueryNode,
+    SendSelfCheck,
+    SetPacketFilter,
+)
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
-from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.dialogue import Dialogue
+from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.l2.links import Link
+from speaker.dataplane.l2.respond import Use
+from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
     Announce,
-    Effect,
     Send,
     StartAnswering,
     StopAnnouncing,
     StopAnswering,
 )
-from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
-from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
 from speaker.dataplane.peers.sender import Sender
-from speaker.dataplane.peers.view import Peers
-from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply, sees
+from speaker.dataplane.settings import DataPlaneSettings
+from speaker.ipc.availability import Serving
+from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
+from tests.speaker.announcers import sees
 
 SYN_TIMEOUT: Final = 1.0
 """Seconds until Linux repeats a SYN.  The time doubles with each further attempt."""
@@ -46,57 +58,56 @@ RETRANSMIT: Final = 0.2
 """Seconds until Linux repeats a later segment on a LAN."""
 SEGMENTS: Final = 4
 """Number of TCP segments in a push/pull of gossip."""
-
+LAN: Final = parse_subnets(("172.16.0.0/12", "192.0.2.0/24", "2001:db8::/64"))
+"""The subnets on eth0: that of the nodes' own addresses, and those of the VIPs."""
+(GOSSIP_SUBNET,) = parse_subnets(("10.0.0.0/16",))
+BPF_LOADING: Final = ConnectionRules(ready=False, keeps=False, spreads=False)
+BPF_READY: Final = ConnectionRules(ready=True, keeps=True, spreads=False)
 
 _View: TypeAlias = tuple[str, frozenset[str]]
 """A VIP, and the side of a partition from which hosts ask for it."""
 
 
-class _Gossip(Delegate):
-    """Gives gossip a speaker's metadata and records."""
-
-    def __init__(self, name: str, simulation: SpeakerSimulation) -> None:
-        self._name, self._simulation = name, simulation
-        self.stopping = False
-        self.speaker: Speaker | None = None
-
-    @property
-    def metadata(self) -> MemberMetadata:
-        mac = _mac(self._name)
-        metadata = MemberMetadata((mac,), (), (mac,), self.stopping, abilities=int(ABILITIES))
-        return msgspec.structs.replace(metadata, **self._simulation.test_results.get(self._name, {}))
-
-    def node_meta(self, limit: int = 512) -> bytes:
-        return member_metadata.encode(self.metadata)
-
-    def inform_first(self, name: str) -> Collection[str]:
-        return self.speaker.ownership.list_successors(name)
-
-    def local_state(self, join: bool) -> bytes:
-        return self.speaker.dialogue.get_state(join=join)
-
-    def merge_remote_state(self, state: bytes, join: bool) -> None:
-        self._simulation.at(0.0, partial(self._simulation.merge, self.speaker, state))
-
-
-@dataclass(eq=False)
-class Speaker:
+class Speaker(Delegate):
     """The simulated process of one speaker."""
 
-    host: Host
-    ownership: Ownership
-    peers: Peers
-    dialogue: Dialogue
-    reached: bool = False
-    answering: dict[str, str] = field(default_factory=dict)
-    """For each VIP the node whose MAC address the speaker answers with."""
-    stops: bool = False
-    announcements: AnnouncementSchedule[str] = field(default_factory=AnnouncementSchedule)
-    frames: list[tuple[str, str]] = field(default_factory=list)
-    """VIP and sender of each announcement that waits while the process is frozen."""
-    wake_at: float = float("inf")
-    received: int = 0
-    """The frame counter of the node."""
+    def __init__(self, settings: DataPlaneSettings, simulation: SpeakerSimulation) -> None:
+        self.name, self._simulation = settings.node_name, simulation
+        self.host: Host = None
+        """None until gossip is open."""
+        rng = random.Random(f"{simulation.seed} {self.name} {simulation.now}")
+        self.core = DataPlaneCore(settings, self._look_up, simulation.now, rng)
+        self.ownership, self.peers = self.core.ownership, self.core.peers
+        self.metadata = b""
+        self.reached = self.stops = False
+        self.answering: dict[str, str] = {}
+        """For each VIP the node whose MAC address the speaker answers with."""
+        self.announcements: AnnouncementSchedule[str] = AnnouncementSchedule()
+        self.frames: list[tuple[str, str, Use]] = []
+        """VIP, sender and kind of each frame that waits while the process is frozen."""
+        self.queried_nodes: frozenset[bytes] = frozenset()
+        """The packet filter drops the replies of all other nodes."""
+        self.wake_at = float("inf")
+        self.received = 0
+        """The frame counter of the node."""
+
+    def _look_up(self, name: str) -> Node | None:
+        return self.host and self.host.core.node(name)
+
+    def node_meta(self, limit: int) -> bytes:
+        return self.metadata
+
+    def inform_first(self, name: str) -> Collection[str]:
+        return self.ownership.list_successors(name)
+
+    def failover_time(self, node: Node) -> float | None:
+        return self.core.failover.for_member(node)
+
+    def local_state(self, join: bool) -> bytes:
+        return self.core.dialogue.get_state(join=join)
+
+    def merge_remote_state(self, state: bytes, join: bool) -> None:
+        self._simulation.at(0.0, partial(self._simulation.merge, self, state))
 
 
 class SpeakerSimulation(Simulation):
@@ -112,11 +123,21 @@ class SpeakerSimulation(Simulation):
         size: int,
         vips: int,
         stand_in_time: float = 0.0,
+        failover_time: float = DEFAULT_FAILOVER_TIME,
+        self_check_interval: float = 60.0,
         equal: bool = False,
+        has_isolated_ports: bool = False,
         **settings: Any,
     ) -> None:
         """`equal`: True if all candidates are equally preferred, so that VIPs do not move back."""
-        self.stand_in_time = stand_in_time
+        self.flags = DataPlaneSettings(
+            "",
+            stand_in_time=stand_in_time,
+            failover_time=failover_time,
+            self_check_interval=self_check_interval,
+        )
+        self.bpf_delay = 0.0
+        """Seconds from the start of a speaker until its BPF program is ready."""
         self.dead_nodes: set[str] = set()
         """Nodes without power."""
         self.leaving: frozenset[str] = frozenset()
@@ -127,10 +148,10 @@ class SpeakerSimulation(Simulation):
         """Nodes that get no frame at all, not even from a client."""
         self.has_second_lan = False
         """True if the kernels also reach each other on eth1, which no partition cuts.  Gossip uses eth0."""
-        self.has_isolated_ports = False
+        self.has_isolated_ports = has_isolated_ports
         """True if no frame passes between two nodes on eth0.  Gossip uses eth1."""
-        self.test_results: dict[str, dict[str, Any]] = {}
-        """The fields of each speaker's metadata that say what it has found out about its node."""
+        self.faults: dict[str, Serving] = {}
+        """The fault of each node.  See `set_fault`."""
         self.speakers: dict[str, Speaker] = {}
         self.outages: list[tuple[str, float, float]] = []
         """VIP, begin and end of each time without an answer."""
@@ -149,10 +170,9 @@ class SpeakerSimulation(Simulation):
         self._chance = random.Random(f"lan {seed}")
         self._names = [f"n{number}" for number in range(size)]
         self.state = DesiredState(1, self._make_vips(vips, tiers=(size,) if equal else ()))
-        self._texts = {pack(vip.address): vip.address for vip in self.state.vips}
-        self._metadata: dict[str, _Gossip] = {}
+        self._launched: Speaker | None = None
         settings = {"watch": True, "ping_hosts": True, **settings}
-        super().__init__(seed=seed, size=size, delegate=self._make_delegate, **settings)
+        super().__init__(seed=seed, size=size, delegate=self._launch, **settings)
         for speaker in self.speakers.values():
             self._reach(speaker)
 
@@ -161,37 +181,31 @@ class SpeakerSimulation(Simulation):
             f"{'192.0.2.' if number % 2 else '2001:db8::'}{number}" for number in range(1, count + 1)
         ]
         shuffle = partial(self._chance.sample, self._names, len(self._names))
-        return tuple(Vip(vip, ("ns/svc",), tuple(shuffle()), tiers=tiers) for vip in addresses)
+        return tuple(
+            Vip(vip, ("ns/svc",), tuple(shuffle()), ("eth0",), tiers=tiers, in_subnet=True)
+            for vip in addresses
+        )
 
-    def _make_delegate(self, name: str) -> Delegate:
-        self._metadata[name] = _Gossip(name, self)
-        return self._metadata[name]
-
-    def merge(self, speaker: Speaker, state: bytes) -> None:
-        if speaker.host.running:
-            for effects in speaker.dialogue.merge_state(state, lambda: self.now, self.now):
-                self._act(speaker, effects)
+    def _launch(self, name: str) -> Speaker:
+        """Start a process, and give it the inputs that come before gossip opens."""
+        speaker = self._launched = Speaker(msgspec.structs.replace(self.flags, node_name=name), self)
+        address = str(IPv4Address("172.16.0.1") + int(name[1:]))
+        self._act(speaker, speaker.core.set_node_addresses({address: "eth0"}, self.now))
+        self._describe_node(speaker)
+        self._set_bpf_program(speaker, BPF_LOADING if self.bpf_delay else BPF_READY)
+        self._configure(speaker)
+        return speaker
 
     def start(self, name: str, address: str | None = None, **settings: Any) -> Host:
         host = super().start(name, address, **settings)
         self.dead_nodes.discard(name)
-        announcer, peers = Ownership(name, membership=True), Peers(name, host.core.node, self.stand_in_time)
-        dialogue = Dialogue(announcer, peers, random.Random(f"{name} {self.now}"))
-        dialogue.texts, peers.leaving = self._texts, self.leaving
-        peers.find_interface = self._find_interface
-        speaker = self.speakers[name] = self._metadata[name].speaker = Speaker(
-            host, announcer, peers, dialogue
-        )
-        peers.set_own(self._metadata[name].metadata)
-        peers.notice(name)
-        self._configure(speaker)
-        speaker.ownership.open(self.now)
-        self._view(speaker)
+        speaker = self.speakers[name] = self._launched
+        speaker.host = host
+        self._act(speaker, speaker.core.handle_gossip_open(self.now))
+        if self.bpf_delay:
+            self.at(self.bpf_delay, partial(self._when_awake, self._set_bpf_program, speaker, BPF_READY))
         self._keep_joined(speaker, reconnect.FIRST_DIALS if self.now else reconnect.DIALS)
         return host
-
-    def _configure(self, speaker: Speaker) -> None:
-        self._act(speaker, apply(speaker.ownership, self.state, self.now))
 
     def crash(self, name: str) -> None:
         """Kill the speaker.  Its node lives."""
@@ -206,37 +220,30 @@ class SpeakerSimulation(Simulation):
     def stop(self, name: str) -> None:
         """Stop the speaker with SIGTERM.  It ends when another speaker answers."""
         speaker = self.speakers[name]
-        staying = speaker.peers.kernels.vips_can_stay and name not in speaker.peers.leaving
-        speaker.stops = True
-        if staying:
-            self._metadata[name].stopping = True
-            self._send_metadata(speaker)
-        self._act(speaker, speaker.ownership.leave(self.now, staying=staying))
-        if not staying:
+        self._act(speaker, speaker.core.stop(self.now))
+        if speaker.core.leaves_gossip:
             self.leave(name)
+        speaker.stops = True
+        self._look()
+        self._end_if_stopped(speaker)
 
-    def _send_metadata(self, speaker: Speaker) -> None:
-        self._perform(speaker.host, speaker.host.core.update(self.now + speaker.host.clock)[1])
+    def _end_if_stopped(self, speaker: Speaker) -> None:
+        if speaker.stops and not speaker.ownership.answering and speaker.host.running:
+            self.crash(speaker.name)
 
-    def set_test_results(self, name: str, **fields: Any) -> None:
-        """Let a speaker find out something else about its node.  See `test_results`."""
-        self.test_results[name] = fields
-        self._publish_test_results(self.speakers[name])
+    def set_fault(self, name: str, fault: Serving) -> None:
+        """Break a node in the way that leads to this verdict; YES repairs it.
 
-    def _publish_test_results(self, speaker: Speaker) -> None:
-        if speaker.host.running and self.now < speaker.host.frozen_until:
-            self._at(speaker.host.frozen_until, partial(self._publish_test_results, speaker))
-        elif speaker.host.running:
-            self._send_metadata(speaker)
-            speaker.peers.set_own(self._metadata[speaker.host.name].metadata)
-            self._view(speaker)
+        With `UNHEARD`, the LAN drops the node's frames about VIPs.  With `CUT_OFF`, it drops all its frames
+        but gossip.  Only the self-checks can notice these two.
+        """
+        self.faults[name] = fault
+        self._when_awake(self._describe_node, self.speakers[name])
 
     def set_leaving(self, *names: str) -> None:
         self.leaving = frozenset(names)
         for speaker in self.speakers.values():
-            speaker.peers.leaving = self.leaving
-            if speaker.host.running:
-                self._view(speaker)
+            self._when_awake(self._configure, speaker)
 
     def record_owners(self, among: Collection[str] = ()) -> None:
         """Do the controller's part: put the node that has each VIP first, and inform all speakers.
@@ -251,8 +258,7 @@ class SpeakerSimulation(Simulation):
             vips.append(msgspec.structs.replace(vip, candidates=candidates))
         self.state = DesiredState(self.state.generation + 1, tuple(vips))
         for name in among:
-            speaker = self.speakers[name]
-            self._act(speaker, apply(speaker.ownership, self.state, self.now))
+            self._configure(self.speakers[name])
 
     def partition(self, *sides: Collection[str]) -> None:
         """Separate these groups of nodes until `heal`.  Each node belongs to one of them."""
@@ -282,7 +288,8 @@ class SpeakerSimulation(Simulation):
 
     def believe(self, name: str, members: set[str]) -> None:
         """Let a speaker take these nodes for the living ones, until its gossip has news."""
-        self._act(self.speakers[name], sees(self.speakers[name].ownership, members, self.now))
+        speaker = self.speakers[name]
+        self._act(speaker, speaker.core._emit(sees(speaker.ownership, members, self.now), self.now))
 
     def load(self, name: str, pause: Callable[[], float], work: Callable[[], float]) -> None:
         """Freeze a speaker for `pause` seconds after each `work` seconds, until `relieve`."""
@@ -337,7 +344,40 @@ class SpeakerSimulation(Simulation):
         else:
             self._silent.setdefault(view, self.now)
 
-    # ----------------------------------------------------------------------------- the data plane's part
+    # --------------------------------------------------------------------------------- the core's inputs
+
+    def _when_awake(self, handle: Callable[..., None], speaker: Speaker, *arguments: Any) -> None:
+        if speaker.host.running and self.now < speaker.host.frozen_until:
+            self._at(speaker.host.frozen_until, partial(self._when_awake, handle, speaker, *arguments))
+        elif speaker.host.running:
+            handle(speaker, *arguments)
+
+    def _configure(self, speaker: Speaker) -> None:
+        self._act(speaker, speaker.core.apply_desired_state(self._decode(speaker.name), lambda: self.now))
+
+    def _decode(self, name: str) -> DecodedState:
+        state = DecodedState(generation=self.state.generation, leaving=self.leaving)
+        for vip in self.state.vips:
+            if vip.candidates:
+                state.add(vip, pack(vip.address), name)
+        return state
+
+    def _set_bpf_program(self, speaker: Speaker, state: ConnectionRules) -> None:
+        self._act(speaker, speaker.core.set_bpf_program(state, self.now))
+
+    def _describe_node(self, speaker: Speaker) -> None:
+        """Tell a speaker the state of its interface and of kube-proxy."""
+        fault, eth0 = self.faults.get(speaker.name), frozenset({"eth0"})
+        subnets = Subnets(
+            {**dict.fromkeys(LAN, ("eth0",)), GOSSIP_SUBNET: (self._gossip_interface,)},
+            working=frozenset() if fault is Serving.INTERFACE_DOWN else eth0,
+            links=frozenset() if fault is Serving.INTERFACE_MISSING else eth0,
+        )
+        link = Link(2, "eth0", _mac(speaker.name), arp=True, ndp=True, carrier=bool(subnets.working))
+        self._act(speaker, speaker.core.set_links(LinkState((link,), subnets), self.now))
+        has_failed = fault is Serving.NO_KUBE_PROXY
+        kube_proxy = KubeProxyState(not has_failed and fault is not Serving.UNCONFIRMED, has_failed)
+        self._act(speaker, speaker.core.set_kube_proxy(kube_proxy, self.now))
 
     def _perform(self, host: Host, effects: Sequence[GossipEffect]) -> None:
         super()._perform(host, effects)
@@ -346,125 +386,147 @@ class SpeakerSimulation(Simulation):
         if not events or speaker is None or speaker.host is not host:
             return
         for event in events:
-            if effects := speaker.dialogue.handle(event, self.now, self.now):
-                self._act(speaker, effects)
-        self._arm(speaker)  # changes of members wait for the next turn, as in `DataPlane`
+            self._act(speaker, speaker.core.handle_gossip_event(event, self.now, self.now))
         if not speaker.reached and len(speaker.peers.view.reachable) > 1:
             self._at(self.now + LIST_TIMEOUT, partial(self._reach, speaker))  # as in `Gossip`
 
-    def _view(self, speaker: Speaker) -> None:
-        speaker.peers.is_outdated = True
-        self._act(speaker, speaker.dialogue.catch_up(self.now))
+    def merge(self, speaker: Speaker, state: bytes) -> None:
+        if speaker.host.running:
+            self._act(speaker, speaker.core.merge_state(state, lambda: self.now, self.now))
 
-    def _query_nodes(self, speaker: Speaker) -> None:
-        """Send queries to the kernels of nodes whose speaker is away."""
-        for target in speaker.peers.tick(self.now):
-            name, me = target.mac.decode().strip(), speaker.host.name
-            is_cut = self.network.cut & {(name, me), (me, name)}
-            is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
-            interfaces = [self._gossip_interface] * (not is_cut) + ["eth1"] * self.has_second_lan
-            for interface in interfaces if self._kernel_answers(name) and not is_lost else ():
-                self._at(self.now + self._delay(), partial(self._node_answered, speaker, target, interface))
-        self._act(speaker, speaker.dialogue.catch_up(self.now))
+    def _reach(self, speaker: Speaker) -> None:
+        if not speaker.reached and speaker.host.running:
+            speaker.reached = True
+            self._act(speaker, speaker.core.handle_joined(self.now))
+
+    def _arm(self, speaker: Speaker) -> None:
+        due_at = min(speaker.core.next_deadline(), speaker.announcements.next_deadline())
+        at = max(self.now if speaker.frames else due_at, self.now, speaker.host.frozen_until)
+        if at < speaker.wake_at:
+            speaker.wake_at = at
+            self._at(at, lambda: self._turn(speaker) if speaker.wake_at == at else None)
+
+    def _turn(self, speaker: Speaker) -> None:
+        if speaker.host.running and self.now >= speaker.host.frozen_until:
+            self._read_frames(speaker)
+            self._act(speaker, speaker.core.tick(self.now))
+            self._announce(speaker)
+        speaker.wake_at = float("inf")
+        if speaker.host.running:
+            self._arm(speaker)
+
+    # -------------------------------------------------------------------------------- the core's effects
+
+    def _act(self, speaker: Speaker, effects: Iterable[Effect]) -> None:
+        decided = speaker.ownership.decided
+        for effect in effects:
+            self._perform_effect(speaker, effect)
+        if speaker.host is None:
+            return
+        if speaker.ownership.decided != decided:
+            self._look()
+        self._end_if_stopped(speaker)
+        self._arm(speaker)
+
+    def _perform_effect(self, speaker: Speaker, effect: Effect) -> None:
+        host = speaker.host
+        match effect:
+            case Send(names, payload) if host.running:
+                self._perform(host, host.core.send_user(names, payload))
+            case PublishMetadata(encoded):
+                speaker.metadata = encoded
+                if host is not None:
+                    self._perform(host, host.core.update(self.now + host.clock)[1])
+            case SetPacketFilter(_, nodes):
+                speaker.queried_nodes = nodes
+            case Command.READ_FRAME_COUNTER:
+                speaker.received += speaker.name not in self.unplugged
+                speaker.core.handle_frame_count(speaker.received, self.now)
+            case _:
+                self._perform_on_lan(speaker, effect)
+
+    def _perform_on_lan(self, speaker: Speaker, effect: Effect) -> None:
+        match effect:
+            case StartAnswering(vip, _, away):
+                if not away and speaker.answering.get(vip) != speaker.name:
+                    speaker.announcements.start(vip, self.now)
+                speaker.answering[vip] = away or speaker.name
+            case StopAnnouncing(vip):
+                speaker.announcements.stop(vip)
+            case StopAnswering(vip):
+                speaker.answering.pop(vip, None)
+                speaker.announcements.stop(vip)
+            case Announce(vip, rounds):
+                speaker.announcements.start(vip, self.now, rounds or ROUNDS)
+            case Command.FLUSH:
+                self._announce(speaker)
+            case QueryNode(target):
+                self._query_node(speaker, target)
+            case SendSelfCheck(query):
+                speaker.core.handle_self_check_sent(query, self.now)
+                self._query_vip(speaker, query.address)
+
+    # ------------------------------------------------------------------------------------------- the LAN
 
     @property
     def _gossip_interface(self) -> str:
         return "eth1" if self.has_isolated_ports else "eth0"
 
-    def _find_interface(self, address: bytes) -> str:
-        """Tell the LANs apart.  A node's address on eth0 equals its MAC address; gossip has real ones."""
-        return "eth0" if len(address) == len(_mac("")) else self._gossip_interface
+    def _is_cut_off(self, *names: str) -> bool:
+        return Serving.CUT_OFF in map(self.faults.get, names)
+
+    def _passes(self, sender: str, receiver: str) -> bool:
+        """Return whether a frame gets from one node to another on eth0."""
+        is_lost = self._chance.random() < self.network.loss or self.has_isolated_ports
+        is_cut = (sender, receiver) in self.network.cut or self._is_cut_off(sender, receiver)
+        return sender != receiver and not is_lost and not is_cut
+
+    def _query_node(self, speaker: Speaker, target: Target) -> None:
+        name, me = target.mac.decode().strip(), speaker.name
+        is_cut = self.network.cut & {(name, me), (me, name)} or self._is_cut_off(name, me)
+        is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
+        interfaces = [self._gossip_interface] * (not is_cut) + ["eth1"] * self.has_second_lan
+        if self._kernel_answers(name) and not is_lost and target.address in speaker.queried_nodes:
+            for interface in interfaces:
+                self.at(self._delay(), partial(self._node_answered, speaker, target, interface))
 
     def _kernel_answers(self, name: str) -> bool:
         return name not in self.dead_nodes and self.hosts[name].paused_until <= self.now
 
     def _node_answered(self, speaker: Speaker, target: Target, interface: str) -> None:
-        if self.now < speaker.host.frozen_until:
-            self._at(speaker.host.frozen_until, partial(self._node_answered, speaker, target, interface))
-        else:
-            speaker.peers.kernels.answered(target, interface)
+        self._when_awake(lambda _: speaker.core.handle_node_reply(target, interface), speaker)
 
-    def _reach(self, speaker: Speaker) -> None:
-        if not speaker.reached and speaker.host.running:
-            speaker.reached = True
-            self._view(speaker)
-            self._act(speaker, speaker.ownership.joined(self.now))
-            self._look()
-
-    def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
-        for effect in speaker.dialogue.address(effects, self.now):
-            match effect:
-                case StartAnswering(vip, _, away):
-                    if not away and speaker.answering.get(vip) != speaker.host.name:
-                        speaker.announcements.start(vip, self.now)
-                    speaker.answering[vip] = away or speaker.host.name
-                case StopAnnouncing(vip):
-                    speaker.announcements.stop(vip)
-                case StopAnswering(vip):
-                    speaker.answering.pop(vip, None)
-                    speaker.announcements.stop(vip)
-                case Send(names, payload) if speaker.host.running:
-                    self._perform(speaker.host, speaker.host.core.send_user(names, payload))
-                case Announce(vip, rounds):
-                    speaker.announcements.start(vip, self.now, rounds or ROUNDS)
-        self._announce(speaker)
-        if effects:
-            self._look()
-        if speaker.stops and not speaker.ownership.answering and speaker.host.running:
-            self.crash(speaker.host.name)
-        self._arm(speaker)
+    def _query_vip(self, asker: Speaker, vip: str) -> None:
+        for other in self.speakers.values():
+            if vip in other.answering and self._passes(asker.name, other.name):
+                self._when_awake(self._send_frame, other, asker.name, vip, Use.ANSWERED)
 
     def _announce(self, speaker: Speaker) -> None:
-        sender = speaker.host.name
         for vip in speaker.announcements.due(self.now, 64):
             for name in self._names:
-                lost = self._chance.random() < self.network.loss or self.has_isolated_ports
-                if name != sender and not lost and (sender, name) not in self.network.cut:
-                    self._at(self.now + self._delay(), partial(self._frame, name, vip, sender))
+                self._send_frame(speaker, name, vip, Use.ANNOUNCED)
 
-    def _frame(self, name: str, vip: str, sender: str) -> None:
-        self.last_heard.setdefault(vip, {})[name] = sender
+    def _send_frame(self, speaker: Speaker, receiver: str, vip: str, use: Use) -> None:
+        is_heard = self.faults.get(speaker.name) is not Serving.UNHEARD
+        if self._passes(speaker.name, receiver) and is_heard and vip in speaker.answering:
+            self.at(self._delay(), partial(self._frame, receiver, vip, speaker.answering[vip], use))
+
+    def _frame(self, name: str, vip: str, sender: str, use: Use = Use.ANNOUNCED) -> None:
+        if use is Use.ANNOUNCED:
+            self.last_heard.setdefault(vip, {})[name] = sender
         speaker = self.speakers[name]
-        if not speaker.host.running:
+        if not speaker.host.running or sender == name:
             return
+        speaker.frames.append((vip, sender, use))
         if self.now < speaker.host.frozen_until:
-            speaker.frames.append((vip, sender))
             self._arm(speaker)
-            return
-        self._act(speaker, speaker.ownership.heard(vip, Sender(sender, sender), self.now))
+        else:
+            self._read_frames(speaker)
 
-    def _arm(self, speaker: Speaker) -> None:
-        due_at = min(
-            speaker.ownership.next_deadline(),
-            speaker.announcements.next_deadline(),
-            speaker.peers.kernels.next_deadline(),
-            speaker.ownership.count_at,
-        )
-        if speaker.frames or speaker.peers.is_outdated:
-            due_at = self.now
-        at = max(due_at, self.now, speaker.host.frozen_until)
-        if at < speaker.wake_at:
-            speaker.wake_at = at
-            self._at(at, lambda: self._turn(speaker))
-
-    def _turn(self, speaker: Speaker) -> None:
-        speaker.wake_at = float("inf")
-        if not speaker.host.running:
-            return
-        if self.now >= speaker.host.frozen_until:
-            frames, speaker.frames = speaker.frames, []
-            for vip, sender in frames:
-                self._act(speaker, speaker.ownership.heard(vip, Sender(sender, sender), self.now))
-            if self.now >= speaker.ownership.count_at:
-                speaker.received += speaker.host.name not in self.unplugged
-                speaker.ownership.count_frames(speaker.received, self.now)
-            if speaker.peers.is_outdated:
-                self._view(speaker)
-            if self.now >= speaker.peers.kernels.next_deadline():
-                self._query_nodes(speaker)
-            if self.now >= min(speaker.ownership.next_deadline(), speaker.announcements.next_deadline()):
-                self._act(speaker, speaker.ownership.tick(self.now))
-        self._arm(speaker)
+    def _read_frames(self, speaker: Speaker) -> None:
+        frames, speaker.frames = speaker.frames, []
+        for vip, sender, use in frames:
+            self._act(speaker, speaker.core.handle_vip_frame(vip, Sender(sender, sender), use, self.now))
 
     # ------------------------------------------------------- finding others, as memberlist.reconnect does
 

@@ -10,14 +10,13 @@ import math
 import random
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from speaker.dataplane.peers.metadata import ABILITIES, Ability
+from memberlist.failover_time import DEFAULT_FAILOVER_TIME
 from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 NOT_READY_AFTER: Final = 40.0
@@ -37,6 +36,11 @@ CONNECT_TIME: Final = 5.0
 """Longest time in seconds until a speaker reaches the API server again after a partition."""
 PAUSES: Final = (0.05, 0.15, 0.3, 0.5, 1.0, 2.0, 5.0, 12.0)
 """Average seconds between two events of a story."""
+FAILOVER_TIMES: Final = (DEFAULT_FAILOVER_TIME, DEFAULT_FAILOVER_TIME, 0.02, 0.05, 0.3)
+SELF_CHECK_INTERVAL: Final = 5.0
+"""Much shorter than by default, so that self-checks meet the accidents."""
+BPF_DELAYS: Final = (0.0, 0.0, 0.3, 2.0, 7.0)
+"""Seconds until the BPF program of a new speaker is ready.  No speaker waits for as long as the last one."""
 
 
 class Story(SpeakerSimulation):
@@ -88,6 +92,8 @@ class Story(SpeakerSimulation):
             size=size,
             vips=2,
             stand_in_time=stand_in_time,
+            failover_time=self.rng.choice(FAILOVER_TIMES),
+            self_check_interval=SELF_CHECK_INTERVAL,
             lateness=self.rng.choice((0.0, 0.0, 0.02, 0.05)),
             equal=self.rng.random() < 0.5 or is_placed,
         )
@@ -106,7 +112,7 @@ class Story(SpeakerSimulation):
             self.run(self.rng.uniform(0.5, 1.5) * self.rng.choice(PAUSES))
         self.network.loss = 0.0
         self._repair()
-        self.run(BOOT_TIME + 10.0)
+        self.run(BOOT_TIME + max(BPF_DELAYS) + 6.0)
 
     def _repair(self) -> None:
         if len(self.sides) > 1:
@@ -236,7 +242,8 @@ class Story(SpeakerSimulation):
             self._left_while_away.discard(name)
             self.booting.discard(name)
             self._came_up[name] = self.now
-            self.diary.append((self.now, f"{name} is up"))
+            self.bpf_delay = self.rng.choice(BPF_DELAYS)
+            self.diary.append((self.now, f"{name} is up, and its BPF program after {self.bpf_delay:g} s"))
             self.start(name)
         elif name in self.away and powered:
             self.at(0.5, partial(self._open, name))
@@ -316,9 +323,7 @@ class Story(SpeakerSimulation):
             return
         off = {node for node in self.dead_nodes if node not in self.booting}
         self.leaving = frozenset(self.cordoned | off)
-        speaker.peers.leaving = self.leaving
-        self._act(speaker, apply(speaker.ownership, self.state, self.now))
-        self._view(speaker)
+        self._configure(speaker)
         self._look()
 
     # ------------------------------------------------------------------------------------ observation
@@ -374,7 +379,7 @@ class Story(SpeakerSimulation):
         return (
             node in self.dead_nodes
             or node in self._left_while_away
-            or (node in self.away and self.now - self._gone.get(node, math.inf) >= self.stand_in_time)
+            or (node in self.away and self.now - self._gone.get(node, math.inf) >= self.flags.stand_in_time)
             or (is_cordoned and self._is_absent(node))
         )
 
@@ -407,26 +412,17 @@ class Story(SpeakerSimulation):
     def text(self) -> str:
         """The story, for the message of a failed test."""
         events = "\n".join(f"{at:8.3f} {what}" for at, what in self.diary)
-        return f"seed {self.seed}, {len(self._names)} nodes, lateness {self._lateness}\n{events}"
+        return (
+            f"seed {self.seed}, {len(self._names)} nodes, lateness {self._lateness}, {self.flags}\n{events}"
+        )
 
     def count_events(self, since: float, until: float) -> int:
         """Return how many events happened in this time."""
         return len({at for at, _ in self.diary if since <= at < until})
 
 
-_HEALTHY: Final = {"abilities": int(ABILITIES | Ability.HAS_KUBE_PROXY)}
-TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
-    Serving.YES: _HEALTHY,
-    Serving.UNCONFIRMED: {"abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY)},
-    Serving.NO_KUBE_PROXY: {
-        "abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED)
-    },
-    Serving.INTERFACE_DOWN: {**_HEALTHY, "unable": (0,)},
-    Serving.INTERFACE_MISSING: {**_HEALTHY, "missing": (0,)},
-    Serving.UNHEARD: {**_HEALTHY, "unheard": (0,)},
-    Serving.CUT_OFF: {**_HEALTHY, "unheard": (0,), "cut_off": (0,)},
-}
-"""The metadata of a speaker whose node has each fault."""
+FAULTS: Final = tuple(each for each in Serving if each is not Serving.NO_SPEAKER)
+LAN_FAULTS: Final = (Serving.UNHEARD, Serving.CUT_OFF)
 
 
 class StoryWithBadNodes(Story):
@@ -434,15 +430,18 @@ class StoryWithBadNodes(Story):
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed, is_placed=True)
-        self.serving = dict.fromkeys(self._names, Serving.YES)
-        for name in self._names:
-            self.set_test_results(name, **_HEALTHY)
 
     def _happen(self) -> None:
         if self.rng.random() < 0.5:
             super()._happen()
             return
-        name = self.rng.choice(self._names)
-        self.serving[name] = self.rng.choice((*TEST_RESULTS, Serving.YES))
-        self.diary.append((self.now, f"{name}: {self.serving[name].name}"))
-        self.set_test_results(name, **TEST_RESULTS[self.serving[name]])
+        name, fault = self.rng.choice(self._names), self.rng.choice((*FAULTS, Serving.YES))
+        self.diary.append((self.now, f"{name}: {fault.name}"))
+        self.set_fault(name, fault)
+
+    def serving(self, name: str) -> Serving:
+        """Return the state of a node.  A fault of the LAN counts if the self-checks have proven it."""
+        fault = self.faults.get(name, Serving.YES)
+        if fault is not Serving.INTERFACE_DOWN and self.speakers[name].core.own.metadata.unheard:
+            return Serving.UNHEARD
+        return Serving.YES if fault in LAN_FAULTS else fault

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -21,8 +21,8 @@ import pytest
 from speaker.dataplane.ownership.effects import (
     Effect,
 )
+from speaker.ipc.availability import Serving
 from speaker.ipc.messages import DesiredState, Vip
-from tests.speaker.announcers import apply
 from tests.speaker.scenario_lines import describe
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
@@ -39,22 +39,40 @@ class Scenario(SpeakerSimulation):
         self.lines: list[str] = []
         size = next((int(line.split()[0]) for line in setup if line.endswith(" nodes")), 3)
         assert {*setup} <= {f"{size} nodes", "a second LAN", "isolated ports"}
-        super().__init__(seed=9, size=size, vips=1, stand_in_time=300.0, equal=True)
+        super().__init__(
+            seed=9,
+            size=size,
+            vips=1,
+            stand_in_time=300.0,
+            equal=True,
+            self_check_interval=3.0,
+            has_isolated_ports="isolated ports" in setup,
+        )
         self.has_second_lan = "a second LAN" in setup
-        self.has_isolated_ports = "isolated ports" in setup
         self.run(SETTLED)
         self.lines.clear()
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
         (vip,) = super()._make_vips(count, tiers)
-        return (msgspec.structs.replace(vip, candidates=tuple(self._names), interfaces=("eth0",)),)
+        return (msgspec.structs.replace(vip, candidates=tuple(self._names)),)
 
-    def _act(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
+    def _launch(self, name: str) -> Speaker:
+        """Describe the speaker's effects before its records and questions are encoded."""
+        speaker = super()._launch(name)
+        address = speaker.core.dialogue.address
+
+        def describe_and_address(effects: Sequence[Effect], now: float) -> Iterator[Effect]:
+            self._describe(speaker, effects)
+            return address(effects, now)
+
+        speaker.core.dialogue.address = describe_and_address
+        return speaker
+
+    def _describe(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
         vip = speaker.ownership.vip(self.state.vips[0].address)
         written = vip.record if vip is not None and vip.written_at == self.now else None
         lines = [f"{speaker.host.name} {line}" for line in describe(effects, written)]
         self.lines += [line for line in lines if line not in self.lines]  # it repeats questions
-        super()._act(speaker, effects)
 
     def happen(self, what: str) -> list[str]:
         """Perform an input.  Return the effects and the state after that."""
@@ -74,6 +92,8 @@ class Scenario(SpeakerSimulation):
             r"speaker (\w+) crashes": self.crash,
             r"speaker (\w+) stops": self.stop,
             r"speaker (\w+) starts": self.start,
+            r"node (\w+) is cordoned": self.set_leaving,
+            r"the LAN drops the replies of (\w+)": lambda name: self.set_fault(name, Serving.UNHEARD),
             r"speaker (\w+) hangs for 3 s": lambda name: self.freeze(name, 3.0),
             r"nodes? (.+) (?:is|are) cut off": self._cut_off,
             r"nodes? (.+) (?:is|are) cut off for (\d+) s": self._cut_off,
@@ -104,7 +124,7 @@ class Scenario(SpeakerSimulation):
         self.state = DesiredState(self.state.generation + 1, (new,))
         for speaker in self.speakers.values():
             if speaker.host.running and (not readers or speaker.host.name in readers):
-                self._act(speaker, apply(speaker.ownership, self.state, self.now))
+                self._configure(speaker)
 
     def _state(self, side: frozenset[str]) -> str:
         address = self.state.vips[0].address

@@ -27,7 +27,6 @@ from speaker.dataplane.l2.answers import (
     LinkEffect,
     OpenLink,
     Transmission,
-    pack,
 )
 from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
 from speaker.dataplane.l2.link_watch import watch_links
@@ -44,8 +43,7 @@ from speaker.dataplane.l2.respond import (
 )
 from speaker.dataplane.l2.routes import Gateway, read_routes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
-from speaker.dataplane.l2.subnets import Subnets, find_lost, parse_subnets
-from speaker.ipc.messages import Vip
+from speaker.dataplane.l2.subnets import Subnets, find_lost
 
 log = logs.get(__name__)
 
@@ -251,14 +249,6 @@ class Layer2Driver:
         """Return the open sockets of an interface.  None if it has changed or could not be opened."""
         sockets = self._sockets.get(link.index)
         return sockets if sockets is not None and sockets.link == link else None
-
-    def has_failed(self, vip: Vip) -> bool:
-        """Return whether the interfaces of this node for a VIP have failed."""
-        address, names = pack(vip.address), None if vip.interfaces is None else frozenset(vip.interfaces)
-        if vip.in_subnet:
-            return not self.subnets.works(address, names, parse_subnets(vip.subnets))
-        # VIPs of both IP versions have the restriction 0, and must not fail together.
-        return self.carrier.lost(names, trio.current_time(), len(address) if vip.restriction else IPV4)
 
     # ------------------------------------------------------------------------------------------ tasks
 

@@ -10,7 +10,6 @@ import trio
 
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, yield_after
-from memberlist import Died, Joined, Left, Reachable, Unreachable
 from speaker.dataplane.reports.outbox import Outbox
 from speaker.ipc.messages import DataPlaneEvent
 
@@ -19,15 +18,6 @@ log = logs.get(__name__)
 MAX_WAITING: Final = 65536
 _CHUNK: Final = 16
 """Number of events that are logged before other tasks run."""
-
-MEMBER_EVENTS: Final = {
-    Joined: "member_joined",
-    Left: "member_left",
-    Died: "member_died",
-    Unreachable: "member_unreachable",
-    Reachable: "member_reachable",
-}
-"""The names of memberlist's events in `DataPlaneEvent.what`."""
 
 
 class EventLog:

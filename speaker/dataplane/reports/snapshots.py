@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import itertools
 import time
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Final
 
@@ -19,11 +18,11 @@ from speaker.dataplane.l2.answers import Layer2, pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.l2.routes import Gateway
+from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.state import Answering, Owned, VipState
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
-from speaker.dataplane.peers.metadata import MemberMetadata
 from speaker.dataplane.reports.event_log import EventLog
 from speaker.dataplane.reports.loop_latency import LoopLatency
 from speaker.dataplane.reports.members import MemberReport, to_text
@@ -38,7 +37,6 @@ from speaker.ipc.messages import (
     PROTOCOL,
     DataPlaneHealth,
     EncodedVipStatuses,
-    FailoverTime,
     GossipStatus,
     Hello,
     InterfaceAddress,
@@ -144,20 +142,6 @@ class VipReport:
         if self._monitor is not None and self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
             return ""
         return vip.claimed_by
-
-
-@dataclass(slots=True)
-class OwnState:
-    """The state of the data plane itself.  The reports only read it."""
-
-    generation: int = 0
-    """Generation of the desired state that is in use."""
-    knows_members: bool = False
-    """True after gossip has received the list of members."""
-    metadata: MemberMetadata = field(default_factory=MemberMetadata)
-    addresses: Mapping[str, str] = field(default_factory=dict)
-    """The interface of each IP address that this node has."""
-    failover_time: FailoverTime = field(default_factory=FailoverTime)
 
 
 class StatusReports:

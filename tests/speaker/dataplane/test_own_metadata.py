@@ -10,9 +10,9 @@ from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
+from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
 from speaker.ipc.messages import ConnectionRules, DesiredState, KubeProxyState, Vip
-from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import VIP
 
 LAN = 7
@@ -20,7 +20,7 @@ LAN = 7
 
 def start() -> DataPlane:
     """Return the data plane of node a, which has no interface."""
-    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     plane.ownership.joined(trio.current_time())
     return plane
 
@@ -49,6 +49,7 @@ async def test_a_node_that_has_left_a_subnet_takes_no_vip_while_it_learns_that_i
 async def test_a_node_says_that_it_never_had_the_interface_of_an_advertisement() -> None:
     plane = start()
     plane.l2.subnets = Subnets(links=frozenset({"eth0"}))
+    plane._on_links_changed()
     named = {1: ("net1",), 2: ("net1", "eth*"), 3: None}
     await send(
         plane, *(Vip(f"192.0.2.{key}", (), ("a", "b"), names, key, (2,)) for key, names in named.items())

@@ -17,7 +17,7 @@ from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.carrier import IPV6, MAX_KNOWN, SETTLE_TIME, CarrierMonitor
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.topology import Reach
-from speaker.settings import ConflictPolicy
+from speaker.dataplane.settings import DataPlaneSettings
 from tests.speaker.dataplane.l2.link_tables import PERMANENT, seen
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
@@ -129,7 +129,7 @@ async def test_ipv6_returns_also_if_it_settles_while_the_speaker_handles_ipv4(
     autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After `ip link set up`, the link-local address comes a moment later than the carrier."""
-    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     monkeypatch.setattr(plane.l2, "_open", lambda link: False)
 
     def read_routes_slowly():

@@ -29,7 +29,7 @@ from speaker.dataplane.l2.links import Excluded, Link, LinkTable
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group
-from speaker.settings import ConflictPolicy
+from speaker.dataplane.settings import DataPlaneSettings
 from tests.speaker.announcers import VIP, apply, desired, sees
 from tests.speaker.dataplane.on_lan import arrived
 from tests.speaker.lan import lan
@@ -104,13 +104,13 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
     fake_sockets: type[FakeSockets],
 ) -> None:
     """The other speaker has read the same query a moment before it began to answer."""
-    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     ours, lans = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     async with trio.open_nursery() as plane.l2._nursery:
         plane.l2._apply(plane.l2.layer2.set_links([ETH0], 0.0))
         plane.l2.set_vips([pack(VIP)])
         apply(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
-        plane._perform(plane.ownership.joined(0.0))
+        plane._perform(plane.core.handle_joined(0.0))
         sees(plane.ownership, {"b"}, 0.0)
     assert plane.ownership.answering
     with ours, lans:

@@ -13,8 +13,8 @@ from memberlist import Config
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded, LinkTable, Subnet
 from speaker.dataplane.l2.topology import Reach
+from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import MAX_BRIDGE_PORTS
-from speaker.settings import ConflictPolicy
 from tests.speaker.dataplane.l2.link_tables import PERMANENT, seen, table
 from tests.speaker.lan import Station, lan
 
@@ -102,7 +102,7 @@ def test_a_route_without_a_gateway_can_give_the_subnet(prefix: int, reach: Reach
 
 
 async def test_the_control_plane_learns_the_ports_of_a_bridge(monkeypatch: pytest.MonkeyPatch) -> None:
-    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     opened: list[object] = []
     monkeypatch.setattr(plane.l2, "_open", opened.append)
     monkeypatch.setattr("speaker.dataplane.l2.driver.read_routes", lambda: ({}, frozenset()))

@@ -10,7 +10,7 @@ import os
 import pytest
 
 from speaker.ipc.availability import Serving
-from tests.speaker.stories import TEST_RESULTS, Story, StoryWithBadNodes
+from tests.speaker.stories import Story, StoryWithBadNodes
 
 SEEDS = int(os.environ.get("CRIER_SEEDS", "20"))
 FIRST = int(os.environ.get("CRIER_FIRST_SEED", "0"))
@@ -18,6 +18,8 @@ SILENT = 2.0
 """Longest time in seconds without an answer after each event.  A speaker hangs twice in a row."""
 SHARED = 1.0
 """Longest time in seconds for which two nodes answer after each event, if packets are lost."""
+SELF_CHECK_TIME = 15.0
+"""Seconds in which the self-checks find the last faults of the LAN."""
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + SEEDS))
@@ -41,16 +43,13 @@ def test_one_living_node_has_each_vip_whatever_happens(seed: int) -> None:
 def test_at_rest_no_vip_is_on_a_node_that_cannot_serve_while_another_one_can(seed: int) -> None:
     story = StoryWithBadNodes(seed)
     story.tell()
+    story.run(SELF_CHECK_TIME)
     moves = len(story.moves)
     story.run(5.0)
     assert story.moves[moves:] == [], story.text
     for vip in story.state.vips:
-        states = {story.serving[name] for name in vip.candidates}
+        states = {story.serving(name) for name in vip.candidates}
         owners = story.answering(vip.address)
         assert len(owners) == (0 if states == {Serving.INTERFACE_DOWN} else 1), story.text
         if Serving.YES in states:
-            assert story.serving[owners[0]].verdict is not False, f"{vip.address}\n{story.text}"
-
-
-def test_the_stories_know_each_fault() -> None:
-    assert set(TEST_RESULTS) == set(Serving) - {Serving.NO_SPEAKER}, "that one is an ordinary accident"
+            assert story.serving(owners[0]).verdict is not False, f"{vip.address}\n{story.text}"

@@ -8,13 +8,13 @@ from memberlist import Config
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.ownership.handover import JOIN_TIMEOUT
+from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import Members
-from speaker.settings import ConflictPolicy
 
 
 async def test_a_speaker_that_reaches_no_other_one_reports_that_it_has_joined(autojump_clock: object) -> None:
     """Otherwise the only speaker of a cluster would write no ServiceL2Status."""
-    plane = DataPlane("a", Config.local(name="a"), Excluded(()), ConflictPolicy.DEFEND)
+    plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     outbox, reports = plane.reports.outbox, []
     plane.ownership.open(trio.current_time())
     outbox.mark("members")

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 
 import pytest
-import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane.peers.sender import Sender
-from speaker.dataplane.self_check.driver import VipChecks
 from speaker.dataplane.self_check.monitor import (
     ANSWER_TIME,
     MAX_ANSWERS,
@@ -208,51 +205,6 @@ def test_each_query_has_its_time() -> None:
         monitored.ask(A)
         assert monitored.monitor.answered_at(VIP) == monitored.now
         assert monitored.monitor.changed == {VIP}
-
-
-async def test_a_user_who_asks_gets_an_answer_at_once(autojump_clock: object) -> None:
-    """`crier why` shows who answers at this moment, and not what was true a minute ago."""
-    vip = SimpleNamespace(owner="a", stand_in_for=None)
-    entry = SimpleNamespace(candidates=("a", "b"))
-    announcer = SimpleNamespace(
-        me="b", may_answer=True, vip=lambda address: vip if address == VIP else None, owns=lambda _: False,
-        addresses=lambda: {VIP}, entries=lambda _: (entry,), select_interfaces=lambda _: None,
-        is_witness=lambda _: True, peers=SimpleNamespace(reachable={"a", "b"}),
-    )  # fmt: skip
-    monitor = VipMonitor("b", 3600.0, random.Random(1))
-
-    def query(*_: object) -> bool:
-        nursery.start_soon(answer)
-        return True
-
-    async def answer() -> None:
-        await trio.sleep(0.001)
-        monitor.answered(VIP, A)
-
-    checks = VipChecks(
-        monitor,
-        announcer,
-        SimpleNamespace(query=query),
-        lambda *_: None,
-    )
-    answered = trio.Event()
-    checks.answered = answered.set
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(checks.run)
-        await trio.sleep(60)
-        first = monitor.answered_at(VIP)
-        assert first is not None, "a new VIP does not wait for its turn"
-        vip.owner = "c"
-        await trio.sleep(20)
-        assert (monitor.answered_at(VIP) or 0) > first, "nor does one that has moved"
-        vip.owner = "a"
-        await trio.sleep(20)
-        began = trio.current_time()
-        checks.ask([VIP, "192.0.2.99"], began)
-        await answered.wait()
-        assert monitor.state(VIP) == (("a",), "")
-        assert 0 < (monitor.answered_at(VIP) or 0) - began < 2
-        nursery.cancel_scope.cancel()
 
 
 def test_another_host_that_no_longer_answers_has_given_the_vip_up() -> None:

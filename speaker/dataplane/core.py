@@ -1,0 +1,382 @@
+"""The sans-I/O core of the data plane: gossip's events, away nodes, ownership, self-checks and their timers.
+
+`dataplane.py` drives it with sockets and the clock, and the tests' simulation with a virtual LAN.
+
+A method that returns `Effects` is a generator, and does nothing until the driver iterates over it.  The
+driver performs each effect before it takes the next one.  So the gratuitous ARP of a take-over leaves before
+the core does its bookkeeping.  After each input, the driver must read `next_deadline` again.
+
+When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_catch_up` lets
+`Ownership` decide about the first few VIPs, and `_emit` yields their frames.  Further ticks do the rest.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from memberlist import Conflict, Died, Event, Joined, Lagged, Left, Node, Reachable, Unreachable, UserMessage
+from speaker.dataplane.desired_state import DecodedState
+from speaker.dataplane.effects import (
+    Command,
+    Effects,
+    MarkNodesLost,
+    PublishMetadata,
+    QueryNode,
+    SendSelfCheck,
+    SetMemberMacs,
+    SetPacketFilter,
+    Snapshot,
+)
+from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.l2.respond import Use
+from speaker.dataplane.own_state import OwnState
+from speaker.dataplane.ownership.core import SLICE, Ownership
+from speaker.dataplane.ownership.dialogue import Dialogue
+from speaker.dataplane.ownership.effects import Announce, CheckAnswers, NoteAnswer, ReportEvent, Send
+from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
+from speaker.dataplane.ownership.timers import AT_ONCE
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.away_nodes import Target
+from speaker.dataplane.peers.failover_time import FailoverTimes
+from speaker.dataplane.peers.sender import Sender
+from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.self_check.monitor import Query
+from speaker.dataplane.self_check.rounds import SelfChecks
+from speaker.dataplane.settings import DataPlaneSettings
+from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, Vip
+
+_FLUSH_FIRST: Final = 16
+"""Number of effects after which the first frames are sent, so that they do not wait for all effects."""
+_MEMBER_EVENTS: Final = {
+    Joined: "member_joined",
+    Left: "member_left",
+    Died: "member_died",
+    Unreachable: "member_unreachable",
+    Reachable: "member_reachable",
+}
+"""The names of memberlist's events in `DataPlaneEvent.what`."""
+
+
+class DataPlaneCore:
+    def __init__(
+        self,
+        settings: DataPlaneSettings,
+        look_up: Callable[[str], Node | None] | None,
+        now: float,
+        rng: random.Random,
+    ) -> None:
+        """`look_up` returns a member as gossip knows it now.  It is None if gossip is disabled."""
+        me = settings.node_name
+        self._settings, self._has_gossip = settings, look_up is not None
+        self.own = OwnState()
+        self.desired = DecodedState()
+        self.ownership = Ownership(
+            me, membership=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
+        )
+        self.peers = Peers(me, look_up or (lambda _: None), settings.stand_in_time, balances=settings.balance)
+        self.dialogue = Dialogue(self.ownership, self.peers, rng)
+        self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
+        # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
+        fast_rng = random.Random(rng.getrandbits(64))
+        self.self_checks = SelfChecks(
+            self.ownership, self.peers, self.dialogue, settings.self_check_interval, now=now, rng=fast_rng
+        )
+        self.leaves_gossip = False
+        """True if the driver must announce that this member leaves.  `stop` sets it."""
+        self._seen = self.peers.view
+        """The view of the peers to which layer 2 and the reports have adapted."""
+        self._queried_nodes: frozenset[bytes] = frozenset()
+        self._next_generation = 0
+        """The generation of the desired state that is being applied."""
+        self._reported_decisions = 0
+        self._reported_joined = not self._has_gossip
+        self._update_failover_time()
+
+    # ---------------------------------------------------------------------------------------- timers
+
+    def next_deadline(self) -> float:
+        """Return the time at which to call `tick`."""
+        if self.peers.is_outdated:
+            return AT_ONCE
+        return min(
+            self.ownership.count_at,
+            self.peers.kernels.next_deadline(),
+            self.own.interfaces.carrier.next_deadline(),
+            self.ownership.next_deadline(),
+            self.self_checks.round_at,
+        )
+
+    def tick(self, now: float) -> Effects:
+        """Do the work that is due.  Facts come first, so that `Ownership` decides with the newest ones."""
+        if now >= self.ownership.count_at:
+            yield Command.READ_FRAME_COUNTER
+        yield from self._catch_up(now)
+        if now >= self.peers.kernels.next_deadline():
+            yield from map(QueryNode, self.peers.tick(now))
+            yield from self._catch_up(now)
+        if now >= self.own.interfaces.carrier.next_deadline():
+            yield Command.READ_LINKS
+        if now >= self.ownership.next_deadline():
+            yield from self._emit(self.ownership.tick(now), now)
+        if now >= self.self_checks.round_at:
+            yield from self._run_self_checks(now)
+
+    def _run_self_checks(self, now: float) -> Effects:
+        if effects := self.self_checks.evaluate(now):
+            yield from self._emit(effects, now)
+            yield from self._publish_metadata(now)
+        if self.self_checks.finish_requests(now):
+            yield Snapshot.VIP_CHANGES
+        queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
+        yield from self._update_queried_nodes()  # first, or the packet filter would drop the replies
+        yield from map(SendSelfCheck, queries)
+        yield from dict.fromkeys(
+            QueryNode(node, each.interfaces) for each in queries for node in each.control
+        )
+        self.self_checks.schedule_round(now)
+
+    def announce_all(self) -> Effects:
+        """Announce each VIP of this node once.  Yields checkpoints."""
+        for number, address in enumerate(tuple(self.ownership.addresses()), 1):
+            if self.ownership.owns(address):
+                yield Announce(address, 1)
+            if number % SLICE == 0:
+                yield Command.CHECKPOINT
+
+    def stop(self, now: float) -> Effects:
+        """Let other speakers answer for all VIPs.  The process may end when `ownership.answering` is False.
+
+        If the node is leaving too, other nodes take the VIPs over.  If only this speaker stops, the node
+        keeps its traffic: the other speakers answer with this node's MAC address.  In that case this
+        speaker does not leave gossip, so that the others treat it as after a crash.
+        """
+        staying = self.peers.kernels.vips_can_stay and self._settings.node_name not in self.peers.leaving
+        self.own.stopping, self.leaves_gossip = staying, not staying
+        yield from self._publish_metadata(now)
+        yield from self._emit(self.ownership.leave(now, staying=staying), now)
+
+    # ------------------------------------------------------------------------ from the control plane
+
+    def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
+        """Apply a new desired state.  Yields checkpoints."""
+        before, self.desired, self.dialogue.texts = self.desired.blocks, state, state.texts
+        if state.blocks != before:
+            yield SetPacketFilter(state.blocks, self._queried_nodes)
+        # Meanwhile the metadata must hold for old and new VIPs.  If it described only the new ones, a node
+        # that has lost its interface would seem to work again, and take an old VIP beside its new owner.
+        self.own.restrictions.append(state.restrictions)
+        yield from self._publish_metadata(clock())
+        yield from self._apply_vips(state, clock)
+        self.own.restrictions = [state.restrictions]
+        yield from self._publish_metadata(clock())
+        self.self_checks.check_claimed(state.claimed, clock())
+        if self._has_gossip and self.peers.leaving != state.leaving:
+            self.peers.leaving = state.leaving
+            yield from self._refresh_peers(clock())
+
+    def _apply_vips(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
+        removed = [address for address in self.ownership.addresses() if address not in state.entries]
+        changes: dict[str, tuple[Vip, ...]] = {}
+        for number, address in enumerate((*removed, *state.entries), 1):
+            wanted = state.entries.get(address, ())
+            if self.ownership.entries(address) != wanted:
+                changes[address] = wanted
+            if number % SLICE == 0:
+                yield from self._emit(self.ownership.apply_changes(changes, clock(), more=True), clock())
+                changes = {}
+                yield Command.CHECKPOINT
+        self._next_generation = state.generation
+        yield from self._emit(self.ownership.apply_changes(changes, clock()), clock())
+        while self.ownership.changing:
+            yield Command.CHECKPOINT
+            yield from self._emit(self.ownership.tick(clock()), clock())
+
+    def set_kube_proxy(self, state: KubeProxyState, now: float) -> Effects:
+        self.own.kube_proxy = state
+        yield from self._publish_metadata(now)
+
+    def set_bpf_program(self, state: ConnectionRules, now: float) -> Effects:
+        self.own.bpf_program = state
+        yield from self._publish_metadata(now)
+        if self.own.knows_members and state.ready:
+            yield from self.handle_joined(now)
+
+    def set_ranks(self, ranks: Mapping[int, int], now: float) -> Effects:
+        """Send this node's ranks to the other members.  See `MemberMetadata.ranks`."""
+        self.own.ranks = tuple(sorted(ranks.items()))
+        yield from self._publish_metadata(now)
+
+    def set_minimum_members(self, minimum: int, now: float) -> Effects:
+        """Answer for no VIP while fewer members are reachable, this one included."""
+        if self.peers.minimum != minimum:
+            self.peers.minimum = minimum
+            yield from self._refresh_peers(now)
+
+    # ----------------------------------------------------------------------------------- from gossip
+
+    def handle_gossip_open(self, now: float) -> Effects:
+        self.ownership.open(now)
+        for name in (self._settings.node_name, *self.peers.view.members):
+            self.peers.notice(name)
+        yield from self._catch_up(now)
+
+    def handle_joined(self, now: float) -> Effects:
+        """Handle the first list of members.  This speaker may answer now, if its BPF program is ready."""
+        self.own.knows_members = True
+        yield from self._catch_up(now)
+        if self.own.bpf_program.ready:
+            yield from self._emit(self.ownership.joined(now), now)
+        else:
+            self.ownership.wait(now)
+        yield Snapshot.MEMBERS
+
+    def handle_gossip_event(self, event: Event, now: float, unix_time: float) -> Effects:
+        """Handle an event of memberlist.  Raises BadHandoverMessage if it is an invalid message."""
+        # Report the event before its consequences: the time between them is the time of a take-over.
+        if isinstance(event, UserMessage | Lagged):
+            yield from self._reply_to_pending()
+        elif isinstance(event, Conflict):
+            yield ReportEvent("name_conflict", event.node.name, "another member uses this name")
+        elif what := _MEMBER_EVENTS.get(type(event)):
+            yield ReportEvent(what, event.node.name, f"{event.node.address}:{event.node.port}")
+        yield from self._emit(self.dialogue.handle(event, now, unix_time), now)
+
+    def merge_state(self, state: bytes, clock: Callable[[], float], unix_time: float) -> Effects:
+        """Handle the records of a push/pull.  Yields checkpoints.  Raises BadHandoverMessage."""
+        yield from self._reply_to_pending()
+        for effects in self.dialogue.merge_state(state, clock, unix_time):
+            yield from self._emit(effects, clock())
+            yield Command.CHECKPOINT
+            yield from self._reply_to_pending()
+
+    def _reply_to_pending(self) -> Effects:
+        """Reply to the requests that have arrived, before another speaker's message makes this node stop."""
+        if self.ownership.answering:
+            yield Command.REPLY_TO_PENDING
+
+    # ---------------------------------------------------------------------------------- from layer 2
+
+    def handle_vip_frame(self, vip: str, sender: Sender, use: Use, now: float) -> Effects:
+        """Handle an ARP or NDP frame in which another sender uses a VIP."""
+        if use is Use.ANSWERED:
+            self.self_checks.monitor.answered(vip, sender)
+        yield from self._emit(self.ownership.heard(vip, sender, now, probing=use is Use.PROBED), now)
+
+    def handle_node_reply(self, target: Target, interface: str) -> None:
+        self.peers.kernels.answered(target, interface)
+        self.self_checks.monitor.node_answered(target, interface)
+
+    def handle_self_check_sent(self, query: Query, now: float) -> None:
+        self.self_checks.monitor.sent(query, now)
+
+    def handle_frame_count(self, frames: int, now: float) -> None:
+        """Handle the number of frames that this node has received from the LANs with VIPs."""
+        self.ownership.count_frames(frames, now)
+
+    def set_node_addresses(
+        self, addresses: Mapping[str, str], now: float, *, has_lost_gossip_address: bool = False
+    ) -> Effects:
+        """Apply the node's own IP addresses.  `addresses`: the interface of each."""
+        self.own.addresses = addresses
+        if self._has_gossip:
+            self.peers.is_disabled, self.peers.is_outdated = has_lost_gossip_address, True
+        yield from self._emit(self.ownership.node_addresses(addresses, now), now)
+        yield Snapshot.ADDRESSES
+
+    def set_links(self, interfaces: LinkState, now: float) -> Effects:
+        self.own.interfaces = interfaces
+        self.peers.find_interface = interfaces.subnets.find_interface
+        yield from self._publish_metadata(now)
+        yield from self._emit(self.ownership.update_subnets(interfaces.subnets, now), now)
+
+    # ---------------------------------------------------------------------------------- consequences
+
+    def _publish_metadata(self, now: float) -> Effects:
+        """Send this node's interfaces and abilities to the other members if they have changed."""
+        if not self._has_gossip:
+            return
+        metadata = msgspec.structs.replace(
+            self.own.describe(now),
+            failover_ms=self.failover.published,
+            follows_placement=not self._settings.metallb_election,
+            unheard=self.self_checks.own_node.unheard,
+            cut_off=self.self_checks.own_node.cut_off,
+        )
+        if metadata != self.own.metadata:
+            self.own.metadata = metadata
+            yield PublishMetadata(member_metadata.encode(metadata))
+            self.peers.set_own(metadata)
+            yield from self._catch_up(now)
+
+    def _refresh_peers(self, now: float) -> Effects:
+        """Let `Ownership` decide again, because something other than gossip has changed the peers."""
+        self.peers.is_outdated = True
+        yield from self._catch_up(now)
+
+    def _catch_up(self, now: float) -> Effects:
+        if self.peers.is_outdated:
+            yield from self._emit(self.dialogue.catch_up(now), now)
+
+    def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
+        """Yield the effects of a decision and all that follows from it, the most urgent first."""
+        if self.peers.view is not self._seen:
+            yield MarkNodesLost(self._seen.working - self.peers.view.working)
+            yield Snapshot.MEMBERS  # before the VIPs: the BPF program's maps depend on it
+        yield from self._report_decisions()
+        if effects:
+            yield from self._route(effects, now)
+            yield Snapshot.VIPS
+        if self.peers.view is not self._seen:
+            yield from self._follow_peers(now)
+
+    def _route(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
+        """Pass each effect to the driver or to the self-checks.  Frames leave before gossip messages do."""
+        for number, effect in enumerate(self.dialogue.address(effects, now), 1):
+            match effect:
+                case Send():
+                    yield Command.FLUSH
+                    yield effect
+                case CheckAnswers(address, speaker):
+                    yield from self.self_checks.handle_unheard(address, speaker, now)
+                case NoteAnswer(address):
+                    self.self_checks.own_node.handle_heard(address)
+                case _:
+                    yield effect
+            if number == _FLUSH_FIRST:
+                yield Command.FLUSH
+        yield Command.FLUSH
+
+    def _report_decisions(self) -> Effects:
+        generation = self.own.generation if self.ownership.changing else self._next_generation
+        if (generation, self.ownership.decided) != (self.own.generation, self._reported_decisions):
+            self.own.generation, self._reported_decisions = generation, self.ownership.decided
+            yield Snapshot.VIPS
+        if self.ownership.may_answer and not self._reported_joined:  # also if it has reached no other member
+            self._reported_joined = True
+            yield Snapshot.MEMBERS
+
+    def _follow_peers(self, now: float) -> Effects:
+        """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after a take-over."""
+        before, view = self._seen, self.peers.view
+        self._seen = view
+        self._update_failover_time()
+        if view.macs is not before.macs:
+            yield SetMemberMacs(view.macs.values())
+        yield from self._update_queried_nodes()
+        for name in sorted(view.away - before.away):
+            self.self_checks.check_stand_in(name, now)
+
+    def _update_queried_nodes(self) -> Effects:
+        queried = self.peers.kernels.addresses | self.self_checks.control_addresses
+        if queried != self._queried_nodes:
+            self._queried_nodes = queried
+            yield SetPacketFilter(self.desired.blocks, queried)
+
+    def _update_failover_time(self) -> None:
+        self.failover.update(self.peers.view)
+        self.peers.kernels.times = self.failover.derive_query_times()
+        self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)

@@ -1,0 +1,94 @@
+"""The effects that `DataPlaneCore` yields in addition to those of `ownership.effects`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from enum import Enum, auto
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
+from speaker.dataplane.peers.away_nodes import Target
+from speaker.dataplane.peers.mac_table import MemberMacs
+from speaker.dataplane.self_check.monitor import Query
+
+
+class Command(Enum):
+    """The effects without arguments."""
+
+    FLUSH = auto()
+    """Send the gratuitous ARP and NDP frames that are due."""
+    REPLY_TO_PENDING = auto()
+    """Reply to the ARP and NDP requests that wait in the sockets."""
+    READ_FRAME_COUNTER = auto()
+    """Call `DataPlaneCore.handle_frame_count`."""
+    READ_LINKS = auto()
+    """Call `DataPlaneCore.set_links`, because an interface has been up for long enough."""
+    CHECKPOINT = auto()
+    """Let other tasks run before the next effect."""
+
+
+class Snapshot(Enum):
+    """Send this snapshot to the control plane, because it has changed."""
+
+    MEMBERS = "members"
+    ADDRESSES = "addresses"
+    VIPS = "vips"
+    VIP_CHANGES = "vip_changes"
+
+
+class PublishMetadata(Struct, frozen=True):
+    """Replace this member's gossip metadata, and send it to all members."""
+
+    encoded: bytes
+
+
+class QueryNode(Struct, frozen=True):
+    """Send a unicast ARP or NDP request to another node.  Pass the reply to `handle_node_reply`."""
+
+    target: Target
+    interfaces: Interfaces = None
+
+
+class SendSelfCheck(Struct, frozen=True):
+    """Ask the LAN which hosts have a VIP.  Call `handle_self_check_sent` if a frame has left."""
+
+    query: Query
+
+
+class SetPacketFilter(Struct, frozen=True):
+    """Let the kernel drop all frames that are neither about VIPs nor about queried nodes."""
+
+    vip_blocks: Mapping[int, AbstractSet[int]]
+    """See `DecodedState.blocks`."""
+    queried_nodes: frozenset[bytes]
+    """The IP addresses of the nodes that get a `QueryNode`."""
+
+
+class SetMemberMacs(Struct, frozen=True):
+    """Use these MAC addresses to tell other speakers from other hosts."""
+
+    members: Collection[MemberMacs]
+
+
+class MarkNodesLost(Struct, frozen=True):
+    """Tell the BPF program that these nodes have failed."""
+
+    names: AbstractSet[str]
+
+
+Effect: TypeAlias = (
+    OwnershipEffect
+    | Command
+    | Snapshot
+    | PublishMetadata
+    | QueryNode
+    | SendSelfCheck
+    | SetPacketFilter
+    | SetMemberMacs
+    | MarkNodesLost
+)
+Effects: TypeAlias = Iterator[Effect]

@@ -1,0 +1,68 @@
+"""What the data plane knows about itself and its node, and the gossip metadata that says so.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from speaker.dataplane.desired_state import Restrictions
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.peers import metadata as member_metadata
+from speaker.dataplane.peers.metadata import Ability, MemberMetadata
+from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState
+
+
+class OwnState:
+    """`DataPlaneCore` writes it, and the reports read it."""
+
+    def __init__(self) -> None:
+        self.generation = 0
+        """Generation of the desired state that is in use."""
+        self.restrictions: list[Restrictions] = []
+        """Those of each desired state from which `Ownership` may still have VIPs."""
+        self.knows_members = False
+        """True after gossip has received the list of members."""
+        self.interfaces = LinkState()
+        self.addresses: Mapping[str, str] = {}
+        """The interface of each IP address that this node has."""
+        self.bpf_program = ConnectionRules(ready=True, keeps=False, spreads=False)
+        self.kube_proxy = KubeProxyState(works=False)
+        self.ranks: tuple[tuple[int, int], ...] = ()
+        self.stopping = False
+        """True if this speaker is about to stop and its node keeps its VIPs."""
+        self.failover_time = FailoverTime()
+        self.metadata = MemberMetadata()
+        """The metadata that was published last."""
+
+    def describe(self, now: float) -> MemberMetadata:
+        """Return the metadata for this state, without settings and results of self-checks."""
+        subnets = self.interfaces.subnets
+        examples = [vip for each in self.restrictions for vips in each.values() for vip in vips.values()]
+        failed = {vip.restriction for vip in examples if self.interfaces.has_failed(vip, now)}
+        missing = {vip.restriction for vip in examples if subnets.lacks(vip.interfaces)} - failed
+        ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
+        # Another speaker that stands in for this one answers with the first of several in one subnet.
+        preferred = {names[0] for names in subnets.interfaces.values()}
+        links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)
+        macs = member_metadata.list_macs(links, ipv4)
+        return MemberMetadata(
+            macs=tuple(macs)[: member_metadata.MAX_MACS],
+            unable=member_metadata.list_unable(failed, {vip.restriction for vip in examples}),
+            addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
+            missing=tuple(sorted(missing))[: member_metadata.MAX_MISSING],
+            stopping=self.stopping,
+            ranks=self.ranks,
+            abilities=int(self._list_abilities()),
+        )
+
+    def _list_abilities(self) -> Ability:
+        # Until its BPF program is ready, this node would reset the connections of other nodes.  It claims to
+        # lack kube-proxy, because all releases give such a node no new VIP.
+        can_serve = self.kube_proxy.works and self.bpf_program.ready
+        return (
+            member_metadata.ABILITIES
+            | (Ability.HAS_KUBE_PROXY if can_serve else Ability.LACKS_KUBE_PROXY)
+            | Ability.KUBE_PROXY_FAILED * self.kube_proxy.has_failed
+            | Ability.KEEPS_CONNECTIONS * self.bpf_program.keeps
+            | Ability.BALANCES * self.bpf_program.spreads
+        )

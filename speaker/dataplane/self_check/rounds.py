@@ -1,0 +1,162 @@
+"""Runs the self-checks in rounds: each evaluates the last queries and chooses the next.  Does no I/O."""
+
+from __future__ import annotations
+
+import itertools
+import random
+from collections.abc import Iterable
+from typing import Final
+
+from speaker.dataplane.l2.subnets import Subnets
+from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.dialogue import Dialogue
+from speaker.dataplane.ownership.effects import Effect, ReportEvent
+from speaker.dataplane.ownership.timers import NEVER
+from speaker.dataplane.peers.view import Peers
+from speaker.dataplane.self_check.control import choose_control
+from speaker.dataplane.self_check.monitor import MAX_QUERIES, RECHECK_AFTER, CheckResult, Query, VipMonitor
+from speaker.dataplane.self_check.own_node import OwnNodeTests
+
+FEW_VIPS: Final = 1000
+"""If there are more VIPs, new ones wait for their turn."""
+REQUEST_TIMEOUT: Final = 10.0
+"""Seconds for which `request` waits for a result."""
+
+
+class SelfChecks:
+    def __init__(
+        self,
+        ownership: Ownership,
+        peers: Peers,
+        dialogue: Dialogue,
+        interval: float,
+        *,
+        now: float,
+        rng: random.Random,
+    ) -> None:
+        """`interval`: seconds in which each VIP is queried once.  With 0, no round is ever due."""
+        self._ownership, self._peers, self._dialogue = ownership, peers, dialogue
+        self._is_enabled = interval > 0
+        self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
+        self.own_node = OwnNodeTests(ownership, self.monitor)
+        self.round_at = now + self.monitor.pause() if self._is_enabled else NEVER
+        self.control_addresses: frozenset[bytes] = frozenset()
+        """The addresses of other nodes for which the last round has asked (`control`)."""
+        self._requested: dict[str, float] = {}
+        """The VIPs of `request` without a result, and the time of each request."""
+        self._claimed: frozenset[str] = frozenset()
+        self._owners: dict[str, str | None] = {}
+        """The owner of each VIP at the last round."""
+
+    # ------------------------------------------------------------------- the steps of a round, in order
+
+    def evaluate(self, now: float) -> list[Effect]:
+        """Report faults, and tell other speakers which replies are missing."""
+        effects: list[Effect] = []
+        for finding in self.monitor.evaluate(now, self._expected_owner):
+            effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
+            if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
+                effects += self._dialogue.report_unanswered(owner)
+        for query in self.monitor.heard:
+            if self._peers.is_only_assumed(query.owner, query.interfaces):
+                # This node hears the stand-in, so the ports are not isolated.  The owner has lost that LAN.
+                effects += self._dialogue.report_unanswered(query.owner)
+        return effects + self.own_node.evaluate(now)
+
+    def finish_requests(self, now: float) -> bool:
+        """Forget the requests that have a result or have timed out.  Return whether one has a result."""
+        requested = self._requested.items()
+        done = {vip for vip, at in requested if (self.monitor.answered_at(vip) or 0.0) > at}
+        self._requested = {vip: at for vip, at in requested if vip not in done and now < at + REQUEST_TIMEOUT}
+        return bool(done)
+
+    def choose_queries(self, subnets: Subnets, now: float) -> list[Query]:
+        self._check_moved(now)
+        if not self._ownership.may_answer:
+            return []
+        speakers = len(self._ownership.peers.reachable or ()) or 1
+        chosen = self.monitor.choose(self._ownership.addresses(), now, speakers, self._ownership.is_witness)
+        queries = [query for address in chosen if (query := self._make_query(address, subnets))]
+        self.control_addresses = frozenset(target.address for query in queries for target in query.control)
+        return queries
+
+    def schedule_round(self, now: float) -> None:
+        self.round_at = now + self.monitor.pause()
+
+    # ------------------------------------------------------------------------- reasons to check a VIP soon
+
+    def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
+        """Handle `ownership.messages.Unheard`."""
+        if not self._is_enabled:
+            return []
+        effects = self.own_node.handle_unheard(address, speaker, now)
+        self.request([address], now)
+        return effects
+
+    def check_stand_in(self, owner: str, now: float) -> None:
+        """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
+        vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
+        if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
+            self._check_as_witness(vip.address, now)
+
+    def _check_as_witness(self, address: str, now: float) -> None:
+        if self._is_enabled and self._ownership.is_witness(address):
+            self._check_soon(address, now)
+
+    def _check_soon(self, address: str, now: float) -> None:
+        self.monitor.check_soon(address, now)
+        self.round_at = min(self.round_at, now + self.monitor.pause())
+
+    def check_claimed(self, addresses: Iterable[str], now: float) -> None:
+        """Check soon which hosts answer for those of these VIPs that the last call did not contain."""
+        before, self._claimed = self._claimed, frozenset(addresses)
+        for address in sorted(self._claimed - before):
+            self._check_as_witness(address, now)
+
+    def _check_moved(self, now: float) -> None:
+        """Check soon who answers for VIPs that are new or have moved, unless these are many."""
+        addresses = self._ownership.addresses()
+        if len(addresses) > FEW_VIPS:
+            return
+        vips = {address: self._ownership.vip(address) for address in addresses}
+        owners = {address: vip.owner for address, vip in vips.items() if vip is not None}
+        moved = [address for address, owner in owners.items() if owner and self._owners.get(address) != owner]
+        self._owners = owners
+        for address in moved if len(moved) <= MAX_QUERIES else ():
+            if self._ownership.is_witness(address):
+                self.monitor.check_soon(address, now + RECHECK_AFTER)
+
+    def request(self, addresses: Iterable[str], now: float) -> None:
+        """Check soon which hosts answer for these VIPs, because a user wants to know."""
+        for address in itertools.islice(addresses, MAX_QUERIES):
+            if self._is_enabled and self._ownership.vip(address) is not None:
+                self._requested[address] = now
+                self._check_soon(address, now)
+
+    # ------------------------------------------------------------------------------------------ queries
+
+    def _make_query(self, address: str, subnets: Subnets) -> Query | None:
+        owner = self._expected_owner(address)
+        if owner is None:
+            return None
+        entries = self._ownership.entries(address)
+        candidates = next((entry.candidates for entry in entries if owner in entry.candidates), ())
+        here = [entry for entry in entries if self._ownership.me in entry.candidates]
+        interfaces = self._ownership.select_interfaces(here or entries)
+        if not self.monitor.needs_control(address):
+            return Query(address, owner, candidates, interfaces)
+        others = (name for name in candidates if name != self._ownership.me)
+        control = choose_control(others, self._ownership.peers, subnets, interfaces)
+        return Query(address, owner, candidates, interfaces, control)
+
+    def _expected_owner(self, address: str) -> str | None:
+        """Return the node that should answer for a VIP.
+
+        Return None while this node takes the VIP over or hands it over, and while it answers in place of the
+        owner's speaker.
+        """
+        vip = self._ownership.vip(address)
+        if vip is None or vip.stand_in_for:
+            return None
+        is_owner = vip.owner == self._ownership.me
+        return vip.owner if is_owner is self._ownership.owns(address) else None

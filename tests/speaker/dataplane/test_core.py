@@ -1,0 +1,133 @@
+"""How `DataPlaneCore` connects gossip, ownership, self-checks and timers, in the simulation."""
+
+from __future__ import annotations
+
+import pytest
+
+from memberlist import State
+from speaker.dataplane.effects import Snapshot
+from speaker.dataplane.ownership.core import LONGEST_WAIT
+from speaker.ipc.availability import Serving
+from tests.speaker.speaker_simulation import SpeakerSimulation
+
+
+class Cluster(SpeakerSimulation):
+    """Three speakers at rest, with one VIP."""
+
+    def __init__(self, **options) -> None:
+        self.effects = []
+        super().__init__(
+            **{"seed": 1, "size": 3, "vips": 1, "stand_in_time": 300.0, "equal": True, **options}
+        )
+        self.run(4.0)
+        self.vip = self.state.vips[0].address
+        self.owner, self.second, self.third = self.state.vips[0].candidates
+        self.outages.clear()
+
+    def _perform_effect(self, speaker, effect) -> None:
+        self.effects.append(effect)
+        super()._perform_effect(speaker, effect)
+
+
+def test_a_speaker_that_stops_gets_a_stand_in_without_a_gap() -> None:
+    lan = Cluster()
+    lan.stop(lan.owner)
+    lan.run(0.2)
+    assert (lan.owners(lan.vip), lan.answering(lan.vip), lan.outages) == ({lan.owner}, [lan.second], [])
+
+
+def test_the_speaker_of_a_cordoned_node_hands_its_vips_over_and_leaves_gossip() -> None:
+    lan = Cluster()
+    lan.leaving = frozenset({lan.owner})
+    lan._configure(lan.speakers[lan.owner])  # the others have not read it yet
+    lan.stop(lan.owner)
+    lan.run(0.5)
+    assert (lan.owners(lan.vip), lan.outages) == ({lan.second}, [])
+    assert lan.view(lan.second)[lan.owner].state is State.LEFT
+
+
+def test_a_stand_in_notices_within_its_deadlines_that_the_owner_has_lost_power() -> None:
+    lan = Cluster()
+    lan.crash(lan.owner)
+    lan.run(10.0)
+    assert lan.owners(lan.vip) == {lan.owner}
+    lan.power_off(lan.owner)
+    lan.run(0.2)
+    assert lan.owners(lan.vip) == {lan.second}
+
+
+@pytest.mark.parametrize(("delay", "wait"), [(2.0, 2.0), (60.0, LONGEST_WAIT)])
+def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, wait: float) -> None:
+    lan = Cluster()
+    lan.crash(lan.owner)
+    lan.run(2.0)
+    lan.bpf_delay = delay
+    lan.start(lan.owner)
+    lan.run(wait - 0.1)
+    assert lan.answering(lan.vip) == [lan.second]
+    lan.run(1.5)
+    assert lan.answering(lan.vip) == [lan.owner]
+
+
+@pytest.mark.parametrize(("failover_time", "at_least"), [(0.02, 0.0), (0.1, 0.02), (1.0, 0.1)])
+def test_the_outage_after_a_power_loss_follows_the_failover_time(
+    failover_time: float, at_least: float
+) -> None:
+    lan = Cluster(failover_time=failover_time)
+    lan.run(6.0)
+    lan.power_off(lan.owner)
+    lan.run(2.0)
+    ((_, since, until),) = lan.outages
+    assert at_least < until - since < 1.2 * failover_time
+
+
+def test_a_short_failover_time_waits_for_the_bpf_programs_of_all_speakers() -> None:
+    lan = Cluster(failover_time=0.02)
+    lan.crash(lan.third)
+    lan.bpf_delay = 3.0
+    lan.start(lan.third)
+    for in_use in (0.1, 0.02):
+        lan.run(2.0)
+        assert lan.speakers[lan.second].core.own.failover_time.in_use == in_use
+
+
+@pytest.mark.parametrize("fault", [Serving.UNHEARD, Serving.CUT_OFF])
+def test_the_self_checks_move_all_vips_from_a_node_that_the_lan_does_not_hear(fault: Serving) -> None:
+    lan = Cluster(vips=8, self_check_interval=5.0)
+    lan.set_fault(lan.owner, fault)
+    lan.run(30.0)
+    assert lan.speakers[lan.second].peers.view.judge(lan.owner, 0) is fault
+    assert lan.speakers[lan.owner].answering == {}
+
+
+def test_an_away_node_loses_its_vip_if_the_lan_drops_the_replies_of_its_stand_in() -> None:
+    lan = Cluster(self_check_interval=3600.0)
+    lan.run(15.0)
+    lan.set_fault(lan.second, Serving.UNHEARD)
+    lan.crash(lan.owner)
+    lan.run(1.0)
+    assert lan.owners(lan.vip) == {lan.owner}
+    lan.run(6.0)
+    assert lan.owners(lan.vip) == {lan.second}
+
+
+def test_a_vip_that_is_new_or_has_moved_does_not_wait_for_its_regular_self_check() -> None:
+    lan = Cluster(self_check_interval=3600.0)
+    for owner in (lan.owner, lan.second):
+        lan.run(12.0)
+        assert lan.speakers[lan.third].core.self_checks.monitor.state(lan.vip) == ((owner,), "")
+        lan.power_off(owner)
+
+
+@pytest.mark.parametrize("interval", [3600.0, 0.0])
+def test_a_user_who_asks_gets_a_new_result_unless_self_checks_are_off(interval: float) -> None:
+    """`crier why` shows who answers at this moment.  Further requests must not postpone the query."""
+    lan = Cluster(self_check_interval=interval)
+    lan.run(20.0)
+    speaker, began = lan.speakers[lan.second], lan.now
+    for _ in range(10):
+        speaker.core.self_checks.request([lan.vip, "192.0.2.99"], lan.now)
+        lan._arm(speaker)
+        lan.run(0.2)
+    has_result = (speaker.core.self_checks.monitor.answered_at(lan.vip) or 0) > began
+    assert has_result == (Snapshot.VIP_CHANGES in lan.effects) == bool(interval)
