@@ -584,6 +584,7 @@ class Core:
             self.health.adjust(-1)
             return []
         if probe.started_at < member.excused_until:
+            # One of both has just returned, so the ack may still wait behind the packets of all others.
             return []
         self.probes_failed += 1
         self.health.adjust(probe.health_penalty())

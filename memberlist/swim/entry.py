@@ -45,7 +45,7 @@ class MemberEntry:
     unreachable: bool = False
     """True if the fast failure detector cannot reach the member."""
     excused_until: float = LONG_AGO
-    """Before this time, unanswered pings alone are no reason to suspect it.  See `detector.RETURN_TIME`."""
+    """Before this time, unanswered pings alone are no reason to suspect it.  See `isolation.RETURN_TIME`."""
     former: tuple[bytes, int] = (b"", 0)
     """The member's previous address and port."""
     conflict: tuple[bytes, int, float] = (b"", 0, 0.0)

@@ -13,9 +13,9 @@ answer either has probably failed, so the watcher waits for a shorter time.  It 
 connection to the member (`connections`).  The kernel closes this connection when the member's process ends.
 
 A member is unreachable if at least half of its watchers suspect it (`votes`).  A watcher that gets no
-answer from any member suspects none, because its own network may have failed.  If it receives no packets at
-all, it considers itself isolated.  An answer over TCP counts like one over UDP, so that a blocked UDP port
-does not look like a crash.  README.md, "Watchers", has times and probabilities.
+answer from any member suspects none, because its own network may have failed (`isolation`).  An answer over
+TCP counts like one over UDP, so that a blocked UDP port does not look like a crash.  README.md, "Watchers",
+has times and probabilities.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from memberlist.swim.table import MemberTable
 from memberlist.swim.timing import LONG_AGO, NEVER
 from memberlist.watchers.assignment import WatcherAssignment, rank
 from memberlist.watchers.host_monitor import HostReport, HostState
+from memberlist.watchers.isolation import Isolation
 from memberlist.watchers.pending_pings import PendingPings, Purpose
 from memberlist.watchers.vote_sender import VoteSender
 from memberlist.watchers.votes import WatcherVotes
@@ -52,17 +53,6 @@ REASSIGN_AFTER: Final = 0.25
 MAX_SKIPPED: Final = 4
 """Limit for pings that are left out in a row because the member pings us.  A member that can send but not
 receive must be detected too."""
-LOST_PING_INTERVAL: Final = 4.0
-"""Watch intervals between two pings to a member that was lost while this one was isolated."""
-MIN_NETWORK_TESTS: Final = 2
-"""Rounds of pings to other members that must be unanswered, too.  A process that is late sends few pings, so
-it gets few packets although its network works."""
-VOTE_AFTER_ISOLATION: Final = 6.0
-"""Watch intervals after the end of the isolation in which watched members can answer, before this one votes
-against them.  They get at least two pings."""
-RETURN_TIME: Final = 0.002
-"""Seconds for each member of the cluster that one needs when it returns.  All send packets to it then, and
-pings and their answers wait behind those.  Meanwhile, neither side suspects the other for its silence."""
 STREAM_INTERVAL: Final = 1.0
 """Seconds between the checks of a member that answers only over TCP, because its UDP port is blocked."""
 UDP_BLOCKED_AFTER: Final = 3
@@ -101,8 +91,7 @@ class FailureDetector:
         self._vote_sender = VoteSender(config, table, self._assignment, self._votes, delegate.inform_first)
         self._monitored: dict[str, MonitoredMember] = {}
         self._pings = PendingPings()
-        self._unanswered_tests: set[float] = set()
-        """Times of the first rounds of network tests since the last received packet."""
+        self._isolation = Isolation(table, config.watch_interval, now)
         self._reassign_at = NEVER
         self._review_at = now
         """Time after which the failover times are read again.  The process does not wake up for that."""
@@ -117,14 +106,11 @@ class FailureDetector:
         self._answering_hosts: set[str] = set()
         self._generation = -1
         """`MemberTable.generation` at the last assignment of watchers."""
-        self._received_at = now
-        self._network_worked_at = now
-        """Time at which the newest answered ping was sent.  Our own network worked at that time."""
-        self._lost: set[str] = set()
-        """Members that are unreachable only because this member was isolated.  They get pings afterwards."""
-        self._ping_lost_at = NEVER
-        self.isolated = False
+
+    @property
+    def isolated(self) -> bool:
         """True if this member receives no packets at all.  All other members are unreachable then."""
+        return self._isolation.is_isolated
 
     @property
     def monitored(self) -> tuple[str, ...]:
@@ -160,13 +146,13 @@ class FailureDetector:
 
     def next_deadline(self) -> float:
         deadlines = map(MonitoredMember.next_deadline, self._monitored.values())
-        return min(self._reassign_at, self._votes.decide_at, self._ping_lost_at, *deadlines)
+        return min(self._reassign_at, self._votes.decide_at, self._isolation.ping_lost_at, *deadlines)
 
     def tick(self, now: float) -> list[Effect]:
         """Do everything that is due, and return the effects."""
         effects = self._reassign(now) if now >= self._reassign_at else []
         effects += self._send_due_pings(now)
-        if now >= self._ping_lost_at:
+        if now >= self._isolation.ping_lost_at:
             effects += self._ping_lost(now)
         for monitored in tuple(self._monitored.values()):
             if now >= monitored.next_step_at():
@@ -177,9 +163,7 @@ class FailureDetector:
         """Extend all deadlines by this time, in which our process did not run."""
         # These times are compared with each other, so all of them must move.  Those from after the pause must
         # not move into the future: a dead member would get the length of the pause once more.
-        self._received_at = min(self._received_at + seconds, now)
-        self._network_worked_at = min(self._network_worked_at + seconds, now)
-        self._ping_lost_at += seconds  # new pings would make the unread answers void
+        self._isolation.delay(seconds, now)
         self._pings.delay(seconds, now)
         for monitored in self._monitored.values():
             monitored.delay(seconds, now)
@@ -199,39 +183,27 @@ class FailureDetector:
 
     def packet_received(self, now: float) -> list[Effect]:
         """Record that a packet has come in.  Call this before its messages are handled."""
-        self._received_at = now
-        self._unanswered_tests.clear()
-        if not self.isolated:
+        if not self._isolation.packet_received(now):
             return []
-        self.isolated = False
-        for member in self._table.others():
-            self._excuse(member, now)
         for monitored in self._monitored.values():
             if isinstance(state := monitored.state, Suspected):
-                vote_at = max(now + VOTE_AFTER_ISOLATION * self._interval, monitored.member.excused_until)
-                state.vote_at = min(state.vote_at, vote_at)
+                state.vote_at = min(state.vote_at, self._isolation.first_vote_at(monitored.member, now))
         return self._ping_lost(now)
 
     def _ping_lost(self, now: float) -> list[Effect]:
-        """Ping the members that are still lost after this one was isolated.
-
-        The packet that ended the isolation shows only that its sender is reachable.  The others may be on the
-        other side of a partition.
-        """
-        members = self._table.members
-        self._lost = {name for name in self._lost if name in members and members[name].unreachable}
-        self._ping_lost_at = now + LOST_PING_INTERVAL * self._interval if self._lost else NEVER
-        for name in self._lost:
-            self._delegate.reconnecting(members[name].to[0])
+        """Ping the members that are still lost after this one was isolated."""
+        lost = self._isolation.take_lost_to_ping(now)
+        for member in lost:
+            self._delegate.reconnecting(member.to[0])
         self._pings.forget(Purpose.LOST)
-        lost = [members[name] for name in sorted(self._lost)]
         return [self._send_ping(self._new_ping(member, Purpose.LOST, now), member) for member in lost]
 
     def _mark_found(self, name: str, now: float) -> list[Effect]:
         """Handle the answer of a lost member.  If it is watched, it ends the suspicion, too."""
         monitored = self._monitored.get(name)
-        effects = self._mark_answered(monitored, now) if monitored is not None and monitored.suspected else []
-        return effects + self._mark_reachable(name, now)
+        if monitored is not None and monitored.suspected:
+            return self._mark_answered(monitored, now)
+        return self._mark_reachable(name, now)
 
     def packet_handled(self, now: float) -> list[Effect]:
         """Decide which members are unreachable now.  Call this after the last message of a packet."""
@@ -247,7 +219,7 @@ class FailureDetector:
         self._pings.remove(seq_no)
         if ping.purpose is Purpose.LOST:
             return self._mark_found(ping.member, now)
-        self._network_worked_at = max(self._network_worked_at, ping.sent_at)
+        self._isolation.ping_answered(ping.sent_at)
         if ping.purpose is Purpose.NETWORK_TEST:
             return []
         monitored = self._monitored[ping.member]
@@ -264,7 +236,7 @@ class FailureDetector:
         monitored = self._monitored[ping.member]
         if not isinstance(check := monitored.state, Checked):
             return []  # it has answered over UDP in the meantime
-        self._network_worked_at = max(self._network_worked_at, check.asked_at)
+        self._isolation.ping_answered(check.asked_at)
         self._pings.forget(Purpose.WATCH, ping.member)
         if check.missed >= UDP_BLOCKED_AFTER:
             monitored.ping_at = now + STREAM_INTERVAL
@@ -410,7 +382,7 @@ class FailureDetector:
         return self._send_ping(ping, member, suspected=monitored.suspected)
 
     def _send_ping(self, ping: Ping, member: MemberEntry, *, suspected: bool = False) -> SendPacket:
-        if (suspected and member.name not in self._lost) or member.state is State.SUSPECT:
+        if (suspected and member.name not in self._isolation.lost) or member.state is State.SUSPECT:
             # Send the suspicion too, so that the member can refute it at once.
             return SendPacket(member.to, (ping, self._vote_sender.vote(member)))
         return SendPacket(member.to, (ping,))
@@ -430,17 +402,13 @@ class FailureDetector:
             return self._vote_again(monitored, check, now)
         if not isinstance(check, Checked):
             return self._start_indirect_pings(monitored, monitored.begin_check(now), now)
-        if monitored.has_missed_enough(check) and self._network_works(check.asked_at, monitored.member):
-            return self._suspect(monitored.member, monitored.suspect(check, now), now)
+        member = monitored.member
+        if monitored.has_missed_enough(check) and self._isolation.network_works(check.asked_at, member):
+            return self._suspect(member, monitored.suspect(check, now), now)
         effects = self._ping_indirectly(monitored, check, now)
-        if self._is_network_silent(check.asked_at, now, monitored.timing):
+        if self._isolation.is_network_silent(check.asked_at, now, monitored.timing.isolated_after):
             effects += self._mark_isolated()
         return effects
-
-    def _is_network_silent(self, since: float, now: float, timing: Timing) -> bool:
-        """Return whether no packet has come for a while, although this member has asked for some."""
-        has_asked = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
-        return has_asked and now - max(since, self._received_at) >= timing.isolated_after
 
     def _vote_again(self, suspect: MonitoredMember, state: Suspected, now: float) -> list[Effect]:
         """Repeat the vote against a member.
@@ -450,7 +418,7 @@ class FailureDetector:
         effects = self._vote_sender.send_to_all(suspect.member, state, now)
         if suspect.member.reachable:
             tested_at = max((at for _, at in self._pings.select(Purpose.NETWORK_TEST)), default=now)
-            if self._received_at < tested_at <= now - suspect.timing.isolated_after:
+            if self._isolation.received_at < tested_at <= now - suspect.timing.isolated_after:
                 return effects + self._mark_isolated()
             effects += self._ping_indirectly(suspect, state, now)
         elif state.tcp_ping_is_due:  # a new firewall rule may drop all but TCP
@@ -474,8 +442,7 @@ class FailureDetector:
         check.until = now + timeout
         member, me = monitored.member, self._table.me
         self._pings.forget(Purpose.NETWORK_TEST, until=now - 2 * timeout)
-        if len(self._unanswered_tests) < MIN_NETWORK_TESTS:
-            self._unanswered_tests.add(now)
+        self._isolation.network_test_sent(now)
         effects: list[Effect] = []
         helpers = 1 if is_hurried else max(1, self._config.indirect_checks)
         for helper in self._table.sample(helpers, lambda other: other.reachable and other is not member):
@@ -501,15 +468,6 @@ class FailureDetector:
             return []
         ping = self._new_ping(member, Purpose.STREAM, now)
         return [StartStreamPing(member.to, ping, now + self._config.probe_timeout)]
-
-    def _network_works(self, since: float, silent: MemberEntry) -> bool:
-        """Return True if our own network works: another member has answered a ping sent after `since`.
-
-        Also return True if no other member than the silent one is reachable, because none can answer then.
-        """
-        if self._network_worked_at >= since:
-            return True
-        return not any(member.reachable for member in self._table.others() if member is not silent)
 
     def _suspect(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         if self.isolated:  # no vote yet: at our return, the member would have to refute it to all
@@ -537,29 +495,21 @@ class FailureDetector:
         if member is None or not member.unreachable:
             return []
         if self.isolated:
-            self._lost.add(name)
+            self._isolation.lost.add(name)
             return []
         member.unreachable = False
         self._table.generation += 1
         if member.gone:
             return []
-        self._excuse(member, now)
+        self._isolation.excuse(member, now)
         reachable = Notify(Reachable(member.node()))
         if self._table.leaving:
             return [reachable]
         # If it stood still, it has missed our newest metadata and does not know that it was unreachable.
         return [SendPacket(member.to, (self._table.me.alive(),)), reachable]
 
-    def _excuse(self, member: MemberEntry, now: float) -> None:
-        member.excused_until = now + RETURN_TIME * len(self._table.members)
-
     def _mark_isolated(self) -> list[Effect]:
-        if self.isolated:
-            return []
-        self.isolated = True
-        lost = [member for member in self._table.others() if member.reachable]
-        self._lost |= {member.name for member in lost}
-        return [self._mark_unreachable(member) for member in lost]
+        return [self._mark_unreachable(member) for member in self._isolation.begin()]
 
     # ------------------------------------------------------------------------------------ assignment
 
@@ -580,7 +530,7 @@ class FailureDetector:
         It always watches at least one reachable member.  Otherwise it could not notice that it is isolated.
         It does not begin to watch lost members: it would suspect them, and each would refute that to all.
         """
-        lost = self._lost - self._monitored.keys()
+        lost = self._isolation.lost - self._monitored.keys()
         reachable = [member.name for member in self._table.others() if member.reachable]
         present = [
             member.name

@@ -3,8 +3,8 @@
 import pytest
 
 from memberlist import Suspected, Unreachable
-from memberlist.watchers import detector as detector_module
-from memberlist.watchers.detector import LOST_PING_INTERVAL
+from memberlist.watchers import isolation
+from memberlist.watchers.isolation import LOST_PING_INTERVAL
 from memberlist.wire.messages import Ack, Ping, Suspect
 from tests.memberlist.one_core import SENDER, make, meet, only, run
 from tests.memberlist.simulated_cluster import cluster, seeds, seen
@@ -15,7 +15,7 @@ SIZE = 8
 @pytest.fixture
 def large(monkeypatch):
     """Give a few members the two seconds that each of a thousand gets."""
-    monkeypatch.setattr(detector_module, "RETURN_TIME", 1000 * detector_module.RETURN_TIME / SIZE)
+    monkeypatch.setattr(isolation, "RETURN_TIME", 1000 * isolation.RETURN_TIME / SIZE)
 
 
 def cut_off(seed, seconds=1.0, *, ping_hosts=True):

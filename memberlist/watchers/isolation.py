@@ -1,0 +1,110 @@
+"""Notices that this member itself is cut off, and keeps track of the others when it returns.
+
+A watcher that misses a member also pings others, to test its own network.  If it receives no packet at all,
+it is *isolated*, and all others are *lost*: unreachable, although no watcher has voted against them.
+
+The packet that ends the isolation shows only that its sender is reachable.  The others may be on the other
+side of a partition.  So each lost member gets pings until it answers.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from memberlist.swim.entry import MemberEntry
+from memberlist.swim.table import MemberTable
+from memberlist.swim.timing import NEVER
+
+LOST_PING_INTERVAL: Final = 4.0
+"""Watch intervals between two pings to a member that was lost while this one was isolated."""
+MIN_NETWORK_TESTS: Final = 2
+"""Rounds of pings to other members that must be unanswered, too.  A process that is late sends few pings, so
+it gets few packets although its network works."""
+VOTE_AFTER_ISOLATION: Final = 6.0
+"""Watch intervals after the end of the isolation in which watched members can answer, before this one votes
+against them.  They get at least two pings."""
+RETURN_TIME: Final = 0.002
+"""Seconds for each member of the cluster that one needs when it returns.  All send packets to it then, and
+pings and their answers wait behind those.  Meanwhile, neither side suspects the other for its silence."""
+
+
+class Isolation:
+    def __init__(self, table: MemberTable, watch_interval: float, now: float) -> None:
+        self._table, self._interval = table, watch_interval
+        self.is_isolated = False
+        self.lost: set[str] = set()
+        """Members that are unreachable only because this member was isolated."""
+        self.ping_lost_at = NEVER
+        """The time at which to call `take_lost_to_ping`."""
+        self.received_at = now
+        """The time of the last packet from any member."""
+        self._network_worked_at = now
+        """Time at which the newest answered ping was sent.  Our own network worked at that time."""
+        self._unanswered_tests: set[float] = set()
+        """Times of the first rounds of network tests since the last received packet."""
+
+    def delay(self, seconds: float, now: float) -> None:
+        """See `FailureDetector.delay`."""
+        self.received_at = min(self.received_at + seconds, now)
+        self._network_worked_at = min(self._network_worked_at + seconds, now)
+        self.ping_lost_at += seconds  # new pings would make the unread answers void
+
+    # ----------------------------------------------------------------------- does our own network work?
+
+    def network_test_sent(self, now: float) -> None:
+        if len(self._unanswered_tests) < MIN_NETWORK_TESTS:
+            self._unanswered_tests.add(now)
+
+    def ping_answered(self, sent_at: float) -> None:
+        self._network_worked_at = max(self._network_worked_at, sent_at)
+
+    def network_works(self, since: float, silent: MemberEntry) -> bool:
+        """Return True if our own network works: another member has answered a ping sent after `since`.
+
+        Also return True if no other member than the silent one is reachable, because none can answer then.
+        """
+        if self._network_worked_at >= since:
+            return True
+        return not any(member.reachable for member in self._table.others() if member is not silent)
+
+    def is_network_silent(self, since: float, now: float, timeout: float) -> bool:
+        """Return whether no packet has come for `timeout` seconds, although this member has sent pings."""
+        has_asked = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
+        return has_asked and now - max(since, self.received_at) >= timeout
+
+    # ------------------------------------------------------------------------------ isolation and return
+
+    def begin(self) -> list[MemberEntry]:
+        """Consider this member isolated.  Return the members that become unreachable."""
+        if self.is_isolated:
+            return []
+        self.is_isolated = True
+        lost = [member for member in self._table.others() if member.reachable]
+        self.lost |= {member.name for member in lost}
+        return lost
+
+    def packet_received(self, now: float) -> bool:
+        """Record that a packet has come in.  Return True if it ends the isolation."""
+        self.received_at = now
+        self._unanswered_tests.clear()
+        if not self.is_isolated:
+            return False
+        self.is_isolated = False
+        for member in self._table.others():
+            self.excuse(member, now)
+        return True
+
+    def excuse(self, member: MemberEntry, now: float) -> None:
+        """Give a member a grace period, because it or this one has just returned."""
+        member.excused_until = now + RETURN_TIME * len(self._table.members)
+
+    def first_vote_at(self, member: MemberEntry, now: float) -> float:
+        """Return when this member, which returns now, may vote against one that stays silent."""
+        return max(now + VOTE_AFTER_ISOLATION * self._interval, member.excused_until)
+
+    def take_lost_to_ping(self, now: float) -> list[MemberEntry]:
+        """Return the members that are still lost, and schedule the next round of pings to them."""
+        members = self._table.members
+        self.lost = {name for name in self.lost if name in members and members[name].unreachable}
+        self.ping_lost_at = now + LOST_PING_INTERVAL * self._interval if self.lost else NEVER
+        return [members[name] for name in sorted(self.lost)]
