@@ -96,8 +96,13 @@ def confirm(sock: socket.socket, request: bytes) -> None:
 
 
 def read_error(message: Message) -> OSError:
-    """Return the error in a message of the type `ERROR`.  In an acknowledgement, its number is 0."""
-    number = -_ERRNO.unpack_from(message.body)[0] if len(message.body) >= _ERRNO.size else 0
+    """Return the error in a message of the type `ERROR`.  In an acknowledgement, its number is 0.
+
+    Raises BadNetlink if the message is too short for an error number.
+    """
+    if len(message.body) < _ERRNO.size:
+        raise BadNetlink(f"an error message of {len(message.body)} bytes")
+    number = -_ERRNO.unpack_from(message.body)[0]
     return OSError(number, os.strerror(number))
 
 

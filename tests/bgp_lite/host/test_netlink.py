@@ -1,8 +1,10 @@
-"""Tests requests for all objects of one kind."""
+"""Tests dumps and acknowledged requests."""
 
 from __future__ import annotations
 
 import socket
+
+import pytest
 
 from bgp_lite.host import netlink
 
@@ -14,3 +16,12 @@ def test_a_dump_keeps_only_the_chosen_messages() -> None:
         kernel.send(netlink.encode(netlink.DONE, 0, b""))
         found = netlink.dump(ours, 20, b"", lambda message: message.body == b"that")
     assert [message.body for message in found] == [b"that"]
+
+
+@pytest.mark.parametrize("size", [0, 3])
+def test_a_truncated_error_is_no_acknowledgement(size: int) -> None:
+    ours, kernel = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    with ours, kernel:
+        kernel.send(netlink.encode(netlink.ERROR, 0, bytes(size)))
+        with pytest.raises(netlink.BadNetlink, match=f"error message of {size} bytes"):
+            netlink.confirm(ours, netlink.encode(20, netlink.ACK, b""))
