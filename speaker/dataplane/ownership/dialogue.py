@@ -63,11 +63,9 @@ class Dialogue:
         """
         match event:
             case UserMessage(payload):
-                message = messages.decode(payload)
-                # After a cut, all members return and send a message.  In a large cluster, a new view for each
-                # would take seconds.  So there, the message counts as if it had come before gossip's news.
-                effects = [] if self._peers.view.connectivity.is_large else self.catch_up(now)
-                return effects + self._receive(message, now, unix_time)
+                # After a cut, all members return and send a message.  A new view for each would take seconds
+                # in a large cluster.  So a message counts as if it had come before gossip's pending news.
+                return self._receive(messages.decode(payload), now, unix_time)
             case Silent(node):
                 effects = self.catch_up(now)
                 if self._query_silent(node.name, now):
@@ -97,6 +95,7 @@ class Dialogue:
         match message:
             case messages.Records(sender, groups):
                 # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
+                # That costs a new view of the peers, so it happens only if the message names some.
                 effects = self._learn_away(message, now) if message.away else []
                 return effects + self._learn(ungroup(groups, unix_time), sender or None, now)
             case messages.Question(number, sender, addresses, takes_over):

@@ -250,13 +250,13 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
     assert announcer.busy
 
 
-@pytest.mark.parametrize(("size", "waits"), [(5, False), (100, True)])
-def test_in_a_large_cluster_a_message_makes_no_new_view(size, waits):
+@pytest.mark.parametrize("size", [5, 100])
+def test_a_message_makes_no_new_view(size):
     members, peers = know(*(f"n{number}" for number in range(size)))
     dialogue = Dialogue(Ownership("a", membership=True), peers, random.Random(1))
     dialogue.handle(Reachable(members["n0"]), 1.0, 1.0)
     dialogue.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
-    assert peers.is_outdated is waits
+    assert peers.is_outdated
 
 
 @pytest.mark.parametrize("size", [20, 100])
