@@ -85,7 +85,7 @@ class Actions:
         if kind is Probing:
             return Probing(interfaces, PROBES)
         if kind is InUse:
-            return InUse(interfaces)
+            return InUse()
         if kind is StandingIn:
             assert decision.owner is not None
             return StandingIn(interfaces=interfaces, why=decision.why, node=decision.owner)
@@ -110,7 +110,7 @@ class Actions:
 
     def update_interfaces(self, step: Step) -> None:
         vip, phase = step.vip, step.vip.phase
-        assert isinstance(phase, (Probing, InUse, Answering))
+        assert isinstance(phase, (Probing, Answering))
         before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
         if vip.answering and phase.interfaces != before:
             self._effects.append(StartAnswering(vip.address, phase.interfaces, vip.stand_in_for))

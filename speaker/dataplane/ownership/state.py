@@ -45,8 +45,6 @@ class Probing:
 class InUse:
     """Another host has the address.  This node probes again later."""
 
-    interfaces: Interfaces
-
 
 @dataclass(slots=True, kw_only=True)
 class Answering:

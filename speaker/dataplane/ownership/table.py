@@ -67,7 +67,7 @@ TABLE: Final = (
         (Actions.stop_answering, Actions.probe_later),
         "The other host loses its address, or the Service never gets it."),
     Row((InUse,), (Result.YIELD,), None,
-        (Actions.update_interfaces,),
+        (),
         "Each change of the members delays the next probes."),
 
     # ---- It begins to answer.

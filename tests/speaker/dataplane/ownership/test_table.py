@@ -1,0 +1,243 @@
+"""Each row of the state table prevents the failure that it names.
+
+Each check below passes with the real table, and must fail if its row is broken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
+from speaker.dataplane.ownership.core import LEARN_TIME
+from speaker.dataplane.ownership.effects import Announce, AskPredecessor, SendProbe, StartAnswering
+from speaker.dataplane.ownership.facts import NEXT_DELAY
+from speaker.dataplane.ownership.table import ROWS, TABLE, Row
+from speaker.settings import ConflictPolicy
+from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, reported, told
+from tests.speaker.dataplane.ownership.one_speaker import (
+    STANDS_IN,
+    STARTS,
+    STOPS,
+    Node,
+    asks,
+    handing_over,
+    settled,
+    stand_in,
+)
+
+CHECKS: dict[str, Callable[[], None]] = {}
+PROBE = SendProbe(VIP, None)
+PROBE_TIME = 0.6
+ETH1 = frozenset({"eth1"})
+
+
+def prevents(failure: str):
+    return lambda check: CHECKS.setdefault(failure, check)
+
+
+rows = pytest.mark.parametrize("row", TABLE, ids=lambda row: row.prevents)
+
+
+@rows
+def test_the_row_prevents_its_failure(row: Row) -> None:
+    CHECKS[row.prevents]()
+
+
+@rows
+def test_the_check_fails_if_the_row_does_nothing(row: Row, monkeypatch) -> None:
+    # A row that keeps its phase and has no action can only break by entering the phase anew.
+    broken = row._replace(actions=()) if row.actions else row._replace(next_phase=row.phases[0])
+    for key in [key for key, each in ROWS.items() if each is row]:
+        monkeypatch.setitem(ROWS, key, broken)
+    with pytest.raises(AssertionError):
+        CHECKS[row.prevents]()
+
+
+def probing() -> Node:
+    node = Node("a", probe_time=PROBE_TIME, policy=ConflictPolicy.YIELD)
+    assert acts(node.wants("abcd")) == [PROBE]
+    return node
+
+
+# ---------------------------------------------------------------------------- this speaker does not answer
+
+
+@prevents("Two nodes answer, or all wait for a speaker that never begins.")
+def follow_or_await_turn() -> None:
+    node = probing()
+    assert acts(node.learns("b", "b") + node.wait(5)) == [STOPS]
+    third = settled("c")
+    assert acts(third.sees("bcd")) == []
+    assert STARTS in third.wait(NEXT_DELAY)
+
+
+@prevents("All others follow a speaker that runs, but does not answer.")
+def release_while_silent() -> None:
+    node = settled("d", "abc")
+    assert None in told(node.learns("d", "d"))
+    assert node.holders == ("", "")
+
+
+@prevents("The VIP leaves a node whose speaker runs.")
+def appoint() -> None:
+    node = settled("b")
+    assert acts(node.learns("a", "b")) == []
+    assert node.holders == ("a", "a")
+
+
+@prevents("A node that returns takes its VIPs back.")
+def await_record() -> None:
+    for record_comes in (True, False):
+        node = Node("a", joined=False)
+        assert acts(node.wants("abcd") + node.ownership.joined(node.now)) == []
+        if record_comes:
+            node.learns("b", "b")
+        assert acts(node.wait(LEARN_TIME)) == ([] if record_comes else [STARTS])
+
+
+@prevents("A speaker that has failed delays the take-over.")
+def stop_asking_a_failed_speaker() -> None:
+    node = Node("a", OLDER)
+    assert acts(node.wants("abc")) == [AskPredecessor(VIP, "b"), AskPredecessor(VIP, "c")]
+    node.sees("ab")
+    assert acts(node.wait(0.05)) == [AskPredecessor(VIP, "b")]
+    assert acts(node.replied("b", answers=False)) == [STARTS]
+
+
+# ------------------------------------------------------------------------------------- the address is new
+
+
+@prevents("A new Service takes the address of another host unnoticed.")
+def probe() -> None:
+    assert reported(probing().heard(OTHER_HOST)) == [("conflict", OTHER_HOST.mac)]
+
+
+@prevents("Each change of the members starts the probes again.")
+def go_on_probing() -> None:
+    node = probing()
+    effects = node.sees("abc") + node.wants("abcd", interfaces=("eth1",)) + node.wait(PROBE_TIME)
+    assert acts(effects) == [SendProbe(VIP, ETH1)] * (PROBES - 1) + [StartAnswering(VIP, ETH1)]
+
+
+@prevents("The other host loses its address, or the Service never gets it.")
+def yield_address() -> None:
+    node = probing()
+    assert acts(node.heard(OTHER_HOST) + node.wait(RETRY_INTERVAL - 1)) == [STOPS]
+    assert acts(node.wait(1 + PROBE_TIME)) == [PROBE] * PROBES + [STARTS]
+
+
+@prevents("Each change of the members delays the next probes.")
+def go_on_yielding() -> None:
+    node = probing()
+    node.heard(OTHER_HOST)
+    node.wait(RETRY_INTERVAL - 1)
+    effects = node.sees("abc") + node.wants("abcd", interfaces=("eth1",)) + node.wait(1)
+    assert acts(effects) == [SendProbe(VIP, ETH1)]
+
+
+# ------------------------------------------------------------------------------------ it begins to answer
+
+
+@prevents("No node gets the packets.")
+def take_over() -> None:
+    for node in (settled("b"), stand_in()):
+        effects = node.sees("bd")
+        assert (acts(effects), reported(effects), node.holders) == ([STARTS], [("took_over", "")], ("b", "b"))
+        assert node.ownership.count_at == node.now, "it must find out whether the LAN reaches it"
+
+
+@prevents("The restart of a speaker moves a VIP, or leaves it without answers.")
+def begin_to_stand_in() -> None:
+    node = settled("b")
+    effects = node.sees("bcd", away="a")
+    assert (acts(effects), reported(effects), node.holders) == ([STANDS_IN], [("stands_in", "")], ("a", "b"))
+
+
+@prevents("A successor that is no longer wanted begins later, or keeps the clients.")
+def cancel_hand_over() -> None:
+    node = handing_over()
+    offered, effects = node.record, node.wants("abcd")
+    assert (acts(effects), reported(effects)) == ([STARTS, Announce(VIP, None)], [("took_over", "")])
+    assert node.record > offered
+    assert acts(node.wait(5)) == []
+
+
+# --------------------------------------------------------------------------------------------- it goes on
+
+
+@prevents("A node that was alone keeps the VIPs of the others.")
+def go_on_answering() -> None:
+    lonely, owner = settled("b"), settled("a")
+    lonely.sees("bc")
+    lonely.sees("b")
+    owner.ownership.learn([(VIP, lonely.record)], owner.now, "b")
+    assert owner.holders == ("a", "a")
+    assert acts(owner.wants("abcd", interfaces=("eth1",))) == [StartAnswering(VIP, ETH1)]
+
+
+@prevents("A new interface gets no answers.")
+def go_on_standing_in() -> None:
+    node = stand_in()
+    for names in (("eth0",), ("eth0", "eth1")):
+        assert acts(node.wants("abcd", interfaces=names)) == [StartAnswering(VIP, frozenset(names), "a")]
+
+
+@prevents("It stops for a speaker that has failed.")
+def await_failed_rival() -> None:
+    node = settled("a")
+    node.sees("acd")
+    assert STOPS not in node.learns("b", "b") + node.wait(NEXT_DELAY)
+    assert node.holders == ("a", "a")
+
+
+@prevents("The VIP ends on the side of a partition that had no clients.")
+def insist() -> None:
+    node = settled("a")
+    node.sees("acd")
+    node.wait(5)
+    node.sees("abcd")
+    assert acts(node.learns("b", "b", "b")) == [Announce(VIP, None)]
+    assert node.holders == ("a", "a")
+
+
+# ----------------------------------------------------------------------------------------------- it stops
+
+
+@prevents("A move leaves a gap.")
+def hand_over() -> None:
+    owner, helper = settled("a"), stand_in()
+    assert (acts(owner.wants("bacd")), acts(helper.sees("abd"))) == (asks("b"), asks("a"))
+    assert STOPS not in owner.wait(60) + helper.wait(60)
+
+
+@prevents("It waits for a successor that has failed.")
+def ask_next_successor() -> None:
+    node = settled("a")
+    node.wants("bcd")
+    assert acts(node.sees("acd")) == asks("c")
+
+
+@prevents("Two nodes answer after a hand-over.")
+def finish_hand_over() -> None:
+    node = handing_over()
+    effects = node.learns("b", "b", "b") + node.wait(5)
+    assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
+
+
+@prevents("Two nodes answer after a partition, or hosts keep the loser's MAC address.")
+def lose_partition() -> None:
+    node = settled("a")
+    node.sees("a")
+    effects = node.learns("b", "b", "b")
+    assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
+    assert None in told(effects), "the winner announces the VIP again when it gets its own record"
+    assert STARTS in node.wait(NEXT_DELAY), "gossip has not confirmed that the winner is back"
+
+
+@prevents("All others follow a speaker that cannot answer.")
+def release_while_answering() -> None:
+    for node, keeper in ((settled("a"), ""), (handing_over(), ""), (stand_in(), "a")):
+        effects = node.sees("bd", away=keeper, unable={node.ownership.me: {0}})
+        assert (acts(effects), reported(effects), node.holders) == ([STOPS], [("withdrew", "")], (keeper, ""))
