@@ -280,7 +280,11 @@ class Ownership:
 
     def count_frames(self, frames: int, now: float) -> None:
         """Handle a reading of the number of frames that this node has received from the LAN."""
-        self._election.provisional.count(frames, now, has_majority=self._election.had_majority(now))
+        election = self._election
+        if now >= election.provisional.due_at:
+            election.provisional.count(frames, now, has_majority=election.had_majority(now))
+        if now >= election.lan_activity.due_at:
+            election.lan_activity.count(frames, now)
 
     def leave(self, now: float, *, staying: bool = False) -> list[Effect]:
         """Hand all VIPs over to other nodes, and stop answering for those that no other node can take.
@@ -319,8 +323,8 @@ class Ownership:
 
     @property
     def count_at(self) -> float:
-        """The time at which to call `count_frames`: infinity unless this node has just taken a VIP over."""
-        return self._election.provisional.due_at
+        """The time at which to call `count_frames`: infinity unless this node has just lost another one."""
+        return min(self._election.provisional.due_at, self._election.lan_activity.due_at)
 
     @property
     def peers(self) -> PeerView:

@@ -11,6 +11,7 @@ from typing import Final
 from crier.election.owner import find_owner, find_speaker
 from crier.ops.text import some
 from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.partitions import SETTLED, NodeHistory, is_on_lan
 from speaker.dataplane.ownership.provisional import ProvisionalTakeOvers
 from speaker.dataplane.ownership.state import VipState
@@ -73,6 +74,7 @@ class OwnerElection:
         self.staying = False
         """True if this node keeps its VIPs while `leaving` is True."""
         self.provisional = ProvisionalTakeOvers()
+        self.lan_activity = LanActivity()
         self.peers = PeerView(frozenset({me}) if membership else None)
         self.history = NodeHistory(me)
         self._last_take_over: tuple[str | None, Interfaces] = None, None
@@ -94,6 +96,8 @@ class OwnerElection:
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._hold_back(peers.connectivity, now, has_grown=bool(returned))
         self._set(peers)
+        if (lost or was_away - away) and self._is_one_of_two(now):
+            self.lan_activity.start(now)
         # Without a new decision, no node would answer for the VIPs that this speaker has stayed out of.
         may_take_more = _is_cut_off(before.connectivity) and not _is_cut_off(peers.connectivity)
         return MembershipChange(
@@ -104,6 +108,11 @@ class OwnerElection:
             other_results=peers.list_other_results(before),
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
+
+    def _is_one_of_two(self, now: float) -> bool:
+        """Return whether this speaker is alone, and only one other one ran until its last loss."""
+        is_alone = self.peers.reachable == {self.me}
+        return is_alone and self.history.count_side(self.peers.abilities, None, None, now).known <= 2
 
     def _hold_back(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
         """Take no VIP while this speaker is alone in a large cluster, nor while the others return."""

@@ -18,6 +18,11 @@ end of a partition, and gossip must find the others again.  The time is as long 
 MAX_WAIT: Final = 3.0
 
 
+def find_reading_interval(silence: float) -> float:
+    """Return the seconds until the next reading of a frame counter that has not changed for so long."""
+    return min(max(silence / 8, INTERVAL), MAX_INTERVAL)
+
+
 class ProvisionalTakeOvers:
     def __init__(self) -> None:
         self.due_at = float("inf")
@@ -42,7 +47,7 @@ class ProvisionalTakeOvers:
         before, self._frames, silence = self._frames, frames, now - self._since
         self._is_doubtful |= frames == before or not has_majority
         if not self._has_heard and before in (None, frames):
-            self.due_at = now + min(max(silence / 8, INTERVAL), MAX_INTERVAL)
+            self.due_at = now + find_reading_interval(silence)
         elif not self._has_heard and self._is_doubtful:
             self.due_at, self._has_heard = now + min(max(silence, MIN_WAIT), MAX_WAIT), True
         else:

@@ -71,4 +71,6 @@ def _still_serves(cluster: Cluster, before: State, step: Step) -> bool:
     if not any(each.name in side and each.has_joined and not each.is_stopping for each in state.running):
         return False  # no speaker remembers where the VIP is
     living = len(cluster.names) - len(state.off)
-    return not state.cut or (len(side) > 1 and 2 * len(side) >= living)
+    if is_one_way and len(side) == 1:
+        return False  # it may be the node that the clients cannot use
+    return 2 * len(side) >= living

@@ -7,6 +7,7 @@ import pytest
 from speaker.dataplane.ownership import partitions
 from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.decision import Result
+from speaker.dataplane.ownership.lan_activity import LanActivity
 from speaker.dataplane.ownership.state import HandingOver, Idle, Owned, StandingIn
 from speaker.dataplane.ownership.table import ROWS
 from speaker.ipc.connectivity import Connectivity
@@ -15,13 +16,19 @@ from tests.speaker.search.explorer import explore
 from tests.speaker.search.promises import BrokenPromise
 
 CUTS = frozenset({"cut"})
+LAST_TWO = Bounds(3, 2, kinds=CUTS, dead=1)
 SMALL = {
+    "2 speakers, 2 events": Bounds(2, 2),
+    "2 speakers with a second LAN": Bounds(2, 2, has_second_lan=True),
+    "3 speakers, one is dead, a cut": LAST_TWO,
     "3 speakers, 2 events": Bounds(3, 2),
     "the same with a second LAN": Bounds(3, 2, has_second_lan=True),
     "3 speakers, 1 event, 1 delay": Bounds(3, 1, delays=1),
     "4 speakers, 1 event": Bounds(4, 1),
 }
 LARGE = {
+    "2 speakers, 3 events": Bounds(2, 3),
+    "2 speakers, 2 events, 1 delay": Bounds(2, 2, delays=1),
     "3 speakers, 3 events": Bounds(3, 3),
     "the same with a second LAN": Bounds(3, 3, has_second_lan=True),
     "3 speakers, 2 events, 1 delay": Bounds(3, 2, delays=1),
@@ -80,6 +87,18 @@ def test_the_search_finds_that_a_second_lan_hides_a_partition(monkeypatch) -> No
         explore(Bounds(3, 2, has_second_lan=True, kinds=CUTS))
     assert list_events(found.value) == [
         "@ a second LAN",
+        "> node n1 is cut off",
+        "> the partition ends",
+        "= n0 has served all the time, but n1 has the VIP",
+    ]
+
+
+@pytest.mark.parametrize("bounds", [Bounds(2, 2, kinds=CUTS), LAST_TWO], ids=["of two", "of three"])
+def test_the_search_finds_that_the_last_two_nodes_swap_without_the_frame_counter(monkeypatch, bounds) -> None:
+    monkeypatch.setattr(LanActivity, "start", lambda *_: None)
+    with pytest.raises(BrokenPromise) as found:
+        explore(bounds)
+    assert list_events(found.value)[1:] == [
         "> node n1 is cut off",
         "> the partition ends",
         "= n0 has served all the time, but n1 has the VIP",

@@ -7,8 +7,8 @@ import pytest
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
 
-@pytest.mark.parametrize("seconds", [2.0, 8.0, 70.0])
-@pytest.mark.parametrize("size", [4, 6])
+@pytest.mark.parametrize("seconds", [0.6, 2.0, 8.0, 70.0])
+@pytest.mark.parametrize("size", [2, 4, 6])
 def test_the_owners_from_before_keep_their_vips(size: int, seconds: float) -> None:
     simulation = SpeakerSimulation(seed=size, size=size, vips=6, stand_in_time=300.0, equal=True)
     simulation.run(4.0)
@@ -22,13 +22,14 @@ def test_the_owners_from_before_keep_their_vips(size: int, seconds: float) -> No
     assert {address: simulation.owners(address) for address in before} == before
 
 
-def test_of_two_nodes_the_one_that_was_unplugged_does_not_insist() -> None:
+@pytest.mark.parametrize("seconds", [1.0, 2.0, 8.0, 70.0])
+def test_of_two_nodes_the_one_that_was_unplugged_does_not_insist(seconds: float) -> None:
     """The clients have used the other one meanwhile."""
     simulation = SpeakerSimulation(seed=1, size=2, vips=1, stand_in_time=300.0, equal=True)
     simulation.run(4.0)
     (vip,) = simulation.state.vips
     simulation.unplug(vip.candidates[0])
-    simulation.run(8.0)
+    simulation.run(seconds)
     simulation.heal()
     simulation.run(5.0)
     assert simulation.owners(vip.address) == {vip.candidates[1]}

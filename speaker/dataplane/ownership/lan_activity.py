@@ -1,0 +1,39 @@
+"""Finds out whether the LAN still reaches one of the last two nodes after it has lost the other one.
+
+Of two nodes, neither has a majority, so a count cannot tell which one is cut off.  The frame counter can: a
+node behind a blocked switch port receives nothing until the partition ends.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from speaker.dataplane.ownership.provisional import MAX_WAIT, find_reading_interval
+from speaker.dataplane.ownership.timers import NEVER
+
+MIN_LEAD: Final = 0.25
+"""Shortest time in seconds by which the first frame must precede the other speaker's return.  A later frame
+may only be the end of the partition.  Gossip takes longer to reconnect after a long silence, so the time
+grows to half of the silence, up to `MAX_WAIT`."""
+
+
+class LanActivity:
+    def __init__(self) -> None:
+        self.due_at = NEVER
+        """The time at which to call `count`."""
+        self.proven_at = NEVER
+        """If the other speaker returns after this time, the LAN has reached this node in the partition."""
+        self._since = 0.0
+        self._frames: int | None = None
+
+    def start(self, now: float) -> None:
+        """Read the frame counter from now on, until it changes."""
+        self.due_at, self.proven_at, self._since, self._frames = now, NEVER, now, None
+
+    def count(self, frames: int, now: float) -> None:
+        """Handle a reading of the number of frames that this node has received from the LAN."""
+        before, self._frames, silence = self._frames, frames, now - self._since
+        if before in (None, frames):
+            self.due_at = now + find_reading_interval(silence)
+        else:
+            self.due_at, self.proven_at = NEVER, now + min(max(silence / 2, MIN_LEAD), MAX_WAIT)
