@@ -142,7 +142,7 @@ class Finding:
 def step(
     check: str, severity: Severity, text: str, remedy: Remedy = Remedy(), *, grade: Grade = "possible"
 ) -> Finding:
-    """Return the result of a step of `crier why` or `verify`, which concerns only their Service."""
+    """Return a result without subjects."""
     return Finding(severity, text, remedy, check=check, grade=grade)
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding
 from crier.inspect.cluster import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
@@ -20,6 +20,7 @@ from crier_cli.verify import failover, findings, objects
 from crier_cli.verify.findings import CheckedVip
 from crier_cli.verify.stage import Stage
 from crier_cli.why.command import explain
+from crier_cli.why.steps import StepName, step
 
 SUMMARY = "create a Service for each pool, and check from every node that it works"
 EPILOG: Final = """\
@@ -107,7 +108,7 @@ class Verifier:
             return
         await stage.create()
         targets, refused = await stage.create_services(targets, cluster.speaker_flag("lb-class"))
-        self.checks += [step("address", "skipped", text) for text in refused]
+        self.checks += [step(StepName.ADDRESS, "skipped", text) for text in refused]
         vips = await stage.wait_for_addresses(targets, ADDRESS_TIMEOUT)
         assigned = [vip for vip in vips if vip.address]
         if assigned:
@@ -118,7 +119,7 @@ class Verifier:
         if self.command.options.failover:
             if any(check.state == "fail" for check in self.checks):
                 text = "no speaker was restarted, because other checks fail"
-                self.checks.append(step("failover", "skipped", text))
+                self.checks.append(step(StepName.FAILOVER, "skipped", text))
             else:
                 self.checks.append(await failover.restart_owner(self.command, stage, vips))
 

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding
 from crier.inspect.cluster import ReadOptions, Speaker
 from crier.kube.resources import PODS
 from crier.ops.remedies import Remedy, kubectl, shell
@@ -18,6 +18,7 @@ from crier_cli.verify.backend import GREETING
 from crier_cli.verify.client import PORT
 from crier_cli.verify.findings import CheckedVip, longest_gap
 from crier_cli.verify.stage import Stage
+from crier_cli.why.steps import StepName, step
 
 RESTART_TIMEOUT: Final = 30.0
 POLL_INTERVAL: Final = 0.5
@@ -41,7 +42,7 @@ async def restart_owner(command: Command, stage: Stage, vips: tuple[CheckedVip, 
         speaker = next((speaker for speaker in speakers if speaker.node == owner), None)
         if speaker is not None:
             return await _restart(command, stage, vip, speaker)
-    return step("failover", "skipped", "no node answers for an address in layer 2")
+    return step(StepName.FAILOVER, "skipped", "no node answers for an address in layer 2")
 
 
 async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Speaker) -> Finding:
@@ -59,7 +60,7 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
     if not is_back:
         text = f"{speaker.node} has no working speaker {RESTART_TIMEOUT:.0f} s after its restart"
         return step(
-            "failover",
+            StepName.FAILOVER,
             "error",
             text,
             Remedy("look at its pod", kubectl(command.namespace, "get", "pods", "-o", "wide")),
@@ -74,8 +75,8 @@ async def _restart(command: Command, stage: Stage, vip: CheckedVip, speaker: Spe
     text = f"{vip.address}: the speaker on {speaker.node} was restarted; {'; '.join(parts)}"
     if gap > LONG_GAP or ended:
         look = Remedy("see whether the address has moved, and why", shell("crier", "events"))
-        return step("failover", "warning", text, look, grade="possible")
-    return step("failover", "ok", text)
+        return step(StepName.FAILOVER, "warning", text, look, grade="possible")
+    return step(StepName.FAILOVER, "ok", text)
 
 
 async def _wait_for_successor(command: Command, before: Speaker) -> bool:

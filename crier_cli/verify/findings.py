@@ -8,7 +8,7 @@ from typing import Final
 
 from crier.diagnosis.checks.gossip import members
 from crier.diagnosis.checks.programs import balancing, speakers
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding
 from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
@@ -19,6 +19,7 @@ from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
 from crier_cli.why.command import Explanation
+from crier_cli.why.steps import StepName, step
 
 GUIDE: Final = "docs/operating.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"
@@ -68,40 +69,42 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
     if absent and not found:
         found = [
             step(
-                "speakers",
+                StepName.SPEAKERS,
                 "error",
                 f"the speaker on {some(absent)} has not joined the others",
                 Remedy("look again in a minute", DOCTOR),
                 grade="possible",
             )
         ]
-    yield from (replace(each, severity="error", check="speakers") for each in found)
+    yield from (replace(each, severity="error", check=StepName.SPEAKERS) for each in found)
     if not found:
-        yield step("speakers", "ok", f"all {len(survey.documents)} answer and reach each other")
+        yield step(StepName.SPEAKERS, "ok", f"all {len(survey.documents)} answer and reach each other")
     yield from (each for each in balancing.run(survey) if each.is_problem)
 
 
 def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Finding:
     if vip.address:
-        return step("address", "ok", f"{vip} after {vip.seconds:.1f} s")
+        return step(StepName.ADDRESS, "ok", f"{vip} after {vip.seconds:.1f} s")
     text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
     if explanation is None:
-        return step("address", "error", text, Remedy("run all checks", DOCTOR), grade="possible")
-    return step("address", "error", text, explanation.fix, grade=explanation.grade or "possible")
+        return step(StepName.ADDRESS, "error", text, Remedy("run all checks", DOCTOR), grade="possible")
+    return step(StepName.ADDRESS, "error", text, explanation.fix, grade=explanation.grade or "possible")
 
 
 def check_announcement(vip: CheckedVip, explanation: Explanation) -> Finding:
     """Check that one node answers for the VIP, or that nodes announce it by BGP."""
     if not explanation.healthy:
         text = f"{vip}{_reason(explanation)}"
-        return step("announcement", "error", text, explanation.fix, grade=explanation.grade or "possible")
+        return step(
+            StepName.ANNOUNCEMENT, "error", text, explanation.fix, grade=explanation.grade or "possible"
+        )
     if is_in_layer2(explanation):
-        return step("announcement", "ok", f"{vip}: {explanation.owner} answers")
-    return step("announcement", "ok", f"{vip}: announced by BGP only")
+        return step(StepName.ANNOUNCEMENT, "ok", f"{vip}: {explanation.owner} answers")
+    return step(StepName.ANNOUNCEMENT, "ok", f"{vip}: announced by BGP only")
 
 
 def is_in_layer2(explanation: Explanation) -> bool:
-    return any(each.step == "layer 2" and each.state == "ok" for each in explanation.steps)
+    return any(each.step == StepName.LAYER2 and each.state == "ok" for each in explanation.steps)
 
 
 def _reason(explanation: Explanation | None) -> str:
@@ -115,14 +118,14 @@ def check_clients(clients: Sequence[Client]) -> Iterator[Finding]:
         if not client.reports:
             text = f"the test's pod on {client.node} does not run: {client.error}"
             look = Remedy("check the node and its kubelet", shell("kubectl", "describe", "node", client.node))
-            yield step("nodes", "error", text, look, grade="possible")
+            yield step(StepName.NODES, "error", text, look, grade="possible")
 
 
 def check_backend(reason: str) -> Finding:
     """Report that the test's own server does not run.  `reason`: the reason that Kubernetes gives."""
     text = f"the server of the test does not run: {reason}"
     advice = "remove this reason; the server is a normal pod with the image of the speakers"
-    return step("nodes", "error", text, Remedy(advice), grade="seen")
+    return step(StepName.NODES, "error", text, Remedy(advice), grade="seen")
 
 
 def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
@@ -133,10 +136,10 @@ def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
         text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
         causes = CLUSTER_POLICY, "the pod network", "the node has no rule for the Service"
         look = watch_packets("see where the packets end", next(iter(errors)), "port", str(BACKEND_PORT))
-        return Finding("error", text, look, grade="possible", causes=causes, check="service")
+        return Finding("error", text, look, grade="possible", causes=causes, check=StepName.SERVICE)
     if not clients:
-        return step("service", "skipped", f"{vip}: no node could be asked")
-    return step("service", "ok", f"{vip}: answers on all {len(clients)} nodes")
+        return step(StepName.SERVICE, "skipped", f"{vip}: no node could be asked")
+    return step(StepName.SERVICE, "ok", f"{vip}: answers on all {len(clients)} nodes")
 
 
 def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding:
@@ -149,7 +152,7 @@ def check_lan(vip: CheckedVip, clients: Sequence[Client], owner: str) -> Finding
         errors = [client.reports[-1].lan_error for client in clients if client.reports]
         reason = next(filter(None, errors), "there is no second node")
         remedy = Remedy("ask from another host", shell("crier", "why", "SERVICE", "--lan", "eth0"))
-        return step("lan", "skipped", f"{vip}: {reason}", remedy)
+        return step(StepName.LAN, "skipped", f"{vip}: {reason}", remedy)
     reports = {client.node: client.last(vip.address) for client in asking}
     return _judge_lan(vip, reports, node_names(clients), owner)
 
@@ -163,7 +166,9 @@ def _judge_lan(
     closed = [node for node, report in reports.items() if not report.connected]
     if not closed and len(hosts) == 1:
         return step(
-            "lan", "ok", f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}"
+            StepName.LAN,
+            "ok",
+            f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}",
         )
     look = Remedy("run all checks", DOCTOR)
     causes: tuple[str, ...] = ()
@@ -179,7 +184,7 @@ def _judge_lan(
         text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(closed)}"
         causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
         look = watch_packets("see where the packets end", owner, "tcp", "and", "host", vip.address)
-    return Finding("error", f"{vip}: {text}", look, grade="possible", causes=causes, check="lan")
+    return Finding("error", f"{vip}: {text}", look, grade="possible", causes=causes, check=StepName.LAN)
 
 
 def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explanation) -> Finding | None:
@@ -202,9 +207,9 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
             watch_packets("see whether its answers leave", missing[0], "src", "host", vip.address),
             grade="possible",
             causes=(f"a switch drops its answers ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
-            check="balancing",
+            check=StepName.BALANCING,
         )
-    return step("balancing", "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
+    return step(StepName.BALANCING, "ok", f"{vip}: {some(sorted(serving))} serve other hosts")
 
 
 def _find_serving(vip: CheckedVip, clients: Sequence[Client], names: Mapping[str, str]) -> set[str]:
@@ -226,11 +231,11 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     for node, placement in placements.items():
         if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
             text = f"{vip}: {node} should announce it to {some(sorted(lacking))}, and has not"
-            return step("bgp", "error", text, Remedy("check the sessions", DOCTOR), grade="possible")
+            return step(StepName.BGP, "error", text, Remedy("check the sessions", DOCTOR), grade="possible")
     if routes.errors:
-        return step("bgp", "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
+        return step(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
     if told := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:
-        return step("bgp", "ok", f"{vip}: announced by {'; '.join(told)}")
+        return step(StepName.BGP, "ok", f"{vip}: announced by {'; '.join(told)}")
     return _explain_unrouted(vip, placements.values())
 
 
@@ -238,7 +243,7 @@ def _explain_unrouted(vip: CheckedVip, placements: Iterable[BgpPlacement]) -> Fi
     reason = next((placement.objection for placement in placements if placement.objection), "")
     text = f"{vip}: no node announces it to a BGP peer{f': {reason}' if reason else ''}"
     remedy = Remedy("create a BGPPeer and a BGPAdvertisement, or omit --bgp")
-    return step("bgp", "error", text, remedy, grade="follows")
+    return step(StepName.BGP, "error", text, remedy, grade="follows")
 
 
 def longest_gap(clients: Sequence[Client], address: str, since: Mapping[str, int]) -> tuple[float, str]:

@@ -8,13 +8,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.finding import Finding
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import parse_time
 from crier.ops.remedies import Remedy
 from crier_cli.verify.client import PORT
+from crier_cli.why.steps import StepName, step
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABELS: Final = {MANAGED_BY: "crier-verify"}
@@ -60,26 +61,26 @@ def choose_targets(cluster: ClusterState, only: Collection[str]) -> tuple[list[T
     checks = _check_pools(cluster, only)
     if not pools and not checks:
         remedy = Remedy("create one (docs/installation.md)")
-        return [], [step("pools", "error", "there is no IPAddressPool", remedy, grade="follows")]
+        return [], [step(StepName.POOLS, "error", "there is no IPAddressPool", remedy, grade="follows")]
     targets = []
     for each in pools:
         if each.allocation and (reason := each.allocation.objection(NAMESPACE_PREFIX, {}, LABELS)):
             checks.append(
-                step("pools", "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
+                step(StepName.POOLS, "skipped", f"pool {each.name} {reason.replace(NAMESPACE_PREFIX, '')}")
             )
             continue
         families = sorted({f"IPv{network.version}" for network in each.networks})
         targets += [Target(each.name, family) for family in families]
     if len(targets) > MAX_TARGETS:
         text = f"only the first {MAX_TARGETS} of {len(targets)} pools and address families are tested"
-        checks.append(step("pools", "skipped", text, Remedy("select others with --pool")))
+        checks.append(step(StepName.POOLS, "skipped", text, Remedy("select others with --pool")))
     return targets[:MAX_TARGETS], checks
 
 
 def _check_pools(cluster: ClusterState, only: Collection[str]) -> list[Finding]:
     _, problems = read_pools(pool for pool in cluster.pools.values() if not only or pool.name in only)
     remedy = Remedy("correct this IPAddressPool")
-    return [step("pools", "error", problem, remedy, grade="follows") for problem in problems]
+    return [step(StepName.POOLS, "error", problem, remedy, grade="follows") for problem in problems]
 
 
 def choose_name() -> str:

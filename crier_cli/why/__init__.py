@@ -1,5 +1,6 @@
 """`crier why SERVICE`: follows the path from a client to a Service, and says where it breaks.
 
+steps.py            names the steps
 service_path.py     derives the steps from the state of the cluster
 speaker_probes.py   lets speakers connect to the Service
 local_probes.py     connects from this machine; `client_location.py` says what that proves

@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from crier.diagnosis.admission import Admissions
-from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.health import other_host
 from crier.diagnosis.vips import VipLine, find_addresses
 from crier.inspect.cluster import ClusterState
@@ -21,8 +21,8 @@ from crier.ops.remedies import Remedy, shell, watch_packets
 from crier.ops.text import some
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import Place
+from crier_cli.why.steps import StepName, step
 
-CHECK: Final = "client"
 HERE: Final = "this machine"
 SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
 IGNORES_ARP: Final = "/proc/sys/net/ipv4/conf/{}/drop_gratuitous_arp"
@@ -99,7 +99,7 @@ def drop_disproved(
                 and (speaker.node, tried.address, tried.port) in accepting
             ):
                 text = f"{speaker.node} cannot connect to port {tried.port} itself, but other hosts can"
-                steps.append(step("port", "skipped", f"{tried.address}: {text}"))
+                steps.append(step(StepName.PORT, "skipped", f"{tried.address}: {text}"))
             else:
                 kept.append(tried)
         speakers[place] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
@@ -144,12 +144,14 @@ class ClientPath:
         nodes, ports = some(node for node, _ in good), some(str(port) for _, port in good)
         senders = some(sorted(name for each in good.values() for name in each if each[name].accepted))
         text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
-        return step(CHECK, "ok", f"{self._vip.address}: {text}")
+        return step(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
 
     def _judge_failed(self, node: str, port: int, results: Results, own: OwnTest | None) -> Finding:
         address = self._vip.address
         if self._vip.health in ("conflict", "several"):  # they went to the host that answered first
-            return step(CHECK, "skipped", f"{address} port {port}: the SYNs may have gone to another host")
+            return step(
+                StepName.CLIENT, "skipped", f"{address} port {port}: the SYNs may have gone to another host"
+            )
         bars = {
             sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
             for sender in results
@@ -157,13 +159,17 @@ class ClientPath:
         proofs = {sender: each for sender, each in results.items() if each.accepted or not bars[sender]}
         if not proofs:
             why = f"{some(bars.values())} may keep nodes away"
-            return step(CHECK, "skipped", f"{address} port {port}: not tested from the nodes, because {why}")
+            return step(
+                StepName.CLIENT, "skipped", f"{address} port {port}: not tested from the nodes, because {why}"
+            )
         text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
         fault = self._fault(port, [node], proofs.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
             return replace(fault, suspects=named("Node", *proofs))
         if own and port in own.open_ports and not own.place.doubt and find_serving(self._vip) == {node}:
-            return step(CHECK, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client")
+            return step(
+                StepName.CLIENT, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client"
+            )
         barrier = "a firewall or policy that admits clients, but no nodes"
         if own and port in own.closed_ports:
             barrier = "a firewall or policy"  # it keeps this machine out, too
@@ -175,19 +181,21 @@ class ClientPath:
             if not any(port.protocol == "TCP" for port in self._service.ports):
                 why = "only TCP ports must answer"
             text = f"no connection went to {some(untested)} over the LAN: {why}"
-            yield step(CHECK, "skipped", f"{self._vip.address}: {text}")
+            yield step(StepName.CLIENT, "skipped", f"{self._vip.address}: {text}")
 
     def _judge_own(self, own: OwnTest, *, nodes_connect: bool) -> Iterator[Finding]:
         address = self._vip.address
         if own.place.obstacle:
-            yield step("here", "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
+            yield step(StepName.HERE, "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
         if self._had_old_mac(own):
             yield self._explain_old_mac(own)
         if own.answer is not None:
             yield self._judge_answer(own.answer, own.other_hosts, own.place)
         if own.open_ports:
             yield step(
-                CHECK, "ok", f"{address}: port {some(map(str, sorted(own.open_ports)))} answers {HERE}"
+                StepName.CLIENT,
+                "ok",
+                f"{address}: port {some(map(str, sorted(own.open_ports)))} answers {HERE}",
             )
         for each in own.connections:
             if each.accepted < each.sent:
@@ -219,7 +227,7 @@ class ClientPath:
             about=own.address,
             evidence="the query of this test may have corrected the entry" if own.answer else "",
             causes=("it ignores gratuitous ARP or NDP", "a switch filters them", "a static entry"),
-            check="lan",
+            check=StepName.LAN,
         )
 
     def _explain_stall(self, result: LanConnection, place: Place) -> Finding:
@@ -256,7 +264,7 @@ class ClientPath:
         if is_far and (nodes := self._find_without_route(place.source)):
             return self._explain_no_route_back(fault, nodes, place.source)
         if doubt := f"{bar} may keep it away" if bar else place.doubt:
-            return step("here", "skipped", f"{fault.about}: {text}, but {doubt}")
+            return step(StepName.HERE, "skipped", f"{fault.about}: {text}, but {doubt}")
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
             f"the node's route back to {HERE}",
@@ -287,7 +295,7 @@ class ClientPath:
             severity="warning",
             evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
             remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
-            check="lan",
+            check=StepName.LAN,
             explains=Symptom.CLIENTS,
         )
 
@@ -295,10 +303,10 @@ class ClientPath:
         """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""
         address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
         if answer.problem:
-            return step("lan", "skipped", f"{address}: {answer.problem}")
+            return step(StepName.LAN, "skipped", f"{address}: {answer.problem}")
         if others and self._cluster.arp_proxies.issuperset(others):
             return step(
-                "lan", "ok", f"{address}: a router ({some(others)}) answers {HERE} by local proxy ARP"
+                StepName.LAN, "ok", f"{address}: a router ({some(others)}) answers {HERE} by local proxy ARP"
             )
         if nodes and others:
             cluster = self._cluster
@@ -306,20 +314,22 @@ class ClientPath:
                 others[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
             )
             text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {HERE}"
-            return replace(cause, check="lan", about=address, text=text)
+            return replace(cause, check=StepName.LAN, about=address, text=text)
         if len(nodes) == 1:
-            return step("lan", "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {HERE}")
+            return step(StepName.LAN, "ok", f"{address}: {nodes[0]} ({some(answer.macs)}) answers {HERE}")
         if nodes:
             look = Remedy("run all checks", shell("crier", "doctor"))
             text = f"{address}: several nodes answer {HERE}: {some(nodes)}"
-            return Finding("error", text, look, grade="possible", check="lan", symptom=Symptom.SECOND_NODE)
+            return Finding(
+                "error", text, look, grade="possible", check=StepName.LAN, symptom=Symptom.SECOND_NODE
+            )
         return self._judge_other_hosts(others, place) if others else self._judge_silence(place)
 
     def _judge_other_hosts(self, macs: Sequence[str], place: Place) -> Finding:
         vip = self._vip
         text = f"{vip.address}: {some(macs)} answers {HERE}"
         if vip.is_only_routed or vip.owner not in self._cluster.hosts:  # a router, or a node that is silent
-            return step("lan", "ok", text)
+            return step(StepName.LAN, "ok", text)
         causes = ["another host has the address", "a router or access point does proxy ARP"]
         return Finding(
             "warning",
@@ -327,18 +337,24 @@ class ClientPath:
             self._watch_queries(),
             grade="possible",
             causes=("this machine is on another LAN", *causes) if place.doubt else tuple(causes),
-            check="lan",
+            check=StepName.LAN,
             explains=Symptom.CLIENTS,
         )
 
     def _judge_silence(self, place: Place) -> Finding:
         text = f"{self._vip.address}: no host answers {HERE}"
         if place.doubt:
-            return step("here", "skipped", f"{text}, but {place.doubt}")
+            return step(StepName.HERE, "skipped", f"{text}, but {place.doubt}")
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
         look = self._watch_queries()
         return Finding(
-            "error", text, look, grade="possible", causes=causes, check="lan", symptom=Symptom.NO_ANSWER
+            "error",
+            text,
+            look,
+            grade="possible",
+            causes=causes,
+            check=StepName.LAN,
+            symptom=Symptom.NO_ANSWER,
         )
 
     def _watch_queries(self) -> Remedy:
@@ -357,7 +373,7 @@ class ClientPath:
             named("Node", *nodes),
             grade="possible",
             about=f"{address} port {port}",
-            check=CHECK,
+            check=StepName.CLIENT,
             symptom=Symptom.NO_PORT,
         )
 

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from crier.diagnosis.checks.egress import EGRESS
 from crier.diagnosis.finding import Finding, Grade, State
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, ReadOptions
@@ -18,18 +17,28 @@ from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Styled, Table
-from crier_cli.why.client_path import CHECK, ClientPath, OwnTest, Tests, drop_disproved
+from crier_cli.why.client_path import ClientPath, OwnTest, Tests, drop_disproved
 from crier_cli.why.conclusion import add_cause, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
 from crier_cli.why.local_probes import try_from_here
 from crier_cli.why.service_path import NodeRole, ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
+from crier_cli.why.steps import StepName
 
 SUMMARY = "test a Service, and say why it works or not, and what to do"
 MAX_EVENTS: Final = 5
 MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
-MAIN_STEPS: Final = ("allocation", "endpoints", "answer", "bgp", CHECK, "lan", "port", "here")
+MAIN_STEPS: Final = (
+    StepName.ALLOCATION,
+    StepName.ENDPOINTS,
+    StepName.ANSWER,
+    StepName.BGP,
+    StepName.CLIENT,
+    StepName.LAN,
+    StepName.PORT,
+    StepName.HERE,
+)
 """The steps that the short form shows although nothing is wrong, the most important first."""
 MAX_SENDERS: Final = 10
 """Number of nodes in the short form of the table of pods that send from the address."""
@@ -89,7 +98,8 @@ class Explanation:
     def healthy(self) -> bool:
         """False if clients or egress fail, even if only some of their connections do."""
         return not any(
-            step.state == "fail" or (step.step, step.state) == (CHECK, "warn") for step in self.steps
+            step.state == "fail" or (step.step, step.state) == (StepName.CLIENT, "warn")
+            for step in self.steps
         )
 
     @property
@@ -195,7 +205,7 @@ def render(command: Command, explanation: Explanation) -> None:
         text = "see the first line" if _is_told(step, explanation) else step.text
         gap = " " * (state_width - len(step.state))
         command.say(tables.mark(step.state), f"{gap}  {step.step:{name_width}}  {text}")
-        if step.step == EGRESS and step.remedy != explanation.remedy:
+        if step.step == StepName.EGRESS and step.remedy != explanation.remedy:
             command.out.remedy(Remedy.read(step.remedy, step.command), indent=state_width + name_width + 4)
     if explanation.egress:
         command.say()
@@ -206,7 +216,7 @@ def render(command: Command, explanation: Explanation) -> None:
 
 def choose_steps(explanation: Explanation) -> list[Step]:
     """Return the steps for the short form, in the order of the way."""
-    steps = [step for step in explanation.steps if step.step != EGRESS]
+    steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
     failed = [step for step in steps if step.state == "fail"]
     warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]
     # of several addresses or tests, the last one stands for all: it is the nearest to the client
@@ -217,7 +227,7 @@ def choose_steps(explanation: Explanation) -> list[Step]:
 
 
 def _select_egress(explanation: Explanation) -> list[Step]:
-    return [step for step in explanation.steps if step.step == EGRESS]
+    return [step for step in explanation.steps if step.step == StepName.EGRESS]
 
 
 def _is_told(step: Step, explanation: Explanation) -> bool:

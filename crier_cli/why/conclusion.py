@@ -7,20 +7,20 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Final, Literal, TypeAlias
 
-from crier.diagnosis.checks.egress import EGRESS
 from crier.diagnosis.checks.links import loss
 from crier.diagnosis.finding import Finding, Grade, Symptom, named
 from crier.diagnosis.health import DOCTOR
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
-from crier_cli.why.client_path import CHECK, OwnTest
+from crier_cli.why.client_path import OwnTest
 from crier_cli.why.service_path import ServicePath
+from crier_cli.why.steps import StepName
 
 Checks: TypeAlias = AbstractSet[str]
 """The names of steps."""
 HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
-TESTS: Final = (CHECK, "answer", "lan", "port")
+TESTS: Final = (StepName.CLIENT, StepName.ANSWER, StepName.LAN, StepName.PORT)
 REQUESTS: Final = "requests (the test only opens connections)"
 CLIENTS: Final = "the way between a client and the node"
 ROUTED_CLIENTS: Final = "clients behind a router"
@@ -53,14 +53,16 @@ class Conclusion:
 
 def conclude(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) -> Conclusion:
     """`own`: the tests from this machine."""
-    inbound = [step for step in steps if step.check != EGRESS]
-    outbound = next((step for step in steps if (step.check, step.severity) == (EGRESS, "error")), None)
+    inbound = [step for step in steps if step.check != StepName.EGRESS]
+    outbound = next(
+        (step for step in steps if (step.check, step.severity) == (StepName.EGRESS, "error")), None
+    )
     if failure := _find_failure(way, inbound, own):
         return replace(failure, text=f"{failure.text}. {EGRESS_FAILS}, too") if outbound else failure
     if outbound:
         return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
     if way.is_idle:
-        return Conclusion(IDLE, untested=(EGRESS, "its ports"))
+        return Conclusion(IDLE, untested=(StepName.EGRESS, "its ports"))
     doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
     return _limit_to_own_subnet(way, doubt or _describe_success(way, steps, own), own)
 
@@ -77,9 +79,13 @@ def _limit_to_own_subnet(way: ServicePath, success: Conclusion, own: Sequence[Ow
 def _find_failure(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion | None:
     if failed := [step for step in steps if step.severity == "error"]:
         first = next((step for step in failed if step.remedy.words), failed[0])
-        alike = [step for step in failed if step.check == CHECK] if first.check == CHECK else [first]
+        alike = (
+            [step for step in failed if step.check == StepName.CLIENT]
+            if first.check == StepName.CLIENT
+            else [first]
+        )
         return _blame(_name_effect(way, steps, own), way, alike)
-    unsteady = [step for step in steps if (step.check, step.severity) == (CHECK, "warning")]
+    unsteady = [step for step in steps if (step.check, step.severity) == (StepName.CLIENT, "warning")]
     return _blame(IN_PART, way, unsteady) if unsteady else None
 
 
@@ -104,25 +110,25 @@ def _judge_from_here(own: Sequence[OwnTest], failed: Checks) -> str | None:
     if any(result.accepted for each in own for result in each.connections):
         return CONNECTS if all(each.is_open for each in own) else IN_PART
     is_refused = any(each.stalled_ports or (each.closed_ports and not each.place.doubt) for each in own)
-    return BROKEN if is_refused and failed & {CHECK, "lan"} else None
+    return BROKEN if is_refused and failed & {StepName.CLIENT, StepName.LAN} else None
 
 
 def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
     """Return what the connections of other nodes show; None if none has worked."""
-    results = {step.severity for step in steps if step.check == CHECK}
+    results = {step.severity for step in steps if step.check == StepName.CLIENT}
     if not results & {"ok", "warning"}:  # with a warning, some connections have worked
         return None
-    return IN_PART if "warning" in results or failed & {CHECK, "port"} else NODES_CONNECT
+    return IN_PART if "warning" in results or failed & {StepName.CLIENT, StepName.PORT} else NODES_CONNECT
 
 
 def _judge_without_connection(way: ServicePath, failed: Checks) -> str:
     """Return what follows if no connection has worked."""
-    if "service" in failed:
+    if StepName.SERVICE in failed:
         return NOT_SERVED
     is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)
-    if way.addresses and not is_announced and not failed & {"endpoints", "lan"}:
+    if way.addresses and not is_announced and not failed & {StepName.ENDPOINTS, StepName.LAN}:
         return NOT_ANNOUNCED
-    return IN_PART if failed == {"port"} and way.serves_in_part else BROKEN
+    return IN_PART if failed == {StepName.PORT} and way.serves_in_part else BROKEN
 
 
 def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
@@ -132,7 +138,7 @@ def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) 
             text = f"Nothing shows that {vip.address} works: {vip.note}"
             return Conclusion(text, verdict.cause.remedy, verdict.cause.grade)
     for step in steps:
-        if step.check == "lan" and step.explains & HIDDEN:
+        if step.check == StepName.LAN and step.explains & HIDDEN:
             return Conclusion(
                 f"It works for the nodes, but maybe not for clients: {step}", step.remedy, step.grade
             )
@@ -146,8 +152,8 @@ def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) 
 
 def _describe_success(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion:
     untested = [REQUESTS]
-    if any((step.check, step.severity) == (EGRESS, "skipped") for step in steps):
-        untested.append(EGRESS)
+    if any((step.check, step.severity) == (StepName.EGRESS, "skipped") for step in steps):
+        untested.append(StepName.EGRESS)
     if ranges := some(way.service.source_ranges):
         untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
     if any(each.open_ports for each in own):
@@ -166,10 +172,10 @@ def _describe_success(way: ServicePath, steps: Sequence[Finding], own: Sequence[
 
 def _name_reach(steps: Sequence[Finding]) -> str:
     """Say how far the tests of the nodes have got."""
-    results = {step.severity for step in steps if step.check == CHECK}
+    results = {step.severity for step in steps if step.check == StepName.CLIENT}
     if results == {"ok"}:
         return NODES_OPEN
-    if "ok" in results or any((step.check, step.severity) == ("port", "ok") for step in steps):
+    if "ok" in results or any((step.check, step.severity) == (StepName.PORT, "ok") for step in steps):
         return "It works as far as the nodes see."
     return "It works up to its node. Its ports were not tested."
 
@@ -194,13 +200,13 @@ def _blame(verdict: str, way: ServicePath, steps: Sequence[Finding]) -> Conclusi
 
 def _find_cause(way: ServicePath, step: Finding) -> Finding | None:
     """Return a fault that explains a step: one that is known, if there is one."""
-    faults = (*way.faults, *way.silences) if step.check == CHECK else way.faults
+    faults = (*way.faults, *way.silences) if step.check == StepName.CLIENT else way.faults
     causes = (fault for fault in faults if _explains(fault, step))
     return min(causes, key=lambda fault: fault.grade == "possible", default=None)
 
 
 def _explains(fault: Finding, step: Finding) -> bool:
     nodes = set(named("Node", *fault.names("Node")))
-    if step.check == CHECK and nodes and nodes.isdisjoint((*step.subjects, *step.suspects)):
+    if step.check == StepName.CLIENT and nodes and nodes.isdisjoint((*step.subjects, *step.suspects)):
         return False
     return bool(fault.explains & step.symptom) or (fault.check == loss.name and step.severity == "warning")

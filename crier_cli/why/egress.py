@@ -9,8 +9,8 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from crier.diagnosis.checks.egress import EGRESS, OF_OTHER_PODS, asks_for_egress, find_pod_nodes
-from crier.diagnosis.finding import Finding, step
+from crier.diagnosis.checks.egress import OF_OTHER_PODS, asks_for_egress, find_pod_nodes
+from crier.diagnosis.finding import Finding
 from crier.diagnosis.health import since
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
@@ -18,6 +18,7 @@ from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import some
 from crier_cli.common.output import Table
+from crier_cli.why.steps import StepName, step
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
@@ -94,13 +95,15 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
             destinations += f", except {exceptions}"
         yield from _describe_evidence(sending, destinations)
     elif not addresses:
-        yield step(EGRESS, "skipped", "it has no address from which its pods could send")
+        yield step(StepName.EGRESS, "skipped", "it has no address from which its pods could send")
     elif not any(sender.problems for sender in senders):
-        yield step(EGRESS, "skipped", f"no speaker reports a pod that sends from {addresses}")
+        yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod that sends from {addresses}")
     yield from _describe_udp_ports(service)
     silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
     if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):
-        yield step(EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there")
+        yield step(
+            StepName.EGRESS, "skipped", f"nothing is known of the pods on {unknown}: no speaker answers there"
+        )
 
 
 def _describe_udp_ports(service: Service) -> Iterator[Finding]:
@@ -110,7 +113,7 @@ def _describe_udp_ports(service: Service) -> Iterator[Finding]:
         text = (
             f"a pod that sends from UDP port {ports} keeps it reliably only with externalTrafficPolicy: Local"
         )
-        yield step("source-port", "hint", text, grade="follows")
+        yield step(StepName.SOURCE_PORT, "hint", text, grade="follows")
 
 
 def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator[Finding]:
@@ -131,7 +134,7 @@ def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator
             text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
         if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
             text += f"; no reply from {servers}, which may be down"
-        yield step(EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+        yield step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
 
 
 def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:

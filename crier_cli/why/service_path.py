@@ -10,10 +10,10 @@ from typing import Final
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
-from crier.diagnosis.checks.egress import EGRESS, describe_idle_sender, is_idle_sender
+from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
+from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named
 from crier.diagnosis.health import DUPLICATES
 from crier.diagnosis.history import moves
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
@@ -32,6 +32,7 @@ from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
 from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
+from crier_cli.why.steps import StepName, step
 
 TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES})
 """The checks whose findings the steps have already, in words about this Service alone."""
@@ -141,7 +142,7 @@ class ServicePath:
         for mistake in self._refused:
             if may_concern(self.cluster, mistake, pools):
                 fault = explain_refused(mistake, self.cluster.namespace)
-                yield replace(fault, severity="warning", check="configuration")
+                yield replace(fault, severity="warning", check=StepName.CONFIGURATION)
         if self.addresses:
             slices = self._election.view.slices.get(self.service.key, ())
             yield self._explain_endpoints(slices)
@@ -154,17 +155,27 @@ class ServicePath:
                 yield from self._explain_ports()
         if ranges := some(self.service.source_ranges, MAX_NAMES):
             yield step(
-                "source-ranges", "ok", f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
+                StepName.SOURCE_RANGES,
+                "ok",
+                f"only clients in {ranges} may connect (loadBalancerSourceRanges)",
             )
         for each in self._found:
-            yield replace(each, severity="warning") if each.is_problem and each.check != EGRESS else each
+            yield (
+                replace(each, severity="warning")
+                if each.is_problem and each.check != StepName.EGRESS
+                else each
+            )
 
     def _explain_service(self) -> Finding:
         service, served = self.service, self.cluster.speaker_flag("lb-class")
         if not service.is_load_balancer:
             remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
             return step(
-                "service", "error", f"its type is {service.type}, not LoadBalancer", remedy, grade="follows"
+                StepName.SERVICE,
+                "error",
+                f"its type is {service.type}, not LoadBalancer",
+                remedy,
+                grade="follows",
             )
         if not self.cluster.serves(service):
             text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
@@ -178,17 +189,19 @@ class ServicePath:
             command = " && ".join(kubectl(service.namespace, *patch, each) for each in patches)
             which = f"loadBalancerClass {served}" if served else "no loadBalancerClass"
             remedy = Remedy(f"give it {which}, if Crier should serve it", command)
-            return step("service", "error", text, remedy, grade="follows")
+            return step(StepName.SERVICE, "error", text, remedy, grade="follows")
         policy, ports = service.external_traffic_policy, listed(map(str, service.ports))
-        return step("service", "ok", f"type LoadBalancer, externalTrafficPolicy {policy}, ports {ports}")
+        return step(
+            StepName.SERVICE, "ok", f"type LoadBalancer, externalTrafficPolicy {policy}, ports {ports}"
+        )
 
     def _explain_allocation(self) -> Finding:
         addresses, pools = ", ".join(self.addresses), some(vip.pool for vip in self.vips if vip.pool)
         if pools:
-            return step("allocation", "ok", f"{addresses}, from pool {pools}")
+            return step(StepName.ALLOCATION, "ok", f"{addresses}, from pool {pools}")
         if addresses:
             remedy = Remedy("add the address to a pool", edit("ipaddresspools", self.cluster.namespace))
-            return step("allocation", "error", f"{addresses}, in no pool", remedy, grade="follows")
+            return step(StepName.ALLOCATION, "error", f"{addresses}, in no pool", remedy, grade="follows")
         found = (
             self._own.get("other-load-balancer")
             or self._own.get("services")
@@ -196,7 +209,10 @@ class ServicePath:
         )
         requested = self.service.annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
         return replace(
-            found, check="allocation", about="", evidence=f"it requests {requested}" if requested else ""
+            found,
+            check=StepName.ALLOCATION,
+            about="",
+            evidence=f"it requests {requested}" if requested else "",
         )
 
     def _read_events(self) -> Remedy:
@@ -207,23 +223,25 @@ class ServicePath:
             return describe_idle_sender(self.service)
         ready = [each for part in slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
-            return replace(explain_endpoints(self.service, slices, self.cluster.nodes), check="endpoints")
+            return replace(
+                explain_endpoints(self.service, slices, self.cluster.nodes), check=StepName.ENDPOINTS
+            )
         nodes = some(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
         where = f" on {nodes}" if nodes else ""
-        return step("endpoints", "ok", f"{count_pods(ready)} ready or serving{where}")
+        return step(StepName.ENDPOINTS, "ok", f"{count_pods(ready)} ready or serving{where}")
 
     def _explain_layer2(self, slices: Sequence[EndpointSlice]) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
         is_hindered = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
         if (candidates := decision.candidates) and not is_hindered:
-            yield step("layer 2", "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
+            yield step(StepName.LAYER2, "ok", f"{len(candidates)} candidates: {some(candidates, MAX_NAMES)}")
             first = candidates[0]
             if election.owner(decision) != first and not election.obstacle(decision, first):
-                yield step("layer 2", "ok", f"{first} returned after a failure; VIPs do not move back")
+                yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
         elif not self._peers and not self._can_have_another_version():
             cause = self._find_obstacle(slices)
-            yield replace(cause, check="bgp" if cause.symptom & Symptom.NO_ROUTE else "layer 2")
+            yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
 
     def _find_obstacle(self, slices: Sequence[EndpointSlice]) -> Finding:
         for _, verdict in self.verdicts:
@@ -238,13 +256,15 @@ class ServicePath:
         for vip, verdict in self.verdicts:
             if vip.bgp_nodes:
                 yield step(
-                    "bgp", "ok", f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
+                    StepName.BGP,
+                    "ok",
+                    f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}",
                 )
             elif vip.protocols == ("bgp",) and verdict.cause:
-                yield replace(verdict.cause, check="bgp", about=vip.address)
+                yield replace(verdict.cause, check=StepName.BGP, about=vip.address)
         # BGPAdvertisements may be meant only for other Services
         if self.cluster.bgp_advertisements and self._decision.candidates and not self._peers:
-            yield step("bgp", "skipped", "no node announces it to a BGP peer")
+            yield step(StepName.BGP, "skipped", "no node announces it to a BGP peer")
 
     def _can_have_another_version(self) -> bool:
         """Return whether speakers can still use the previous version of an invalid object for the Service."""
@@ -259,13 +279,15 @@ class ServicePath:
         placed = self.service.annotations.get(NODE_ANNOTATION, "")
         if placed and placed not in self.cluster.nodes:
             text = f"annotation {NODE_ANNOTATION}: there is no node {printable(placed, 100)}"
-            yield step("node", "warning", text, grade="follows")
-        yield step("node", "ok", f"{owner}: {self._find_reason(placed)}")
+            yield step(StepName.NODE, "warning", text, grade="follows")
+        yield step(StepName.NODE, "ok", f"{owner}: {self._find_reason(placed)}")
         planned = plan.services.get(self.service.key)
         sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
         if sole and sole[1] != owner:
             text = f"only {sole[1]} has an interface in {sole[0]}, but the addresses stay on {owner}"
-            yield step("subnet", "warning", f"{text}; {NODE_ANNOTATION}={sole[1]} moves them", grade="seen")
+            yield step(
+                StepName.SUBNET, "warning", f"{text}; {NODE_ANNOTATION}={sole[1]} moves them", grade="seen"
+            )
 
     def _find_reason(self, placed: str) -> str:
         """Return why the owner has the addresses.  `placed`: the node in the annotation."""
@@ -339,18 +361,18 @@ class ServicePath:
 
     def _explain_candidates(self) -> Iterator[Finding]:
         if not self.cluster.speakers:
-            yield step("speakers", "error", "there is no speaker pod", grade="seen")
+            yield step(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
             return
         if unable := [f"{role.node}: {role.obstacle}" for role in self.roles if role.obstacle]:
-            yield step("gossip", "warning", some(unable), grade="seen")
+            yield step(StepName.GOSSIP, "warning", some(unable), grade="seen")
         elif self._decision.candidates:
-            yield step("gossip", "ok", "every candidate can take over")
+            yield step(StepName.GOSSIP, "ok", "every candidate can take over")
         if others := some(role.node for role in self.roles if not role.agrees):
             text = f"{others}: the speaker has other candidates than the API shows"
             look = Remedy("ask again, because it may only be late", shell("crier", "why", self.service.key))
-            yield step("election", "warning", text, look, grade="possible")
+            yield step(StepName.ELECTION, "warning", text, look, grade="possible")
         if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
-            yield step("balancing", "ok", f"connections go to {shares}")
+            yield step(StepName.BALANCING, "ok", f"connections go to {shares}")
 
     def _explain_answers(self) -> Iterator[Finding]:
         """Say who answers for the addresses on the LAN."""
@@ -361,17 +383,19 @@ class ServicePath:
             text = f"{vip.address}: {listed(vip.answering, 'no node')} answers{where}"
             if (cause := verdict.cause) and vip.health != "unserved":
                 severity: Severity = "error" if cause.severity == "error" else "warning"
-                yield replace(cause, check="answer", severity=severity, about="", text=f"{text}: {vip.note}")
+                yield replace(
+                    cause, check=StepName.ANSWER, severity=severity, about="", text=f"{text}: {vip.note}"
+                )
                 continue
-            yield step("answer", "ok", text + (f" ({vip.note})" if vip.note and not cause else ""))
+            yield step(StepName.ANSWER, "ok", text + (f" ({vip.note})" if vip.note and not cause else ""))
             if vip.seen:
-                yield step("lan", "ok", f"{vip.address}: {vip.seen}")
+                yield step(StepName.LAN, "ok", f"{vip.address}: {vip.seen}")
 
     def _explain_ports(self) -> Iterator[Finding]:
         """Say whether the nodes that get the packets serve them."""
         for vip, verdict in self.verdicts:
             if vip.health == "unserved" and verdict.cause:
-                yield replace(verdict.cause, check="port", about=vip.address)
+                yield replace(verdict.cause, check=StepName.PORT, about=vip.address)
                 continue
             for speaker in self.cluster.speakers:
                 yield from self._describe_connections(vip, speaker)
@@ -381,12 +405,12 @@ class ServicePath:
         if speaker.test_error and node in (vip.owner, *vip.bgp_nodes):
             text = f"{vip.address}: {node} has not tested its ports: {speaker.test_error}"
             look = Remedy("ask again", shell("crier", "why", self.service.key, "--timeout", "30"))
-            yield step("port", "hint", text, look, grade="possible")
+            yield step(StepName.PORT, "hint", text, look, grade="possible")
         tried = [
             each for each in (speaker.why.connections if speaker.why else ()) if each.address == vip.address
         ]
         if served := _describe_served(tried):
-            yield step("port", "ok", f"{vip.address}: {node} {served}")
+            yield step(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
         yield from self._describe_excused(node, tried)
 
     def _describe_excused(self, node: str, tried: Sequence[Connection]) -> Iterator[Finding]:
@@ -394,7 +418,7 @@ class ServicePath:
             limits = [Admissions(self.cluster).of(self.service)]
             if excuse := find_skip_reason(self.cluster, limits, node, failed[0]):
                 text = f"port {_list_ports(failed)} was not tested on {node}: {excuse}"
-                yield step("port", "skipped", f"{failed[0].address}: {text}")
+                yield step(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
 
 
 def _describe_served(tried: Sequence[Connection]) -> str:
