@@ -22,11 +22,12 @@ from allocator.leader.rival_watch import RivalWatch
 from allocator.pod_failover.driver import PodFailover
 from allocator.secrets.bgp_password_role import keep_bgp_password_role
 from allocator.settings import Settings
-from allocator.status import document as status_document
+from allocator.status.document import list_allocations, list_pools, list_refusals
 from allocator.status.metrics import registry
 from allocator.status.writer import ConfigStatusWriter
 from crier import __version__
 from crier.election.candidates import ServiceOptions
+from crier.inspect.speaker_documents import ControllerDocument
 from crier.kube.client import Api
 from crier.kube.events import Recorder
 from crier.kube.model.service import Service
@@ -80,20 +81,25 @@ class Term:
         return Response(200, self._metrics.render(), CONTENT_TYPE)
 
     def show_status(self, rivals: Sequence[str] = ()) -> Response:
-        elector, failover = self.elector, self._failover
-        return Response.json(
-            {
-                "version": __version__,
-                "leading": self.is_leading(),
-                "leader": elector.candidate.holder if elector else self._settings.pod_name,
-                "waiting_for": rivals,
-                "down_nodes": failover.document() if failover else {},
-                "pod_failover": failover.problem if failover else "",
-                "pod_failover_enabled": self._settings.pod_failover,
-                "pod_failover_inactive": failover.inactive if failover else "",
-                **status_document.document(self.controller),
-            }
+        controller, elector, failover = self.controller, self.elector, self._failover
+        table = controller.allocator.table
+        document = ControllerDocument(
+            version=__version__,
+            synced=controller.synced,
+            leading=self.is_leading(),
+            leader=elector.candidate.holder if elector else self._settings.pod_name,
+            pools=list_pools(table),
+            services=list_allocations(controller),
+            pending=tuple(sorted(set(controller.allocator.unserved) - table.assignments.keys())),
+            refusals=list_refusals(controller),
+            problems=tuple(controller.problems),
+            down_nodes=failover.document() if failover else {},
+            pod_failover=failover.problem if failover else "",
+            pod_failover_enabled=self._settings.pod_failover,
+            pod_failover_inactive=failover.inactive if failover else "",
+            waiting_for=tuple(rivals),
         )
+        return Response.json(document)
 
     async def run(self) -> None:
         """Wait until this controller is the leader, then allocate addresses until it loses the leadership."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from crier.inspect.cluster import ReadOptions
@@ -20,6 +21,11 @@ WIDE: Final = 120
 
 On a narrower terminal, each message is on a line of its own.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class Events:
+    events: list[Event]
 
 
 def main(argv: list[str]) -> int:
@@ -42,7 +48,7 @@ async def show(command: Command) -> Exit:
         and (not command.options.warnings or event.type == "Warning")
     ]
     if command.options.json:
-        command.document("Events", {"events": events})
+        command.document("Events", Events(events))
     elif events:
         render(command, events)
     else:

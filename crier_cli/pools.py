@@ -32,6 +32,22 @@ class TakenLine:
     """Unix time until which the address is the pool's last choice."""
 
 
+@dataclass(frozen=True, slots=True)
+class Address:
+    address: str
+    pool: str
+    services: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Pools:
+    pools: list[PoolLine]
+    addresses: list[Address]
+    taken: list[TakenLine]
+    gaps: dict[str, str]
+    """The resources that could not be read, each with the reason."""
+
+
 def main(argv: list[str]) -> int:
     flags = verb_parser("pools", SUMMARY)
     flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
@@ -45,10 +61,8 @@ async def show(command: Command) -> Exit:
     vips = [vip for vip in vip_lines(cluster) if name is None or vip.pool == name]
     taken = [line for line in _list_taken(cluster) if name in (None, line.pool)]
     if command.options.json:
-        addresses = [{"address": vip.address, "pool": vip.pool, "services": vip.services} for vip in vips]
-        command.document(
-            "Pools", {"pools": pools, "addresses": addresses, "taken": taken, "gaps": cluster.gaps}
-        )
+        addresses = [Address(vip.address, vip.pool, vip.services) for vip in vips]
+        command.document("Pools", Pools(list(pools), addresses, taken, dict(cluster.gaps)))
     else:
         command.table(tables.pools_table(pools))
         if name is not None:

@@ -48,6 +48,15 @@ RESOURCES: Final[Mapping[Resource, bool]] = {
 included.  Secrets and ConfigMaps are never read."""
 
 
+@dataclass(frozen=True, slots=True)
+class SupportBundle:
+    file: str
+    files: list[str]
+    """Names of the files in it."""
+    gaps: dict[str, str]
+    """The parts that are missing, each with the reason."""
+
+
 def main(argv: list[str]) -> int:
     flags = verb_parser("support-bundle", SUMMARY)
     flags.add_argument(
@@ -70,7 +79,7 @@ async def show(command: Command) -> Exit:
     except OSError as problem:
         raise CliError(Exit.USAGE, f"--output: {target}: {problem.strerror}") from None
     if command.options.json:
-        command.document("SupportBundle", {"file": str(target), "files": sorted(files), "gaps": gaps})
+        command.document("SupportBundle", SupportBundle(str(target), sorted(files), gaps))
     else:
         command.say(f"{target}: {len(files)} files.  Read it before you share it.")
         for missing, reason in gaps.items():

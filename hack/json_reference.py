@@ -8,67 +8,24 @@ from __future__ import annotations
 import ast
 import inspect
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from enum import StrEnum
 from itertools import pairwise
 from types import NoneType, UnionType
 from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 
-from crier.diagnosis.lines import PoolLine
 from crier.diagnosis.overview import Overview
-from crier.inspect.objects import Event
 from crier_cli import doctor, rebalance, simulate, undrain
 from crier_cli.check import command as check
 from crier_cli.check.preflight.command import Preflight
 from crier_cli.drain import command as drain
-from crier_cli.pools import TakenLine
+from crier_cli.events import Events
+from crier_cli.pools import Pools
+from crier_cli.support_bundle import SupportBundle
 from crier_cli.verify import command as verify
 from crier_cli.why import command as why
 
 MARK: Final = "<!-- From here on: made by hack/reference.py from the classes in crier_cli. -->\n"
-
-
-# Four subcommands print a dictionary.  These classes stand for them, and tests/docs compares the keys.
-
-
-@dataclass
-class Address:
-    address: str
-    pool: str
-    services: list[str]
-
-
-@dataclass
-class Pools:
-    pools: list[PoolLine]
-    addresses: list[Address]
-    taken: list[TakenLine]
-    gaps: dict[str, str]
-    """The resources that could not be read, each with the reason."""
-
-
-@dataclass
-class Events:
-    events: list[Event]
-
-
-@dataclass
-class Checked:
-    objects: int
-    """Number of objects that were checked."""
-    errors: int
-    warnings: int
-    findings: list[check.Finding]
-
-
-@dataclass
-class SupportBundle:
-    file: str
-    files: list[str]
-    """Names of the files in it."""
-    gaps: dict[str, str]
-    """The parts that are missing, each with the reason."""
-
 
 DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Status": ("status", Overview),
@@ -82,7 +39,7 @@ DOCUMENTS: Final[Mapping[str, tuple[str, type]]] = {
     "Undrain": ("undrain", undrain.Undrained),
     "Rebalance": ("rebalance", rebalance.Rebalanced),
     "SupportBundle": ("support-bundle", SupportBundle),
-    "Check": ("check", Checked),
+    "Check": ("check", check.Checked),
     "Preflight": ("check --cluster", Preflight),
 }
 """The subcommand and the class for each `kind`."""

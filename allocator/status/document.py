@@ -1,15 +1,16 @@
-"""Builds the controller's reports: pool counters, conditions, and the `/status` document.  Does no I/O."""
+"""Builds the controller's reports: pool counters, conditions, and the lists of `/status`.  Does no I/O."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 from allocator.addresses.table import AllocationTable, Usage
 from allocator.config.validation import ConfigFinding
 from allocator.controller import Controller
 from allocator.events import ServiceEvent
+from crier.inspect.speaker_documents import HinderedServices, PoolUsage, ServiceAllocation
 from crier.kube.model.pool import Counters, Pool, PoolObject
 from crier.kube.resources import IP_ADDRESS_POOLS
 
@@ -63,45 +64,38 @@ def pool_findings(
     return findings
 
 
-def _refusals(controller: Controller) -> list[dict[str, Any]]:
+def list_refusals(controller: Controller) -> tuple[HinderedServices, ...]:
     """Return the Services that get no address, by the reason.  The remedy names the first of them."""
     refused: dict[str, list[ServiceEvent]] = {}
     for event in controller.allocator.reported.warnings:
         if event.why:
             refused.setdefault(event.why, []).append(event)
-    return [
-        {
-            "why": why,
-            "remedy": str(found[0].remedy),
-            "command": found[0].remedy.command,
-            "services": [event.service for event in found],
-        }
-        for why, found in refused.items()
-    ]
-
-
-def document(controller: Controller) -> dict[str, Any]:
-    """Return the part of the `/status` document about pools and Services."""
-    table = controller.allocator.table
-    pools = []
-    for name, pool in sorted(table.pools.pools.items()):
-        counted = counters(pool, table)
-        pools.append(
-            {
-                "name": name,
-                "assigned": counted.assigned_ipv4 + counted.assigned_ipv6,
-                "available": min(MAX_INT64, counted.available_ipv4 + counted.available_ipv6),
-            }
+    return tuple(
+        HinderedServices(
+            why=why,
+            remedy=str(found[0].remedy),
+            command=found[0].remedy.command,
+            services=tuple(event.service for event in found),
         )
-    return {
-        "synced": controller.synced,
-        "pools": pools,
-        "services": [
-            {"name": key, "addresses": [str(ip) for ip in assignment.addresses], "pool": assignment.pool}
-            for key, assignment in sorted(table.assignments.items())
-            if key in controller.services.objects
-        ],
-        "pending": sorted(set(controller.allocator.unserved) - table.assignments.keys()),
-        "refusals": _refusals(controller),
-        "problems": list(controller.problems),
-    }
+        for why, found in refused.items()
+    )
+
+
+def list_pools(table: AllocationTable) -> tuple[PoolUsage, ...]:
+    counted = {name: counters(pool, table) for name, pool in sorted(table.pools.pools.items())}
+    return tuple(
+        PoolUsage(
+            name=name,
+            assigned=each.assigned_ipv4 + each.assigned_ipv6,
+            available=min(MAX_INT64, each.available_ipv4 + each.available_ipv6),
+        )
+        for name, each in counted.items()
+    )
+
+
+def list_allocations(controller: Controller) -> tuple[ServiceAllocation, ...]:
+    return tuple(
+        ServiceAllocation(key, tuple(map(str, assignment.addresses)), assignment.pool)
+        for key, assignment in sorted(controller.allocator.table.assignments.items())
+        if key in controller.services.objects
+    )

@@ -564,6 +564,19 @@ class HostDocument(msgspec.Struct, frozen=True):
         return self.sysctls.get(interface, {}).get(name, 0)
 
 
+class PoolUsage(msgspec.Struct, frozen=True):
+    name: str
+    assigned: int = 0
+    available: int = 0
+
+
+class ServiceAllocation(msgspec.Struct, frozen=True, gc=False):
+    name: str
+    """`namespace/name` of the Service."""
+    addresses: tuple[str, ...] = ()
+    pool: str = ""
+
+
 class ControllerDocument(msgspec.Struct, frozen=True):
     """`/status` of a controller."""
 
@@ -571,6 +584,8 @@ class ControllerDocument(msgspec.Struct, frozen=True):
     synced: bool = False
     leading: bool = False
     leader: str = ""
+    pools: tuple[PoolUsage, ...] = ()
+    services: tuple[ServiceAllocation, ...] = ()
     pending: tuple[str, ...] = ()
     refusals: tuple[HinderedServices, ...] = ()
     """The Services that get no address."""

@@ -9,7 +9,7 @@ import re
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
@@ -50,7 +50,15 @@ from crier_cli.check.without_effect import (
     find_variables,
     part,
 )
-from crier_cli.common.command import DEFAULT_NAMESPACE, VERSION, Exit, Parser, complete, run_verb, verb_parser
+from crier_cli.common.command import (
+    DEFAULT_NAMESPACE,
+    Exit,
+    Parser,
+    complete,
+    print_document,
+    run_verb,
+    verb_parser,
+)
 from crier_cli.common.output import MAX_TEXT, Output
 
 SUMMARY = "find mistakes in manifests; with --cluster, before a migration"
@@ -467,6 +475,15 @@ def _read_all(checker: Checker, names: list[str]) -> None:
         checker.read("-", sys.stdin.buffer.read(MAX_BYTES + 1))
 
 
+@dataclass(frozen=True, slots=True)
+class Checked:
+    objects: int
+    """Number of objects that were checked."""
+    errors: int
+    warnings: int
+    findings: list[Finding]
+
+
 def main(argv: list[str]) -> int:
     flags = verb_parser("check", SUMMARY)
     flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
@@ -503,9 +520,8 @@ def _check_files(flags: Parser, options: argparse.Namespace) -> int:
     counts = Counter(finding.severity for finding in findings)
     out = Output(sys.stdout)
     if options.json:
-        result = {"objects": checker.checked, "errors": counts["error"], "warnings": counts["warning"]}
-        document = {"apiVersion": VERSION, "kind": "Check", **result, "findings": [*map(asdict, findings)]}
-        out.document(document, as_yaml=options.yaml)
+        result = Checked(checker.checked, counts["error"], counts["warning"], findings)
+        print_document("Check", result, as_yaml=options.yaml)
     else:
         for each in findings:
             parts = (f"{each.file}:{each.line}", each.severity, each.object, each.cause)

@@ -184,9 +184,7 @@ class Command:
 
     def document(self, kind: str, document: Any) -> None:
         """Print the verb's document."""
-        head = {"apiVersion": VERSION, "kind": kind}
-        plain = msgspec.to_builtins(document, enc_hook=tuple)
-        Output(sys.stdout).document({**head, **plain}, as_yaml=self.options.yaml)
+        print_document(kind, document, as_yaml=self.options.yaml)
 
     def report(self, kind: str, result: T, show: Callable[[Command, T], None]) -> None:
         """Print the result of the verb: with `show`, or as the document that -o asks for."""
@@ -200,6 +198,12 @@ class Command:
 
     def table(self, table: Table) -> None:
         self.out.table(table)
+
+
+def print_document(kind: str, document: object, *, as_yaml: bool) -> None:
+    """Print a dataclass with `apiVersion` and `kind`, as JSON or YAML."""
+    fields = msgspec.to_builtins(document, enc_hook=tuple)
+    Output(sys.stdout).document({"apiVersion": VERSION, "kind": kind, **fields}, as_yaml=as_yaml)
 
 
 def run_verb(options: argparse.Namespace, prog: str, work: Callable[[Command], Awaitable[Exit]]) -> int:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 import trio
@@ -41,6 +41,7 @@ from speaker.standalone.accepted_vips import AcceptedVips
 from speaker.standalone.election import Election, Machine, name_machine
 from speaker.standalone.kernel import Address
 from speaker.standalone.settings import Settings, VipSettings
+from speaker.standalone.status import Majority, StandaloneDocument, StandaloneVip
 
 log = logs.get(__name__)
 
@@ -257,28 +258,28 @@ class Standalone:
             "/metrics": lambda: Response(200, self.metrics.registry.render(), CONTENT_TYPE),
         }
 
-    def _status(self) -> dict[str, Any]:
+    def _status(self) -> StandaloneDocument:
         states = {vip.address: vip for vip in self._state.vip_statuses}
         candidates = {vip.address: vip.candidates for vip in self._sent or ()}
-        return {
-            "node": self._node,
-            "version": __version__,
-            "joined": self.dataplane.ownership.may_answer,
-            "majority": {
-                "reachable": self._election.reachable,
-                "needed": self._election.minimum,
-                "peers": len(self._settings.peers),
-            },
-            "members": [msgspec.structs.asdict(member) for member in self._state.member_statuses],
-            "vips": [
-                {
-                    "address": str(vip.address),
-                    "check": self._failures.get(vip.address, "ok"),
-                    "candidates": candidates.get(str(vip.address), ()),
-                    "owner": state.owner if (state := states.get(str(vip.address))) else None,
-                    "answering": state is not None and state.answering,
-                    "claimed_by": state.claimed_by if state else "",
-                }
+        return StandaloneDocument(
+            node=self._node,
+            version=__version__,
+            joined=self.dataplane.ownership.may_answer,
+            majority=Majority(
+                reachable=self._election.reachable,
+                needed=self._election.minimum,
+                peers=len(self._settings.peers),
+            ),
+            members=[msgspec.structs.asdict(member) for member in self._state.member_statuses],
+            vips=[
+                StandaloneVip(
+                    address=str(vip.address),
+                    check=self._failures.get(vip.address, "ok"),
+                    candidates=candidates.get(str(vip.address), ()),
+                    owner=state.owner if (state := states.get(str(vip.address))) else None,
+                    answering=state is not None and state.answering,
+                    claimed_by=state.claimed_by if state else "",
+                )
                 for vip in self._vips
             ],
-        }
+        )

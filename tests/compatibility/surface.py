@@ -223,16 +223,16 @@ def schema(name: str, part: dict[str, Any]) -> Iterator[str]:
 
 
 def documents() -> Iterator[str]:
+    from speaker.standalone.status import StandaloneDocument
+
     for document, place in DOCUMENTS.items():
         module, _, name = place.partition(":")
         yield from fields(f"{document}:", getattr(importlib.import_module(module), name))
-    for document, file, function in (
-        ("crier demo", "lab/demo/report.py", "document"),
-        ("crier-speaker --vip /status", "speaker/standalone/control.py", "_status"),
-    ):
-        for node in ast.walk(ast.parse((ROOT / file).read_bytes())):
-            if getattr(node, "name", "") == function:
-                yield from (f"{document}: {key}" for key in keys(node))
+    for line in fields("", StandaloneDocument):  # the lists of the releases have these fields without paths
+        yield f"crier-speaker --vip /status: {line.split()[-1]}"
+    for node in ast.walk(ast.parse((ROOT / "lab/demo/report.py").read_bytes())):
+        if getattr(node, "name", "") == "document":
+            yield from (f"crier demo: {key}" for key in keys(node))
 
 
 def fields(place: str, document: Any) -> Iterator[str]:

@@ -33,15 +33,10 @@ def list_fields(kind: str) -> list[str]:
     return [field.name for field in fields(form)]
 
 
-def test_the_reference_has_each_kind_and_the_keys_of_each_dictionary() -> None:
+def test_the_reference_has_each_kind_and_none_is_a_dictionary() -> None:
     documents = dict(find_documents())
     assert {*documents, "Check"} == set(REFERENCE.DOCUMENTS)
-    keys = {
-        kind: [ast.literal_eval(key) for key in content.keys if key]
-        for kind, content in documents.items()
-        if isinstance(content, ast.Dict)
-    }
-    assert keys == {kind: list_fields(kind) for kind in ("Pools", "Events", "SupportBundle")}
+    assert not [kind for kind, content in documents.items() if isinstance(content, ast.Dict)]
 
 
 def test_the_reference_has_the_keys_of_crier_check(

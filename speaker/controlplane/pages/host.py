@@ -12,12 +12,13 @@ import socket
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from operator import itemgetter
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import trio
+from msgspec.structs import replace
 
+from crier.inspect.speaker_documents import HostDocument, KernelRoute, PortCheck, SpeakerInterface
 from crier.net.tcp_check import connect, explain
 from crier.ops.clock import unix_time
 from crier.ops.settings.flags import SettingsError
@@ -63,44 +64,34 @@ async def document(
     speakers: Mapping[str, str] | None = None,
     *,
     ping: Ping,
-) -> dict[str, Any]:
+) -> HostDocument:
     """Return the `/host` document, in less than five seconds.
 
     `speakers`: the address of each node's speaker, as Kubernetes knows it.  Gossip forgets a dead member.
     """
-    found: dict[str, Any] = {
-        "node": settings.node_name,
-        "interfaces": interfaces(),
-        "sysctls": sysctls(),
-        "kernel": read_numbers({name: _SYS / name.replace(".", "/") for name in KERNEL}),
-        "rp_filter_drops": count_rp_filter_drops(),
-        "exclude_l2": [],
-        "exclude_l2_problem": "",
-        "routes": (),
-        "realtime_refused": settings.realtime and not is_realtime(os.getppid()),
-        "kube_proxy": "",
-        "gossip": [],
-    }
+    links, link_settings, drops = interfaces(), sysctls(), count_rp_filter_drops()
+    excluded: list[str] = []
+    routes: list[KernelRoute] = []
+    ports: list[PortCheck] = []
+    exclude_problem = kube_proxy = ""
     neighbours = path_check.SharedNeighbours()
 
     async def add_excluded() -> None:
+        nonlocal exclude_problem
         try:
-            found["exclude_l2"] = await trio.to_thread.run_sync(
-                read_patterns_in_child, settings.exclude_l2_file
-            )
+            excluded.extend(await trio.to_thread.run_sync(read_patterns_in_child, settings.exclude_l2_file))
         except SettingsError as problem:  # a change since the start
-            found["exclude_l2_problem"] = str(problem)
+            exclude_problem = str(problem)
 
     async def add_routes() -> None:
-        found["routes"] = await trio.to_thread.run_sync(read_routes, abandon_on_cancel=True)
+        routes.extend(await trio.to_thread.run_sync(read_routes, abandon_on_cancel=True))
 
     async def read_kube_proxy_mode() -> None:
-        found["kube_proxy"] = await kube_proxy_mode()
+        nonlocal kube_proxy
+        kube_proxy = await kube_proxy_mode()
 
     async def check(member: MemberStatus) -> None:
-        entry = {"name": member.name, "address": member.address, "port": member.port}
-        await _check_speaker(member, settings, ping, neighbours, entry)
-        found["gossip"].append(entry)
+        ports.append(await _check_speaker(member, settings, ping, neighbours))
 
     with trio.move_on_after(PATIENCE):  # on a busy node, the document lacks what takes longer
         async with trio.open_nursery() as nursery:
@@ -111,11 +102,21 @@ async def document(
                 nursery.start_soon(check, member)
     with trio.move_on_after(LAST_LOOK):  # the checks have filled the table
         await neighbours.read()
-    for entry in found["gossip"]:
-        entry["mac"] = neighbours.macs.get(entry["address"], "")
-    found["gossip"].sort(key=itemgetter("name"))
-    found["time"] = unix_time()  # last: `crier` compares it with its own clock when the answer arrives
-    return found
+    ports.sort(key=lambda port: port.name)
+    return HostDocument(
+        node=settings.node_name,
+        interfaces=tuple(links),
+        sysctls=link_settings,
+        exclude_l2=tuple(excluded),
+        exclude_l2_problem=exclude_problem,
+        kube_proxy=kube_proxy,
+        gossip=tuple(replace(port, mac=neighbours.macs.get(port.address, "")) for port in ports),
+        routes=tuple(routes),
+        realtime_refused=settings.realtime and not is_realtime(os.getppid()),
+        kernel=read_numbers({name: _SYS / name.replace(".", "/") for name in KERNEL}),
+        rp_filter_drops=drops,
+        time=unix_time(),  # last: `crier` compares it with its own clock when the response arrives
+    )
 
 
 def _others(
@@ -143,40 +144,49 @@ async def _check_speaker(
     settings: Settings,
     ping: Ping,
     neighbours: path_check.SharedNeighbours,
-    entry: dict[str, Any],
-) -> None:
-    """Add to `entry` what arrives between this node and another speaker; see `PortCheck` in crier.inspect."""
-    entry.update(tcp="", udp="", other_key=False, node_answers=True, lost_size=0)
-    entry.update(is_heard=False, is_neighbour=False)
+) -> PortCheck:
+    """Test what arrives between this node and another speaker."""
+    tcp_error, lost_size, node_answers = "", 0, True
+    is_heard = is_neighbour = False
 
     async def look() -> None:
         """Look for signs of the other node in the kernel.  They come and go while it tries to connect."""
+        nonlocal is_heard, is_neighbour
         heard = await trio.to_thread.run_sync(path_check.half_open, member.port, abandon_on_cancel=True)
         macs = await neighbours.read()
-        entry["is_heard"] |= member.address in heard
-        entry["is_neighbour"] |= member.address in macs
+        is_heard |= member.address in heard
+        is_neighbour |= member.address in macs
 
     async def over_tcp() -> None:
-        entry["tcp"] = await check_tcp(member)
-        if not entry["tcp"]:
-            entry["lost_size"] = await path_check.find_lost_size(member.address)
+        nonlocal tcp_error, lost_size, node_answers
+        tcp_error = await check_tcp(member)
+        if not tcp_error:
+            lost_size = await path_check.find_lost_size(member.address)
             return
         await look()
-        entry["node_answers"] = "refused" in entry["tcp"] or await path_check.answers_at_all(
+        node_answers = "refused" in tcp_error or await path_check.answers_at_all(
             member.address, settings.metrics_port or path_check.CLOSED_PORT
-        )
-
-    async def over_udp() -> None:
-        result = await ping(PingMember(member.name, member.address, member.port))
-        entry.update(
-            udp=result.problem, pings=result.pings, lost_pings=result.lost, other_key=result.has_other_key
         )
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(over_tcp)
-        nursery.start_soon(over_udp)
-    if entry["tcp"]:
+        udp = await ping(PingMember(member.name, member.address, member.port))
+    if tcp_error:
         await look()
+    return PortCheck(
+        name=member.name,
+        address=member.address,
+        port=member.port,
+        tcp=tcp_error,
+        udp=udp.problem,
+        other_key=udp.has_other_key,
+        node_answers=node_answers,
+        is_heard=is_heard,
+        is_neighbour=is_neighbour,
+        lost_size=lost_size,
+        pings=udp.pings,
+        lost_pings=udp.lost,
+    )
 
 
 async def check_tcp(member: MemberStatus) -> str:
@@ -184,7 +194,7 @@ async def check_tcp(member: MemberStatus) -> str:
     return explain(await connect(member.address, member.port, CONNECT_TIMEOUT))
 
 
-def interfaces() -> list[dict[str, Any]]:
+def interfaces() -> list[SpeakerInterface]:
     """Return name, MAC address and MTU of each interface, and whether it is up and has carrier.
 
     Reads them from a socket, because /sys may show another network namespace than the speaker's.
@@ -198,7 +208,7 @@ def interfaces() -> list[dict[str, Any]]:
                 mac = fcntl.ioctl(sock, _SIOCGIFHWADDR, request)[18:24].hex(":")
                 mtu = struct.unpack_from("i", fcntl.ioctl(sock, _SIOCGIFMTU, request), 16)[0]
                 up = bool(flags & _IFF_UP and flags & _IFF_RUNNING)
-                found.append({"name": name, "up": up, "mac": mac, "mtu": mtu})
+                found.append(SpeakerInterface(name, up, mac, mtu))
     return found
 
 

@@ -11,7 +11,6 @@ from ipaddress import ip_address
 from itertools import islice, product
 from typing import Final
 
-import msgspec
 import trio
 from msgspec.structs import replace
 
@@ -56,7 +55,7 @@ class LanCheck:
                 planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
                 async with self._one_at_a_time:
                     found = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
-        return Response.json(msgspec.to_builtins(LanDocument(self._dataplane.hello.node, tuple(found))))
+        return Response.json(LanDocument(self._dataplane.hello.node, tuple(found)))
 
 
 def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:

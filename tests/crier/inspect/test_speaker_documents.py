@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 import msgspec
 import pytest
@@ -13,9 +12,7 @@ from crier.inspect import speaker_documents
 from crier.inspect.speaker_documents import (
     BadAnswer,
     HostDocument,
-    PortCheck,
     SpeakerDocument,
-    SpeakerInterface,
     WhyDocument,
 )
 from crier_cli.common.election import elect
@@ -77,16 +74,13 @@ def test_a_node_yields_while_others_keep_all_its_vips() -> None:
         assert [member.name for member in status.members if member.yields] == yielding
 
 
-def assert_written(document: dict[str, Any], form: type[msgspec.Struct]) -> None:
-    assert {field.encode_name for field in msgspec.structs.fields(form)} <= document.keys()
-
-
-async def test_every_field_about_the_node_is_one_that_speakers_write(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_command_reads_the_host_document_that_speakers_write(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(host, "PATIENCE", PATIENCE)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener:
         other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", True)
         document = await host.document(settings(), [other], ping=lambda each: ping_member(each, settings()))
-    assert_written(document, HostDocument)
-    assert_written(document["gossip"][0], PortCheck)
-    assert_written(document["interfaces"][0], SpeakerInterface)
+    assert msgspec.json.decode(msgspec.json.encode(document), type=HostDocument) == document
+    assert [(port.name, port.tcp, port.node_answers) for port in document.gossip] == [("iris2", "", True)]

@@ -50,7 +50,7 @@ leftovers.remove_all(Installation.of(chosen))
 path_check.half_open(7946)
 members = [MemberStatus("b", "127.0.0.1", 7946, "alive", reachable=True)]
 document = trio.run(lambda: host.document(chosen, members, ping=ping))
-assert document["exclude_l2"] == ["^veth"]
+assert document.exclude_l2 == ("^veth",)
 print(*sys.modules)
 """
 

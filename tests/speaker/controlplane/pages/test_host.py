@@ -40,14 +40,14 @@ async def test_the_excluded_interfaces_are_those_of_the_speaker(tmp_path: Path) 
     file.write_text("announcedInterfacesToExclude:\n- ^docker.*   # Docker\n# - ^lo$\n")
     speaker = replace(settings(), exclude_l2_file=file)
     found = await host.document(speaker, (), ping=ping)
-    assert (found["exclude_l2"], found["exclude_l2_problem"]) == (["^docker.*"], "")
+    assert (found.exclude_l2, found.exclude_l2_problem) == (("^docker.*",), "")
     file.write_text("announcedInterfacesToExclude: ^docker.*\n")
     found = await host.document(speaker, (), ping=ping)
-    assert (found["exclude_l2"], "a list" in found["exclude_l2_problem"]) == ([], True)
+    assert (found.exclude_l2, "a list" in found.exclude_l2_problem) == ((), True)
 
 
 def test_interfaces_and_settings_of_this_machine(tmp_path: Path) -> None:
-    assert "lo" in {each["name"] for each in host.interfaces()}
+    assert "lo" in {each.name for each in host.interfaces()}
     (tmp_path / "all").mkdir()
     (tmp_path / "all" / "rp_filter").write_text("2\n")
     (tmp_path / "all" / "arp_ignore").write_text("what?\n")
@@ -136,9 +136,9 @@ async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytes
     monkeypatch.setattr(host, "PATIENCE", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
     found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
-    (port,) = found["gossip"]
-    assert (port["name"], port["node_answers"]) == ("iris2", True)
-    assert "refused" in port["tcp"]
+    (port,) = found.gossip
+    assert (port.name, port.node_answers) == ("iris2", True)
+    assert "refused" in port.tcp
 
 
 async def test_large_packets_arrive_on_this_machine() -> None:
