@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes the generated files of the Helm chart from its values.yaml and its CRDs.
+"""Writes the generated files of the Helm chart from its values.yaml, its CRDs and the flags of the programs.
 
     hack/values_schema.py            writes
     hack/values_schema.py --check    exits with 1 if one of them is out of date
@@ -15,11 +15,14 @@ import argparse
 import hashlib
 import json
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+import chart_flags
 import yaml
+
+from crier.ops.settings.flags import Flag
 
 CHECKOUT: Final = Path(__file__).resolve().parents[1]
 CHART: Final = CHECKOUT / "manifests" / "chart"
@@ -42,25 +45,13 @@ FREE: Final = {
     "securityContext", "strategy", "tlsConfig", "updateStrategy", *CONFIGURATION,
 }  # fmt: skip
 """Values that the chart copies into manifests.  Kubernetes checks them."""
-FAILOVER_TIME: Final = (
-    r"^(([2-9][0-9]|[1-9][0-9]{2,3})ms|(0\.0[2-9][0-9]*|0\.[1-9][0-9]*|[1-9](\.[0-9]+)?|10)s)$"
-)
-"""20ms to 10s."""
-CHOICES: Final = {
-    "logLevel": ["all", "debug", "info", "warn", "error", "none"],
-    "conflictPolicy": ["defend", "yield", "report"],
-    "minVersion": ["", "VersionTLS12", "VersionTLS13"],
-    "webhookMode": ["disabled", "enabled", "onlywebhook"],
-    "pullPolicy": [None, "Always", "IfNotPresent", "Never"],
+OF_KUBERNETES: Final = {
+    "apiPort": {"type": ["integer", "null"], "minimum": 1, "maximum": 65535},
+    "interval": {"type": ["string", "integer", "null"]},
+    "pullPolicy": {"enum": [None, "Always", "IfNotPresent", "Never"]},
+    "strategy": {"type": "object", "properties": {"type": {"enum": ["RollingUpdate", "Recreate"]}}},
 }
-NULLABLE: Final = {
-    "interval": {"type": ["string", "integer"]},
-    "apiPort": {"type": ["integer"], "minimum": 1, "maximum": 65535},
-    "gratuitousARPInterval": {"type": ["integer"], "minimum": 0, "maximum": 2**31 - 1},
-}
-PORTS: Final = {"metricsPort", "port", "mlBindPort"}
-OPTIONAL_PORTS: Final = {"plainMetricsPort"}
-"""Ports that may be 0, which turns them off."""
+"""The schemas of values whose limits come from a field of a manifest, not from a flag."""
 THRESHOLD: Final = {
     "type": "object",
     "additionalProperties": False,
@@ -110,7 +101,8 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="change nothing")
     check = parser.parse_args().check
     values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
-    described = schema(values)
+    flags = find_flags(values)
+    described = schema(values, flags)
     described["properties"] |= IGNORED
     described["properties"]["crds"]["properties"]["global"] = IGNORED["global"]
     for path in UNUSED:
@@ -124,6 +116,7 @@ def main() -> int:
     files = {
         "values.schema.json": compact(described) + "\n",
         "files/defaults.json": compact(dict(sections(values))) + "\n",
+        "files/durations.json": compact(chart_flags.describe_durations(flags)) + "\n",
         f"{CRD_COPIES}/1-bgppeers.yaml": "".join(copy_crds(["bgpPeers"])),
         f"{CRD_COPIES}/2-others.yaml": "".join(copy_crds(sorted({*CONFIGURATION} - {"bgpPeers"}))),
     }
@@ -136,6 +129,16 @@ def main() -> int:
         print(f"{path.relative_to(CHECKOUT)}: {'out of date' if check else 'written'}")
         wrong = int(check)
     return wrong
+
+
+def find_flags(values: dict[str, Any]) -> dict[str, Flag]:
+    """Return the flags with limits by their values.  Exit if the templates set one that has no value."""
+    paths = (f"{path}.{name}".lstrip(".") for path, section in sections(values) for name in section)
+    flags = chart_flags.find_flags(paths)
+    templates = "\n".join(file.read_text(encoding="utf-8") for file in CHART.glob("templates/**/*.*"))
+    if unchecked := ", ".join(chart_flags.find_unchecked(templates, flags)):
+        sys.exit(f"chart: no value is named after {unchecked}; add it to OTHER_NAMES in hack/chart_flags.py")
+    return flags
 
 
 def read_crd(value: str) -> bytes:
@@ -185,25 +188,15 @@ def compact(value: Any, indent: str = "") -> str:
     return "{\n" + ",\n".join(members) + f"\n{indent}}}"
 
 
-def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
+def schema(value: Any, flags: Mapping[str, Flag], name: str = "", path: str = "") -> dict[str, Any]:
     if name in ITEMS:
         return {"type": "array", "items": ITEMS[name]}
-    if name == "strategy":
-        return {"type": "object", "properties": {"type": {"enum": ["RollingUpdate", "Recreate"]}}}
+    if path in flags:
+        return chart_flags.describe_value(path, value, flags[path])
     if path in CONFIGURATION:
         return describe_objects(name)
-    if name in CHOICES:
-        return {"enum": CHOICES[name]}
-    if name in NULLABLE:
-        return {**NULLABLE[name], "type": [*NULLABLE[name]["type"], "null"]}
-    if name == "failoverTime":
-        return {"type": "string", "pattern": FAILOVER_TIME}
-    if name == "connectionWait":
-        return {"type": "integer", "minimum": 0, "maximum": 3600}
-    if name in PORTS:
-        return {"type": "integer", "minimum": 1, "maximum": 65535}
-    if name in OPTIONAL_PORTS:
-        return {"type": "integer", "minimum": 0, "maximum": 65535}
+    if name in OF_KUBERNETES:
+        return OF_KUBERNETES[name]
     match value:
         case bool():
             return {"type": "boolean"}
@@ -220,7 +213,8 @@ def schema(value: Any, name: str = "", path: str = "") -> dict[str, Any]:
                 "type": "object",
                 "additionalProperties": False,
                 "properties": {
-                    key: schema(each, key, f"{path}.{key}" if path else key) for key, each in value.items()
+                    key: schema(each, flags, key, f"{path}.{key}" if path else key)
+                    for key, each in value.items()
                 },
             }
         case _:

@@ -483,6 +483,9 @@ def test_values_of_metallb_0_16_2(tmp_path: Path) -> None:
         ),
         ({"speaker": {"balance": True, "keepConnections": False}}, "needs speaker.keepConnections"),
         ({"speaker": {"connectionWait": 3601}}, "at '/speaker/connectionWait': maximum"),
+        ({"podFailover": {"maxNodesDown": 257}}, "at '/podFailover/maxNodesDown': maximum"),
+        ({"speaker": {"failoverTime": "19ms"}}, "speaker.failoverTime: 19ms is not in 20ms..10s"),
+        ({"speaker": {"failoverTime": "10.1s"}}, "speaker.failoverTime: 10.1s is not in 20ms..10s"),
         ({"speaker": {"balance": True, "netAdmin": False}}, "speaker.balance: needs speaker.netAdmin"),
         (
             {"speaker": {"egress": {"enabled": True}, "keepConnections": False}},

@@ -29,7 +29,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, TypeAlias, TypeVar
 
 from crier.ops.settings.duration import parse_seconds
 
@@ -50,6 +50,23 @@ class SettingsError(Exception):
 
     def __init__(self, reason: str) -> None:
         super().__init__(" ".join(reason.split()))  # remove line breaks, which the user's input may contain
+
+
+class IntegerRange(NamedTuple):
+    minimum: int
+    maximum: int
+
+
+class DurationRange(NamedTuple):
+    minimum: str
+    maximum: str
+
+
+class Choices(NamedTuple):
+    words: tuple[str, ...]
+
+
+Limits: TypeAlias = IntegerRange | DurationRange | Choices
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +90,8 @@ class Flag:
     """True if the setting is a list, to which each use of the flag adds elements."""
     needs: str = ""
     """The flag without which this one has no effect: `--name`, `--name=VALUE|VALUE`, or `NEVER`."""
+    limits: Limits | None = None
+    """The values that `parse` accepts.  The chart's schema is generated from them."""
 
     @property
     def is_switch(self) -> bool:
@@ -99,12 +118,13 @@ def setting(
     metavar: str = "TEXT",
     adds_up: bool = False,
     needs: str = "",
+    limits: Limits | None = None,
 ) -> T:
     """Declare a setting. `parse` converts its text to its value, or raises ValueError.
 
     With `adds_up`, the texts of several flags are joined with commas.
     """
-    flag = Flag(name, env, default, parse, help, metavar, required, other_names, adds_up, needs)
+    flag = Flag(name, env, default, parse, help, metavar, required, other_names, adds_up, needs, limits)
     field: T = dataclasses.field(metadata={"flag": flag})
     return field
 
@@ -134,7 +154,15 @@ def integer(
 
     metavar = f"{minimum}..{maximum}"
     return setting(
-        name, parse, *other_names, help=help, env=env, default=str(default), metavar=metavar, needs=needs
+        name,
+        parse,
+        *other_names,
+        help=help,
+        env=env,
+        default=str(default),
+        metavar=metavar,
+        needs=needs,
+        limits=IntegerRange(minimum, maximum),
     )
 
 
@@ -143,8 +171,9 @@ def duration(
 ) -> float:
     """Declare a time with a unit, such as `20ms`.  Its value is in seconds."""
     parse = functools.partial(parse_seconds, minimum=minimum, maximum=maximum)
+    metavar, limits = f"{minimum}..{maximum}", DurationRange(minimum, maximum)
     return setting(
-        name, parse, help=help, env=env, default=default, metavar=f"{minimum}..{maximum}", needs=needs
+        name, parse, help=help, env=env, default=default, metavar=metavar, needs=needs, limits=limits
     )
 
 
@@ -164,7 +193,10 @@ def choice(
             raise ValueError(f"{text!r} is not one of {', '.join(map(repr, choices))}")
         return text
 
-    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(choices), needs=needs)
+    metavar, limits = "|".join(choices), Choices((*choices,) if default in choices else (default, *choices))
+    return setting(
+        name, parse, help=help, env=env, default=default, metavar=metavar, needs=needs, limits=limits
+    )
 
 
 def enumeration(name: str, default: Choice, *, help: str, env: str = "", needs: str = "") -> Choice:
@@ -176,7 +208,10 @@ def enumeration(name: str, default: Choice, *, help: str, env: str = "", needs: 
             raise ValueError(f"{text!r} is not one of {', '.join(repr(str(member)) for member in members)}")
         return members(text)
 
-    return setting(name, parse, help=help, env=env, default=default, metavar="|".join(members), needs=needs)
+    metavar, limits = "|".join(members), Choices(tuple(members))
+    return setting(
+        name, parse, help=help, env=env, default=default, metavar=metavar, needs=needs, limits=limits
+    )
 
 
 def switch(name: str, *, help: str, env: str = "", default: bool = False, needs: str = "") -> bool:

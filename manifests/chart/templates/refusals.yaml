@@ -17,6 +17,16 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- range $path, $limits := .Files.Get "files/durations.json" | fromJson }}
+{{- $value := $.Values }}
+{{- range splitList "." $path }}{{ $value = index $value . }}{{ end }}
+{{- with $value }}
+{{- $seconds := divf (trimAll "ms" . | float64) (hasSuffix "ms" . | ternary 1000 1) }}
+{{- if or (lt $seconds $limits.minSeconds) (gt $seconds $limits.maxSeconds) }}
+{{- $wrong = append $wrong (printf "%s: %s is not in %s" $path . $limits.range) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- with .Values.configInline }}
 {{- $wrong = append $wrong "configInline: create IPAddressPools and other resources instead; MetalLB reads this value no longer, either" }}
 {{- end }}

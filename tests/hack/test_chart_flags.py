@@ -1,0 +1,26 @@
+"""A new value of the chart gets the limits of its flag, or the generator refuses it."""
+
+import pytest
+
+from tests.docs.blocks import import_hack
+
+CHART_FLAGS = import_hack("chart_flags")
+
+
+@pytest.mark.parametrize(
+    ("path", "default", "schema"),
+    [
+        ("speaker.returnPathPriority", 200, {"type": "integer", "minimum": 1, "maximum": 32763}),
+        ("controller.webhookPort", None, {"type": ["integer", "null"], "minimum": 0, "maximum": 65535}),
+        ("speaker.bpfHook", "auto", {"enum": ["auto", "tc"]}),
+    ],
+)
+def test_a_value_with_the_name_of_a_flag_gets_its_limits(path, default, schema):
+    flag = CHART_FLAGS.find_flags([path])[path]
+    assert CHART_FLAGS.describe_value(path, default, flag) == schema
+
+
+@pytest.mark.parametrize("template", ["- --probe-time={{ .x }}", "- name: CRIER_PROBE_TIME"])
+@pytest.mark.parametrize(("path", "unchecked"), [("speaker.probeTime", []), ("speaker.x", ["--probe-time"])])
+def test_a_value_with_another_name_is_noticed(template, path, unchecked):
+    assert CHART_FLAGS.find_unchecked(template, CHART_FLAGS.find_flags([path])) == unchecked
