@@ -19,7 +19,8 @@ POLL: Final = 0.1
 
 async def start_senders(cluster: Cluster, service: str, nodes: Iterable[str]) -> list[Pod]:
     """Annotate a Service, and start a pod of it on each of these nodes.  Raises LabError."""
-    await trio.to_thread.run_sync(cluster.kubelet.annotate, service, {EGRESS_ANNOTATION: "true"})
+    annotations: dict[str, str] = {EGRESS_ANNOTATION: "true"}
+    await trio.to_thread.run_sync(cluster.kubelet.annotate, service, annotations)
     pods = [
         await trio.to_thread.run_sync(cluster.pods.start, f"{service}-{node}", node, service)
         for node in nodes

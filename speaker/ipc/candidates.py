@@ -25,15 +25,15 @@ def add_candidates(
     if not candidates:
         return None
     return Vip(
-        vip.address,
-        vip.services,
-        candidates,
-        group.interfaces,
-        group.restriction,
-        tiers,
-        vip.in_subnet,
-        group.subnets,
-        vip.untried,
+        address=vip.address,
+        services=vip.services,
+        candidates=candidates,
+        interfaces=group.interfaces,
+        restriction=group.restriction,
+        tiers=tiers,
+        in_subnet=vip.in_subnet,
+        subnets=group.subnets,
+        untried=vip.untried,
     )
 
 

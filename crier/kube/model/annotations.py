@@ -1,7 +1,7 @@
 """Reads the annotations of Services: MetalLB's, with their current and their old prefix, and Crier's.
 
 Users can write 256 KiB of annotations to each Service. Every speaker and the controller have a copy of all
-Services. So `pick` keeps only what Crier reads.
+Services. So `pick` keeps only the annotations in the table `DECLARED`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import hashlib
 import heapq
 import re
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, NamedTuple, NewType, TypeAlias
 
 PREFIX: Final = "metallb.io/"
 OLD_PREFIX: Final = "metallb.universe.tf/"
@@ -18,51 +18,62 @@ OLD_PREFIX: Final = "metallb.universe.tf/"
 ADDRESS_POOL: Final = "address-pool"
 LOAD_BALANCER_IPS: Final = "loadBalancerIPs"
 ALLOW_SHARED_IP: Final = "allow-shared-ip"
-ALLOCATED_FROM: Final = "metallb.io/ip-allocated-from-pool"
-"""The controller writes the name of the addresses' pool into this annotation."""
-OLD_ALLOCATED_FROM: Final = "metallb.universe.tf/ip-allocated-from-pool"
-NODE_ANNOTATION: Final = "crier.dev/node"
-"""The controller writes the name of the node that should answer for the addresses into this annotation."""
-
-BALANCE_ANNOTATION: Final = "crier.dev/balance"
-"""With "false", the node that has an address serves all new connections, in spite of `--balance`."""
-
-SHARE_LOCAL_ANNOTATION: Final = "crier.dev/share-local"
-"""With "true" on each of them, Services share an address whatever their policies and selectors."""
-
-EGRESS_ANNOTATION: Final = "crier.dev/egress"
-"""With "true", the Service's pods send from its addresses; see `egress.py`."""
-EGRESS_TO_ANNOTATION: Final = "crier.dev/egress-to"
-"""Limits that to some destinations."""
-EGRESS_EXCEPT_ANNOTATION: Final = "crier.dev/egress-except"
-"""Names destinations for which the pods keep their normal source."""
-OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION)
-
-FORMER_ADDRESSES: Final = "crier.dev/former-addresses"
-"""The controller writes the addresses that a Service has lost into this annotation."""
-
-UNTRIED_ANNOTATION: Final = "probe.crier.dev/untried-addresses"
-"""The controller writes the addresses that it has chosen into this annotation, until they have worked.  Older
-controllers would warn of an unknown name that begins with `crier.dev`."""
-
 _READ: Final = (ADDRESS_POOL, LOAD_BALANCER_IPS, ALLOW_SHARED_IP)
 
-ON_SERVICES: Final = frozenset(
-    prefix + name for prefix in (PREFIX, OLD_PREFIX) for name in (*_READ, "ip-allocated-from-pool")
-)
-"""All annotations of MetalLB that a Service can have."""
+Name = NewType("Name", str)
+"""The name of an annotation that decoding keeps.  mypy refuses to look up any other in a Service."""
+Annotations: TypeAlias = Mapping[Name, str]
+
+
+class Declaration(NamedTuple):
+    set_by_users: bool
+    """Then Crier warns if it is misspelled, a label, or on another object."""
+    choices: tuple[str, ...]
+    """The valid values in lower case.  Any other gets a warning, which suggests the first."""
+
+
+DECLARED: Final[dict[Name, Declaration]] = {}
+
+
+def _declare(name: str, *, set_by_users: bool = True, choices: tuple[str, ...] = ()) -> Name:
+    DECLARED[Name(name)] = Declaration(set_by_users, choices)
+    return Name(name)
+
+
+# The table: each annotation of a Service is declared here, once.
+
+for _name in _READ:
+    _declare(PREFIX + _name)
+    _declare(OLD_PREFIX + _name)
+ALLOCATED_FROM: Final = _declare("metallb.io/ip-allocated-from-pool", set_by_users=False)
+"""The controller writes the name of the addresses' pool into this annotation."""
+OLD_ALLOCATED_FROM: Final = _declare("metallb.universe.tf/ip-allocated-from-pool", set_by_users=False)
+FORMER_ADDRESSES: Final = _declare("crier.dev/former-addresses", set_by_users=False)
+"""The controller writes the addresses that a Service has lost into this annotation."""
+UNTRIED_ANNOTATION: Final = _declare("probe.crier.dev/untried-addresses", set_by_users=False)
+"""The controller writes the addresses that it has chosen into this annotation, until they have worked.  Older
+controllers would warn of an unknown name that begins with `crier.dev`."""
+NODE_ANNOTATION: Final = _declare("crier.dev/node")
+"""The node that should own the addresses.  The controller writes it, and users may change it."""
+BALANCE_ANNOTATION: Final = _declare("crier.dev/balance", choices=("false", "true"))
+"""With "false", the node that has an address serves all new connections, in spite of `--balance`."""
+SHARE_LOCAL_ANNOTATION: Final = _declare("crier.dev/share-local", choices=("true", "false"))
+"""With "true" on each of them, Services share an address whatever their policies and selectors."""
+EGRESS_ANNOTATION: Final = _declare("crier.dev/egress")
+"""With "true", the Service's pods send from its addresses.  `egress.py` checks its value and the next two."""
+EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to")
+"""Limits that to some destinations."""
+EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except")
+"""Names destinations for which the pods keep their normal source."""
+
+# The end of the table.
+
+OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION)
+SET_BY_USERS: Final[frozenset[str]] = frozenset(name for name, each in DECLARED.items() if each.set_by_users)
 BY_LOWER_CASE: Final = {
-    name.rpartition("/")[2].lower(): name
-    for name in (
-        *(PREFIX + name for name in _READ),
-        NODE_ANNOTATION,
-        BALANCE_ANNOTATION,
-        SHARE_LOCAL_ANNOTATION,
-        *OF_EGRESS,
-    )
+    name.rpartition("/")[2].lower(): name for name in SET_BY_USERS if not name.startswith(OLD_PREFIX)
 }
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
-SET_BY_USERS: Final = frozenset((*BY_LOWER_CASE.values(), *(OLD_PREFIX + name for name in _READ)))
 OF_OTHERS: Final = {
     "kube-vip.io/loadbalancerIPs": LOAD_BALANCER_IPS,
     "io.cilium/lb-ipam-ips": LOAD_BALANCER_IPS,
@@ -98,14 +109,6 @@ _FOR_FIELDS: Final = {
     "externalTrafficPolicy": re.compile(r"kubernetes\.io/external-traffic$"),
 }
 """Fields of a Service's spec, and the ends of the annotations that do their job in a cloud."""
-_KEPT: Final = ON_SERVICES | {
-    NODE_ANNOTATION,
-    BALANCE_ANNOTATION,
-    SHARE_LOCAL_ANNOTATION,
-    FORMER_ADDRESSES,
-    UNTRIED_ANNOTATION,
-    *OF_EGRESS,
-}
 _OURS: Final = re.compile(
     r"[^/]*(metal+i?b|metal-lb)|crier[./]|(loadbalancerips|address-pool|allow-shared-ip)$"
 )
@@ -116,22 +119,24 @@ MAX_TEXT: Final = 512
 """Longest text that is kept whole, in characters. A valid value has at most 253, except a sharing key."""
 
 
-def pick(annotations: Mapping[str, str] | None) -> dict[str, str]:
+def pick(annotations: Mapping[str, str] | None) -> dict[Name, str]:
     """Return the annotations that Crier reads."""
-    return {name: shorten(annotations[name]) for name in _KEPT & annotations.keys()} if annotations else {}
+    if not annotations:
+        return {}
+    return {name: shorten(annotations[name]) for name in DECLARED if name in annotations}
 
 
-def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[str, str]:
+def pick_with_mistakes(annotations: Mapping[str, str] | None) -> dict[Name, str]:
     """Do the same as `pick`, but also return a few annotations without effect; see `is_misspelled`."""
     misspelled = heapq.nsmallest(MAX_MISSPELLED, filter(is_misspelled, annotations or ()))
-    return pick(annotations) | dict.fromkeys(misspelled, "")
+    return pick(annotations) | dict.fromkeys(map(Name, misspelled), "")
 
 
 def is_misspelled(name: str) -> bool:
     """Return True if an annotation is meant for Crier or another load balancer, but has no effect."""
     if is_for_other_load_balancer(name) or find_field(name):
         return True
-    return name not in _KEPT and _OURS.match(name.lower()) is not None
+    return name not in DECLARED and _OURS.match(name.lower()) is not None
 
 
 def is_for_other_load_balancer(name: str) -> bool:
@@ -153,15 +158,21 @@ def shorten(text: str) -> str:
     return f"{text[:64]}... ({len(text)} characters, SHA-256 {digest})"
 
 
-def read(annotations: Mapping[str, str], name: str) -> str:
+def read(annotations: Annotations, name: str) -> str:
     """Return the value of an annotation, or "" if it is not set. `name` has no prefix.
 
     If the annotation is set with both prefixes, return the value with the current prefix.
     """
-    current = annotations.get(PREFIX + name)
-    return annotations.get(OLD_PREFIX + name, "") if current is None else current
+    current = annotations.get(Name(PREFIX + name))
+    return annotations.get(Name(OLD_PREFIX + name), "") if current is None else current
 
 
-def deprecated(annotations: Mapping[str, str]) -> tuple[str, ...]:
+def read_choice(annotations: Annotations, name: Name) -> str:
+    """Return which of its declared choices an annotation has; "" if it is not set, or invalid."""
+    value = annotations.get(name, "").strip().lower()
+    return value if value in DECLARED[name].choices else ""
+
+
+def deprecated(annotations: Annotations) -> tuple[str, ...]:
     """Return the names of all annotations that are set with the old prefix."""
     return tuple(OLD_PREFIX + name for name in _READ if OLD_PREFIX + name in annotations)

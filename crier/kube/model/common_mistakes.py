@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 import heapq
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_interface
 from typing import Final
 
@@ -58,7 +58,7 @@ def useless_annotations(service: Service) -> tuple[str, ...]:
     )
 
 
-def unknown_annotations(annotations: Mapping[str, str]) -> tuple[str, ...]:
+def unknown_annotations(annotations: names.Annotations) -> tuple[str, ...]:
     """Return a warning for each annotation that is meant for a load balancer, but has no effect."""
     unknown = [key for key in annotations if names.is_misspelled(key) and not _is_repeated(key, annotations)]
     explanations = [_explain_unknown(key) for key in heapq.nsmallest(MAX_UNKNOWN, unknown)]
@@ -67,7 +67,7 @@ def unknown_annotations(annotations: Mapping[str, str]) -> tuple[str, ...]:
     return (*explanations, *_explain_values(annotations))
 
 
-def _is_repeated(key: str, annotations: Mapping[str, str]) -> bool:
+def _is_repeated(key: str, annotations: names.Annotations) -> bool:
     """Return whether a request to another load balancer is also made to Crier, as portable charts do."""
     return key in names.OF_OTHERS and bool(names.read(annotations, names.OF_OTHERS[key]))
 
@@ -87,15 +87,15 @@ def _explain_unknown(key: str) -> str:
     return f'annotation "{key}" is unknown and has no effect{hint}'
 
 
-def _explain_values(annotations: Mapping[str, str]) -> Iterator[str]:
+def _explain_values(annotations: names.Annotations) -> Iterator[str]:
     """Find the wrong values that nothing refuses."""
     for prefix in (names.PREFIX, names.OLD_PREFIX):
-        key = prefix + names.ALLOW_SHARED_IP
+        key = names.Name(prefix + names.ALLOW_SHARED_IP)
         if variable := find_variable(annotations.get(key, "")):
             yield f'annotation "{key}" contains {variable}, which nothing has replaced by its value'
-    for key, meant in ((names.BALANCE_ANNOTATION, "false"), (names.SHARE_LOCAL_ANNOTATION, "true")):
-        if annotations.get(key, meant).strip().lower() not in ("true", "false"):
-            yield f'annotation "{key}" has no effect with this value: write "{meant}"'
+    for key in sorted(names.DECLARED.keys() & annotations.keys()):
+        if (choices := names.DECLARED[key].choices) and not names.read_choice(annotations, key):
+            yield f'annotation "{key}" has no effect with this value: write "{choices[0]}"'
     if names.SHARE_LOCAL_ANNOTATION in annotations and not names.read(annotations, names.ALLOW_SHARED_IP):
         needed = names.PREFIX + names.ALLOW_SHARED_IP
         yield f'annotation "{names.SHARE_LOCAL_ANNOTATION}" has no effect without "{needed}"'

@@ -14,6 +14,7 @@ from crier.kube.model.annotations import (
     EGRESS_TO_ANNOTATION,
     MAX_TEXT,
     OF_EGRESS,
+    Name,
 )
 from crier.kube.model.service import Service
 
@@ -83,7 +84,7 @@ def _check_spec(service: Service) -> None:
         raise EgressMistake("spec.selector", reason, "remove some")
 
 
-def _read_networks(service: Service, annotation: str) -> tuple[Network, ...]:
+def _read_networks(service: Service, annotation: Name) -> tuple[Network, ...]:
     text = service.annotations.get(annotation, "")
     if len(text) > MAX_TEXT or _SHORTENED.search(text):
         reason = f"it has more than {MAX_TEXT} characters"

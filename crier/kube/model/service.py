@@ -143,7 +143,7 @@ class Service(Namespaced):
     tcp_ports: tuple[int, ...] = ()
     """The numbers of its first TCP ports.  They show whether it is meant for the API server."""
     labels: Mapping[str, str] = field(default=NO_LABELS)
-    annotations: Mapping[str, str] = field(default=NO_LABELS)
+    annotations: notes.Annotations = field(default=NO_LABELS)
     ingress_ips: tuple[str, ...] = ()
     """The addresses in status.loadBalancer.ingress. An entry with a host name instead of an address is ""."""
     resource_version: str = ""
@@ -163,11 +163,11 @@ class Service(Namespaced):
 
     @property
     def refuses_balance(self) -> bool:
-        return self.annotations.get(notes.BALANCE_ANNOTATION, "").strip().lower() == "false"
+        return notes.read_choice(self.annotations, notes.BALANCE_ANNOTATION) == "false"
 
     @property
     def shares_local(self) -> bool:
-        return self.annotations.get(notes.SHARE_LOCAL_ANNOTATION, "").strip().lower() == "true"
+        return notes.read_choice(self.annotations, notes.SHARE_LOCAL_ANNOTATION) == "true"
 
     @property
     def untried_addresses(self) -> tuple[Address, ...]:

@@ -41,7 +41,7 @@ class _NoLabels(Mapping[str, str]):
         return 0
 
 
-NO_LABELS: Final[Mapping[str, str]] = _NoLabels()
+NO_LABELS: Final[Mapping[Any, str]] = _NoLabels()
 
 T = TypeVar("T")
 
