@@ -29,7 +29,7 @@ class Machine:
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ClientLocation:
     """Where this machine is, seen from one address of a Service."""
 
     source: str = ""
@@ -44,21 +44,25 @@ class Place:
     """The router to which it sends these packets; "" if there is none, or if it is unknown."""
 
 
-def find_place(cluster: ClusterState, machine: Machine, address: str, source: str) -> Place:
+def find_location(cluster: ClusterState, machine: Machine, address: str, source: str) -> ClientLocation:
     """`source`: the address from which the kernel would send to `address`; "" if it has no route."""
     nodes = [each for node in cluster.nodes.values() for each in node.internal_ips]
     if not source:
-        return Place(obstacle="it has no route there")
+        return ClientLocation(obstacle="it has no route there")
     if source == address or source in nodes:
-        return Place(obstacle="it is a node, whose connections do not cross the LAN")
+        return ClientLocation(obstacle="it is a node, whose connections do not cross the LAN")
     if not _may_reach(machine, address, nodes):
-        return Place(obstacle="it reaches the cluster through a local port, and has no route to the nodes")
+        return ClientLocation(
+            obstacle="it reaches the cluster through a local port, and has no route to the nodes"
+        )
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):
-        return Place(source, doubt="it may have no way there", gateway=route.gateway if route else "")
+        return ClientLocation(
+            source, doubt="it may have no way there", gateway=route.gateway if route else ""
+        )
     if _is_beside_nodes(cluster, machine, route.network):
-        return Place(source, route.interface)
-    return Place(
+        return ClientLocation(source, route.interface)
+    return ClientLocation(
         source, route.interface, doubt=f"its {route.network} may be another LAN than that of the nodes"
     )
 

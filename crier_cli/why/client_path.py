@@ -1,4 +1,4 @@
-"""Judges the tests that took a client's way: from other nodes, and from this machine.  Does no I/O."""
+"""Judges the tests that took a client's path: from other nodes, and from this machine.  Does no I/O."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
 from crier.ops.text import some
 from crier_cli.common.address_query import Answer
-from crier_cli.why.client_location import Place
+from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.steps import StepName, step
 
 HERE: Final = "this machine"
@@ -34,11 +34,11 @@ Results: TypeAlias = Mapping[str, LanConnection]
 
 
 @dataclass(frozen=True, slots=True)
-class OwnTest:
+class LocalProbe:
     """The test of one address from this machine."""
 
     address: str
-    place: Place
+    location: ClientLocation
     answer: Answer | None = None
     """None if it sent no ARP or NDP query."""
     connections: tuple[LanConnection, ...] = ()
@@ -79,7 +79,7 @@ def find_serving(vip: VipLine) -> set[str]:
 
 
 def drop_disproved(
-    cluster: ClusterState, tests: Tests, own: Iterable[OwnTest]
+    cluster: ClusterState, tests: Tests, own: Iterable[LocalProbe]
 ) -> tuple[ClusterState, list[Finding]]:
     """Return the cluster without those failures of a node's own connections that clients do not have.
 
@@ -88,7 +88,7 @@ def drop_disproved(
     """
     accepting = _find_accepting(tests, own)
     speakers, steps = list(cluster.speakers), []
-    for place, speaker in enumerate(cluster.speakers):
+    for index, speaker in enumerate(cluster.speakers):
         if speaker.why is None:
             continue
         kept = []
@@ -102,11 +102,11 @@ def drop_disproved(
                 steps.append(step(StepName.PORT, "skipped", f"{tried.address}: {text}"))
             else:
                 kept.append(tried)
-        speakers[place] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
+        speakers[index] = replace(speaker, why=msgspec.structs.replace(speaker.why, connections=tuple(kept)))
     return replace(cluster, speakers=tuple(speakers)), steps
 
 
-def _find_accepting(tests: Tests, own: Iterable[OwnTest]) -> set[tuple[str, str, int]]:
+def _find_accepting(tests: Tests, own: Iterable[LocalProbe]) -> set[tuple[str, str, int]]:
     """Return each node, address and port that has accepted all connections of another host."""
     results = chain(*tests.values())
     found = {(each.node, each.address, each.port) for each in results if 0 < each.sent == each.accepted}
@@ -123,7 +123,7 @@ class ClientPath:
         self._cluster, self._service, self._vip = cluster, service, vip
         self._admission = Admissions(cluster).of(service)
 
-    def judge(self, tests: Tests, own: OwnTest | None = None) -> Iterator[Finding]:
+    def judge(self, tests: Tests, own: LocalProbe | None = None) -> Iterator[Finding]:
         """Yield the results.  Nodes without a test are `skipped`."""
         tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
         for sender, connections in tests.items():
@@ -146,19 +146,19 @@ class ClientPath:
         text = f"port {ports} on {nodes} answers other nodes over the LAN (tried from {senders})"
         return step(StepName.CLIENT, "ok", f"{self._vip.address}: {text}")
 
-    def _judge_failed(self, node: str, port: int, results: Results, own: OwnTest | None) -> Finding:
+    def _judge_failed(self, node: str, port: int, results: Results, own: LocalProbe | None) -> Finding:
         address = self._vip.address
         if self._vip.health in ("conflict", "several"):  # they went to the host that answered first
             return step(
                 StepName.CLIENT, "skipped", f"{address} port {port}: the SYNs may have gone to another host"
             )
-        bars = {
+        policies = {
             sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
             for sender in results
         }
-        proofs = {sender: each for sender, each in results.items() if each.accepted or not bars[sender]}
+        proofs = {sender: each for sender, each in results.items() if each.accepted or not policies[sender]}
         if not proofs:
-            why = f"{some(bars.values())} may keep nodes away"
+            why = f"{some(policies.values())} may keep nodes away"
             return step(
                 StepName.CLIENT, "skipped", f"{address} port {port}: not tested from the nodes, because {why}"
             )
@@ -166,7 +166,7 @@ class ClientPath:
         fault = self._fault(port, [node], proofs.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
             return replace(fault, suspects=named("Node", *proofs))
-        if own and port in own.open_ports and not own.place.doubt and find_serving(self._vip) == {node}:
+        if own and port in own.open_ports and not own.location.doubt and find_serving(self._vip) == {node}:
             return step(
                 StepName.CLIENT, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client"
             )
@@ -183,14 +183,16 @@ class ClientPath:
             text = f"no connection went to {some(untested)} over the LAN: {why}"
             yield step(StepName.CLIENT, "skipped", f"{self._vip.address}: {text}")
 
-    def _judge_own(self, own: OwnTest, *, nodes_connect: bool) -> Iterator[Finding]:
+    def _judge_own(self, own: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
         address = self._vip.address
-        if own.place.obstacle:
-            yield step(StepName.HERE, "skipped", f"{address}: not tested from {HERE}: {own.place.obstacle}")
+        if own.location.obstacle:
+            yield step(
+                StepName.HERE, "skipped", f"{address}: not tested from {HERE}: {own.location.obstacle}"
+            )
         if self._had_old_mac(own):
             yield self._explain_old_mac(own)
         if own.answer is not None:
-            yield self._judge_answer(own.answer, own.other_hosts, own.place)
+            yield self._judge_answer(own.answer, own.other_hosts, own.location)
         if own.open_ports:
             yield step(
                 StepName.CLIENT,
@@ -201,7 +203,7 @@ class ClientPath:
             if each.accepted < each.sent:
                 yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
 
-    def _had_old_mac(self, own: OwnTest) -> bool:
+    def _had_old_mac(self, own: LocalProbe) -> bool:
         """Return whether this machine's neighbor table had another host than the one that has the address."""
         owner = self._cluster.hosts.get(self._vip.owner)
         if not own.known_mac or (owner and own.known_mac in {each.mac for each in owner.interfaces}):
@@ -209,15 +211,15 @@ class ClientPath:
         if own.answer and own.answer.macs:
             return own.known_mac not in own.answer.macs
         # Without a query, the entry may be that of an access point that answers for the owner.
-        return owner is not None and bool(own.closed_ports) and not own.place.doubt
+        return owner is not None and bool(own.closed_ports) and not own.location.doubt
 
-    def _explain_old_mac(self, own: OwnTest) -> Finding:
+    def _explain_old_mac(self, own: LocalProbe) -> Finding:
         hosts = self._cluster.hosts.items()
         former = [node for node, host in hosts if own.known_mac in {each.mac for each in host.interfaces}]
         who = some(former) or "a former owner"
         text = f"{HERE} still had the MAC address of {who} ({own.known_mac}) in its neighbor table"
         file = IGNORES_NDP if ":" in own.address else IGNORES_ARP
-        interfaces = filter(None, ("all", own.place.interface))
+        interfaces = filter(None, ("all", own.location.interface))
         settings = shell("cat", *(file.format(each) for each in interfaces))
         return Finding(
             "error",
@@ -230,18 +232,18 @@ class ClientPath:
             check=StepName.LAN,
         )
 
-    def _explain_stall(self, result: LanConnection, place: Place) -> Finding:
+    def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
         """Return the finding about connections that get no answer after their handshake."""
         serving = sorted(find_serving(self._vip))
         count = f"{result.sent - result.accepted} of {result.sent} connections"
         text = f"it answers the handshake of {HERE}, but no packet after it ({count})"
         fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
-        beside = [node for node in serving if self._is_attached(node, place.source)]
-        if not (place.gateway and beside):
+        beside = [node for node in serving if self._is_attached(node, location.source)]
+        if not (location.gateway and beside):
             return replace(fault, causes=("a stateful firewall that sees only one direction",))
         return replace(
             fault,
-            evidence=f"the SYN went to the router {place.gateway}, and the answer came straight from "
+            evidence=f"the SYN went to the router {location.gateway}, and the answer came straight from "
             f"{some(beside)}, in the subnet of {HERE}",
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
@@ -251,19 +253,21 @@ class ClientPath:
         routes = self._cluster.hosts[node].routes if node in self._cluster.hosts else ()
         return is_within(client, [route.network for route in routes if not route.gateway])
 
-    def _judge_own_failure(self, result: LanConnection, own: OwnTest, *, nodes_connect: bool) -> Finding:
-        place = own.place
+    def _judge_own_failure(self, result: LanConnection, own: LocalProbe, *, nodes_connect: bool) -> Finding:
+        location = own.location
         if result.port in own.stalled_ports:
-            return self._explain_stall(result, place)
-        if result.accepted:  # so this machine has a way there
-            place = replace(place, doubt="")
+            return self._explain_stall(result, location)
+        if result.accepted:  # so this machine has a path there
+            location = replace(location, doubt="")
         text = f"it {_describe([result])} from {HERE}"
         fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
-        bar = "" if result.accepted else self._admission.find_blocking_policy([place.source], result.address)
-        is_far = place.doubt and not bar
-        if is_far and (nodes := self._find_without_route(place.source)):
-            return self._explain_no_route_back(fault, nodes, place.source)
-        if doubt := f"{bar} may keep it away" if bar else place.doubt:
+        policy = (
+            "" if result.accepted else self._admission.find_blocking_policy([location.source], result.address)
+        )
+        is_far = location.doubt and not policy
+        if is_far and (nodes := self._find_without_route(location.source)):
+            return self._explain_no_route_back(fault, nodes, location.source)
+        if doubt := f"{policy} may keep it away" if policy else location.doubt:
             return step(StepName.HERE, "skipped", f"{fault.about}: {text}, but {doubt}")
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
@@ -299,7 +303,7 @@ class ClientPath:
             explains=Symptom.CLIENTS,
         )
 
-    def _judge_answer(self, answer: Answer, others: Sequence[str], place: Place) -> Finding:
+    def _judge_answer(self, answer: Answer, others: Sequence[str], location: ClientLocation) -> Finding:
         """Say which node or other host answers this machine's ARP or NDP queries.  `others`: no nodes."""
         address, nodes = answer.address, sorted(set(filter(None, answer.nodes)))
         if answer.problem:
@@ -323,9 +327,9 @@ class ClientPath:
             return Finding(
                 "error", text, look, grade="possible", check=StepName.LAN, symptom=Symptom.SECOND_NODE
             )
-        return self._judge_other_hosts(others, place) if others else self._judge_silence(place)
+        return self._judge_other_hosts(others, location) if others else self._judge_silence(location)
 
-    def _judge_other_hosts(self, macs: Sequence[str], place: Place) -> Finding:
+    def _judge_other_hosts(self, macs: Sequence[str], location: ClientLocation) -> Finding:
         vip = self._vip
         text = f"{vip.address}: {some(macs)} answers {HERE}"
         if vip.is_only_routed or vip.owner not in self._cluster.hosts:  # a router, or a node that is silent
@@ -336,15 +340,15 @@ class ClientPath:
             f"{text}, and is no node",
             self._watch_queries(),
             grade="possible",
-            causes=("this machine is on another LAN", *causes) if place.doubt else tuple(causes),
+            causes=("this machine is on another LAN", *causes) if location.doubt else tuple(causes),
             check=StepName.LAN,
             explains=Symptom.CLIENTS,
         )
 
-    def _judge_silence(self, place: Place) -> Finding:
+    def _judge_silence(self, location: ClientLocation) -> Finding:
         text = f"{self._vip.address}: no host answers {HERE}"
-        if place.doubt:
-            return step(StepName.HERE, "skipped", f"{text}, but {place.doubt}")
+        if location.doubt:
+            return step(StepName.HERE, "skipped", f"{text}, but {location.doubt}")
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
         look = self._watch_queries()
         return Finding(

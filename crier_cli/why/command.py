@@ -17,7 +17,7 @@ from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Styled, Table
-from crier_cli.why.client_path import ClientPath, OwnTest, Tests, drop_disproved
+from crier_cli.why.client_path import ClientPath, LocalProbe, Tests, drop_disproved
 from crier_cli.why.conclusion import add_cause, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
 from crier_cli.why.local_probes import try_from_here
@@ -86,7 +86,7 @@ class Explanation:
     grade: Grade | Literal[""] = ""
     """How well the cause in the conclusion is known; "" if it names no fault."""
     untested: tuple[str, ...] = ()
-    """The parts of a client's way that no test has covered, if all tests have succeeded."""
+    """The parts of a client's path that no test has covered, if all tests have succeeded."""
     egress: tuple[Sender, ...] = ()
     """With `crier.dev/egress`: the nodes that have pods of the Service."""
 
@@ -163,27 +163,27 @@ def find_service(cluster: ClusterState, name: str) -> Service:
 
 
 def explain(
-    cluster: ClusterState, service: Service, tests: Tests | None = None, own: Sequence[OwnTest] = ()
+    cluster: ClusterState, service: Service, tests: Tests | None = None, own: Sequence[LocalProbe] = ()
 ) -> Explanation:
     """Explain the state of a Service, with the `tests` of nodes and this machine's `own`.  Does no I/O."""
     cluster, disproved = drop_disproved(cluster, tests or {}, own)
-    way = ServicePath(cluster, service)
-    steps = [*way.steps(), *disproved]
-    own_tests = {each.address: each for each in own}
-    if tests is not None and not way.is_idle:
-        for vip in way.vips:
-            steps += ClientPath(cluster, service, vip).judge(tests, own_tests.get(vip.address))
+    path = ServicePath(cluster, service)
+    steps = [*path.steps(), *disproved]
+    local_probes = {each.address: each for each in own}
+    if tests is not None and not path.is_idle:
+        for vip in path.vips:
+            steps += ClientPath(cluster, service, vip).judge(tests, local_probes.get(vip.address))
     senders = find_senders(cluster, service)
     steps += describe_senders(cluster, service, senders)
-    conclusion = conclude(way, steps, own)
+    conclusion = conclude(path, steps, own)
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,
-        addresses=way.addresses,
-        owner=way.owner,
-        steps=tuple(Step.of(add_cause(way, each)) for each in steps),
-        nodes=way.roles,
-        vips=way.vips,
+        addresses=path.addresses,
+        owner=path.owner,
+        steps=tuple(Step.of(add_cause(path, each)) for each in steps),
+        nodes=path.roles,
+        vips=path.vips,
         answers=tuple(each.answer for each in own if each.answer),
         events=tuple(f"{event.last} {event.reason}: {event.message}" for event in events[-MAX_EVENTS:]),
         conclusion=conclusion.text,
@@ -215,7 +215,7 @@ def render(command: Command, explanation: Explanation) -> None:
 
 
 def choose_steps(explanation: Explanation) -> list[Step]:
-    """Return the steps for the short form, in the order of the way."""
+    """Return the steps for the short form, in the order of the path."""
     steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
     failed = [step for step in steps if step.state == "fail"]
     warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]

@@ -12,7 +12,7 @@ from crier.diagnosis.finding import Finding, Grade, Symptom, named
 from crier.diagnosis.health import DOCTOR
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
-from crier_cli.why.client_path import OwnTest
+from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.steps import StepName
 
@@ -48,35 +48,37 @@ class Conclusion:
     grade: Grade | Literal[""] = ""
     """That of the fault; "" if there is none."""
     untested: tuple[str, ...] = ()
-    """The parts of a client's way that no test has covered."""
+    """The parts of a client's path that no test has covered."""
 
 
-def conclude(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest] = ()) -> Conclusion:
+def conclude(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe] = ()) -> Conclusion:
     """`own`: the tests from this machine."""
     inbound = [step for step in steps if step.check != StepName.EGRESS]
     outbound = next(
         (step for step in steps if (step.check, step.severity) == (StepName.EGRESS, "error")), None
     )
-    if failure := _find_failure(way, inbound, own):
+    if failure := _find_failure(path, inbound, own):
         return replace(failure, text=f"{failure.text}. {EGRESS_FAILS}, too") if outbound else failure
     if outbound:
         return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
-    if way.is_idle:
+    if path.is_idle:
         return Conclusion(IDLE, untested=(StepName.EGRESS, "its ports"))
-    doubt = _find_doubt(way, inbound, from_here=any(each.open_ports for each in own))
-    return _limit_to_own_subnet(way, doubt or _describe_success(way, steps, own), own)
+    doubt = _find_doubt(path, inbound, from_here=any(each.open_ports for each in own))
+    return _limit_to_own_subnet(path, doubt or _describe_success(path, steps, own), own)
 
 
-def _limit_to_own_subnet(way: ServicePath, success: Conclusion, own: Sequence[OwnTest]) -> Conclusion:
+def _limit_to_own_subnet(path: ServicePath, success: Conclusion, own: Sequence[LocalProbe]) -> Conclusion:
     """Add that the tests say nothing about routed clients, if their replies take another path."""
-    asymmetry = way.find_asymmetry([each.place.source for each in own if each.open_ports])
+    asymmetry = path.find_asymmetry([each.location.source for each in own if each.open_ports])
     if not asymmetry:
         return success
     text = f"{success.text.removesuffix('.')}. Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
     return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))
 
 
-def _find_failure(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion | None:
+def _find_failure(
+    path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]
+) -> Conclusion | None:
     if failed := [step for step in steps if step.severity == "error"]:
         first = next((step for step in failed if step.remedy.words), failed[0])
         alike = (
@@ -84,32 +86,32 @@ def _find_failure(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnT
             if first.check == StepName.CLIENT
             else [first]
         )
-        return _blame(_name_effect(way, steps, own), way, alike)
+        return _blame(_name_effect(path, steps, own), path, alike)
     unsteady = [step for step in steps if (step.check, step.severity) == (StepName.CLIENT, "warning")]
-    return _blame(IN_PART, way, unsteady) if unsteady else None
+    return _blame(IN_PART, path, unsteady) if unsteady else None
 
 
-def _name_effect(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> str:
+def _name_effect(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]) -> str:
     """Say what a fault does to clients.  The tests decide that, and the one nearest to a client counts.
 
     A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
     the address itself can bring their packets.
     """
-    if way.has_other_host or any({*each.other_hosts} - way.cluster.arp_proxies for each in own):
+    if path.has_other_host or any({*each.other_hosts} - path.cluster.arp_proxies for each in own):
         return BROKEN  # this host may be the one that has accepted the connections
     failed = {step.check for step in steps if step.severity == "error"}
     return (
         _judge_from_here(own, failed)
         or _judge_from_nodes(steps, failed)
-        or _judge_without_connection(way, failed)
+        or _judge_without_connection(path, failed)
     )
 
 
-def _judge_from_here(own: Sequence[OwnTest], failed: Checks) -> str | None:
+def _judge_from_here(own: Sequence[LocalProbe], failed: Checks) -> str | None:
     """Return what the connections of this machine show; None if they prove nothing."""
     if any(result.accepted for each in own for result in each.connections):
         return CONNECTS if all(each.is_open for each in own) else IN_PART
-    is_refused = any(each.stalled_ports or (each.closed_ports and not each.place.doubt) for each in own)
+    is_refused = any(each.stalled_ports or (each.closed_ports and not each.location.doubt) for each in own)
     return BROKEN if is_refused and failed & {StepName.CLIENT, StepName.LAN} else None
 
 
@@ -121,19 +123,19 @@ def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
     return IN_PART if "warning" in results or failed & {StepName.CLIENT, StepName.PORT} else NODES_CONNECT
 
 
-def _judge_without_connection(way: ServicePath, failed: Checks) -> str:
+def _judge_without_connection(path: ServicePath, failed: Checks) -> str:
     """Return what follows if no connection has worked."""
     if StepName.SERVICE in failed:
         return NOT_SERVED
-    is_announced = any(vip.answering or vip.bgp_nodes for vip in way.vips)
-    if way.addresses and not is_announced and not failed & {StepName.ENDPOINTS, StepName.LAN}:
+    is_announced = any(vip.answering or vip.bgp_nodes for vip in path.vips)
+    if path.addresses and not is_announced and not failed & {StepName.ENDPOINTS, StepName.LAN}:
         return NOT_ANNOUNCED
-    return IN_PART if failed == {StepName.PORT} and way.serves_in_part else BROKEN
+    return IN_PART if failed == {StepName.PORT} and path.serves_in_part else BROKEN
 
 
-def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
+def _find_doubt(path: ServicePath, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
     """Return the conclusion if no test has failed, but clients may fail all the same."""
-    for vip, verdict in way.verdicts:
+    for vip, verdict in path.verdicts:
         if verdict.health == "unknown" and verdict.cause and not from_here:
             text = f"Nothing shows that {vip.address} works: {vip.note}"
             return Conclusion(text, verdict.cause.remedy, verdict.cause.grade)
@@ -143,18 +145,18 @@ def _find_doubt(way: ServicePath, steps: Sequence[Finding], *, from_here: bool) 
                 f"It works for the nodes, but maybe not for clients: {step}", step.remedy, step.grade
             )
     who = "from this machine, but maybe not for all" if from_here else "for the nodes, but maybe not for"
-    for fault in way.faults:
+    for fault in path.faults:
         # a client that connects has disproved a guess
         if fault.explains & HIDDEN and not (from_here and fault.grade == "possible"):
             return Conclusion(f"It works {who} clients: {fault}", fault.remedy, fault.grade)
     return None
 
 
-def _describe_success(way: ServicePath, steps: Sequence[Finding], own: Sequence[OwnTest]) -> Conclusion:
+def _describe_success(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]) -> Conclusion:
     untested = [REQUESTS]
     if any((step.check, step.severity) == (StepName.EGRESS, "skipped") for step in steps):
         untested.append(StepName.EGRESS)
-    if ranges := some(way.service.source_ranges):
+    if ranges := some(path.service.source_ranges):
         untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
     if any(each.open_ports for each in own):
         is_past_handshake = all(each.is_past_handshake for each in own if each.open_ports)
@@ -162,11 +164,11 @@ def _describe_success(way: ServicePath, steps: Sequence[Finding], own: Sequence[
     untested.append(CLIENTS)
     has_failed_here = any(each.closed_ports for each in own)
     here = " This machine gets no connection, but it may be no client." if has_failed_here else ""
-    if any(vip.is_only_routed for vip in way.vips):
+    if any(vip.is_only_routed for vip in path.vips):
         text = "It works as far as the nodes see: its routes were sent, but a router can refuse them."
         look = Remedy("look for the route on the router; if it is missing, check the import policy")
         return Conclusion(text + here, look, untested=tuple(untested))
-    look = Remedy("test it as a client, on a host of its LAN", shell("crier", "why", way.service.key))
+    look = Remedy("test it as a client, on a host of its LAN", shell("crier", "why", path.service.key))
     return Conclusion(_name_reach(steps) + here, look, untested=tuple(untested))
 
 
@@ -180,15 +182,15 @@ def _name_reach(steps: Sequence[Finding]) -> str:
     return "It works up to its node. Its ports were not tested."
 
 
-def add_cause(way: ServicePath, step: Finding) -> Finding:
+def add_cause(path: ServicePath, step: Finding) -> Finding:
     """Return the step of a failed test with the remedy and grade of its cause, if a check knows one."""
-    cause = _find_cause(way, step) if step.symptom and step.check in TESTS else None
+    cause = _find_cause(path, step) if step.symptom and step.check in TESTS else None
     return replace(step, remedy=cause.remedy, grade=cause.grade, causes=()) if cause else step
 
 
-def _blame(verdict: str, way: ServicePath, steps: Sequence[Finding]) -> Conclusion:
+def _blame(verdict: str, path: ServicePath, steps: Sequence[Finding]) -> Conclusion:
     """Return the verdict with the cause of a step's fault, if a check knows one, or else with the first."""
-    known = ((step, fault) for step in steps if (fault := _find_cause(way, step)))
+    known = ((step, fault) for step in steps if (fault := _find_cause(path, step)))
     step, cause = next(known, (steps[0], steps[0]))
     text = str(step if cause.remedy == step.remedy else cause)
     if cause.grade == "possible" and cause.remedy != step.remedy:
@@ -198,9 +200,9 @@ def _blame(verdict: str, way: ServicePath, steps: Sequence[Finding]) -> Conclusi
     return Conclusion(f"{verdict}: {text}", cause.remedy, cause.grade)
 
 
-def _find_cause(way: ServicePath, step: Finding) -> Finding | None:
+def _find_cause(path: ServicePath, step: Finding) -> Finding | None:
     """Return a fault that explains a step: one that is known, if there is one."""
-    faults = (*way.faults, *way.silences) if step.check == StepName.CLIENT else way.faults
+    faults = (*path.faults, *path.silences) if step.check == StepName.CLIENT else path.faults
     causes = (fault for fault in faults if _explains(fault, step))
     return min(causes, key=lambda fault: fault.grade == "possible", default=None)
 

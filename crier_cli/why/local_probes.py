@@ -20,8 +20,8 @@ from crier.kube.model.service import Service
 from crier.net import tcp_check
 from crier_cli.common.address_query import Answer, check_interface, may_send_frames, query
 from crier_cli.common.command import Command
-from crier_cli.why.client_location import Machine, Place, find_place
-from crier_cli.why.client_path import OwnTest
+from crier_cli.why.client_location import ClientLocation, Machine, find_location
+from crier_cli.why.client_path import LocalProbe
 from speaker.controlplane.pages import lan_check, path_check
 from speaker.controlplane.pages.kernel_routes import read_routes
 from speaker.controlplane.pages.service_check import MAX_PORTS
@@ -31,7 +31,7 @@ OWN_SYNS: Final = 12
 CONNECT_TIMEOUT: Final = 2.0
 
 
-async def try_from_here(command: Command, cluster: ClusterState, service: Service) -> tuple[OwnTest, ...]:
+async def try_from_here(command: Command, cluster: ClusterState, service: Service) -> tuple[LocalProbe, ...]:
     """Test each address of a Service.  Raises CliError if the interface of --lan cannot send frames."""
     interface = command.options.lan
     check_interface(interface)
@@ -46,9 +46,13 @@ async def try_from_here(command: Command, cluster: ClusterState, service: Servic
     tests = []
     for address in filter(try_parse, service.ingress_ips):
         source = _find_source(address)
-        place = Place(source, interface) if interface else find_place(cluster, machine, address, source)
-        test = replace(await _test(cluster, place, address, ports), known_mac=neighbors.get(address, ""))
-        # with --lan, the kernel may take another way than the one that the user wants to test
+        location = (
+            ClientLocation(source, interface)
+            if interface
+            else find_location(cluster, machine, address, source)
+        )
+        test = replace(await _test(cluster, location, address, ports), known_mac=neighbors.get(address, ""))
+        # with --lan, the kernel may take another path than the one that the user wants to test
         tests.append(test if interface else await try_closing(await confirm_with_kernel(test)))
     return tuple(tests)
 
@@ -65,21 +69,23 @@ def _find_source(address: str) -> str:
     return ""
 
 
-async def _test(cluster: ClusterState, place: Place, address: str, ports: list[int]) -> OwnTest:
-    if place.obstacle:
-        return OwnTest(address, place)
+async def _test(
+    cluster: ClusterState, location: ClientLocation, address: str, ports: list[int]
+) -> LocalProbe:
+    if location.obstacle:
+        return LocalProbe(address, location)
     targets = [LanConnection("", address, port) for port in ports]
-    if not place.interface or not may_send_frames(place.interface):
-        return OwnTest(address, place, connections=await _connect_all(targets))
-    answer = _name_nodes(cluster, await query(place.interface, address))
+    if not location.interface or not may_send_frames(location.interface):
+        return LocalProbe(address, location, connections=await _connect_all(targets))
+    answer = _name_nodes(cluster, await query(location.interface, address))
     if any(answer.nodes):
-        place = replace(place, doubt="")
+        location = replace(location, doubt="")
     hops = dict.fromkeys(targets, address)
-    connections = await lan_check.connect(place.interface, address, hops, syns=OWN_SYNS) if hops else []
-    return OwnTest(address, place, answer, tuple(connections))
+    connections = await lan_check.connect(location.interface, address, hops, syns=OWN_SYNS) if hops else []
+    return LocalProbe(address, location, answer, tuple(connections))
 
 
-async def confirm_with_kernel(test: OwnTest) -> OwnTest:
+async def confirm_with_kernel(test: LocalProbe) -> LocalProbe:
     """Connect as a program does to the ports that have accepted our own frames.  A failure replaces these.
 
     Frames bypass this machine's routes, source address, neighbor table and firewall.  Programs cannot.
@@ -92,7 +98,7 @@ async def confirm_with_kernel(test: OwnTest) -> OwnTest:
     return replace(test, connections=connections, only_frames_pass=frozenset(failed))
 
 
-async def try_closing(test: OwnTest) -> OwnTest:
+async def try_closing(test: LocalProbe) -> LocalProbe:
     """Test whether packets still pass after the handshake.  A connection without that counts as failed.
 
     A stateful firewall that sees only one direction lets the handshake pass, and nothing else.

@@ -1,4 +1,4 @@
-"""Follows the way to a Service step by step, and selects the findings on it.  Does no I/O."""
+"""Follows the path to a Service step by step, and selects the findings on it.  Does no I/O."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class NodeRole:
 
 
 class ServicePath:
-    """The way from a client to a Service."""
+    """The path from a client to a Service."""
 
     def __init__(self, cluster: ClusterState, service: Service) -> None:
         survey, election, key = Survey(cluster), elect(cluster), service.key
@@ -411,13 +411,13 @@ class ServicePath:
         ]
         if served := _describe_served(tried):
             yield step(StepName.PORT, "ok", f"{vip.address}: {node} {served}")
-        yield from self._describe_excused(node, tried)
+        yield from self._describe_skipped(node, tried)
 
-    def _describe_excused(self, node: str, tried: Sequence[Connection]) -> Iterator[Finding]:
+    def _describe_skipped(self, node: str, tried: Sequence[Connection]) -> Iterator[Finding]:
         if failed := [each for each in tried if each.error]:
             limits = [Admissions(self.cluster).of(self.service)]
-            if excuse := find_skip_reason(self.cluster, limits, node, failed[0]):
-                text = f"port {_list_ports(failed)} was not tested on {node}: {excuse}"
+            if reason := find_skip_reason(self.cluster, limits, node, failed[0]):
+                text = f"port {_list_ports(failed)} was not tested on {node}: {reason}"
                 yield step(StepName.PORT, "skipped", f"{failed[0].address}: {text}")
 
 

@@ -11,8 +11,8 @@ from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import KernelRoute, SpeakerInterface
 from crier.net import tcp_check
 from crier_cli.common.address_query import Answer
-from crier_cli.why.client_location import Machine, Place, find_place
-from crier_cli.why.client_path import OwnTest
+from crier_cli.why.client_location import ClientLocation, Machine, find_location
+from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
 from crier_cli.why.conclusion import NODES_OPEN, OPENS, OPENS_AND_CLOSES
 from crier_cli.why.local_probes import confirm_with_kernel, try_closing
@@ -22,7 +22,7 @@ from tests.crier_cli.admission_states import CLIENTS, VIP, limited
 NODE_MAC, STRANGER, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30.50"
 STATE = with_host(limited(), "iris1", interfaces=(SpeakerInterface("eth0", True, NODE_MAC),))
 DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10.20.0.0/16", "eth0")
-BESIDE, FAR = Place(SOURCE, "eth0"), Place("192.168.1.5", doubt="it may have no way there")
+BESIDE, FAR = ClientLocation(SOURCE, "eth0"), ClientLocation("192.168.1.5", doubt="it may have no way there")
 NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
 
 
@@ -39,14 +39,18 @@ NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
     ],
 )
 def test_the_place(machine: Machine, source: str, interface: str, is_doubted: bool, is_sent: bool) -> None:
-    place = find_place(STATE, machine, VIP, source)
-    assert (place.interface, bool(place.doubt), not place.obstacle) == (interface, is_doubted, is_sent)
+    location = find_location(STATE, machine, VIP, source)
+    assert (location.interface, bool(location.doubt), not location.obstacle) == (
+        interface,
+        is_doubted,
+        is_sent,
+    )
 
 
-def why(place: Place, accepted: int, *macs: str, asks: bool = True) -> Explanation:
+def why(location: ClientLocation, accepted: int, *macs: str, asks: bool = True) -> Explanation:
     nodes = tuple("iris1" if mac == NODE_MAC else "" for mac in macs)
     answer = Answer(VIP, macs, nodes=nodes) if asks else None
-    own = OwnTest(VIP, place, answer, (LanConnection("", VIP, 80, 3, accepted),))
+    own = LocalProbe(VIP, location, answer, (LanConnection("", VIP, 80, 3, accepted),))
     return explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
 
 
@@ -76,7 +80,7 @@ def test_a_machine_without_a_way_there_finds_no_fault() -> None:
 @pytest.mark.parametrize("routes", [(LAN,), (LAN, DEFAULT)])
 def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -> None:
     state = with_host(STATE, "iris1", routes=routes)
-    own = OwnTest(VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, 3),))
+    own = LocalProbe(VIP, replace(FAR, source="192.168.1.5"), connections=(LanConnection("", VIP, 80, 3),))
     found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
     assert found.healthy, "this machine may have no way there"
     assert (found.command == "ip route get 192.168.1.5") == (DEFAULT not in routes)
@@ -84,12 +88,12 @@ def test_a_node_without_a_route_back_is_named(routes: tuple[KernelRoute, ...]) -
 
 def test_a_machine_outside_the_source_ranges_finds_no_fault() -> None:
     state = limited(has_source_ranges=True, source_ranges=(CLIENTS,))
-    own = OwnTest(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3),))
+    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3),))
     assert explain(state, state.services["default/web"], {}, [own]).healthy
 
 
 def test_a_client_that_connects_outweighs_nodes_that_do_not() -> None:
-    own = OwnTest(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3, 3),))
+    own = LocalProbe(VIP, BESIDE, connections=(LanConnection("", VIP, 80, 3, 3),))
     found = explain(
         STATE, STATE.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]}, [own]
     )
@@ -108,7 +112,7 @@ async def test_it_works_from_here_only_if_programs_can_connect(
 
     monkeypatch.setattr(tcp_check, "connect", connect)
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",))
-    own = await confirm_with_kernel(OwnTest(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 12, 12),)))
+    own = await confirm_with_kernel(LocalProbe(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 12, 12),)))
     found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
     assert found.healthy == (error is None)
     assert ("route back to this machine" in found.conclusion) == (error is not None)
@@ -118,7 +122,7 @@ async def test_it_works_from_here_only_if_programs_can_connect(
 
 @pytest.mark.parametrize(("node", "has_moved"), [("iris1", False), ("iris3", True), ("", False)])
 def test_an_answer_of_another_node_shows_that_the_address_has_moved(node: str, has_moved: bool) -> None:
-    own = OwnTest(VIP, BESIDE, Answer(VIP, (NODE_MAC,), nodes=(node,)))
+    own = LocalProbe(VIP, BESIDE, Answer(VIP, (NODE_MAC,), nodes=(node,)))
     assert explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own]).has_moved == has_moved
 
 
@@ -140,8 +144,8 @@ async def test_a_handshake_alone_is_not_enough(
     results = iter(answers)
     monkeypatch.setattr(tcp_check, "is_closing_answered", close)
     state = with_host(STATE, "iris1", routes=(LAN,))
-    place = find_place(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
-    own = await try_closing(OwnTest(VIP, place, connections=(LanConnection("", VIP, 80, 3, 3),)))
+    location = find_location(state, Machine([KernelRoute("0.0.0.0/0", "eth0", "10.20.0.1")]), VIP, SOURCE)
+    own = await try_closing(LocalProbe(VIP, location, connections=(LanConnection("", VIP, 80, 3, 3),)))
     found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
     assert found.conclusion.startswith(verdict)
     path = "the SYN went to the router 10.20.0.1, and the answer came straight from iris1"
@@ -161,7 +165,7 @@ def test_an_old_entry_of_the_neighbor_table_is_named(
     known: str, asks: bool, accepted: int, is_old: bool
 ) -> None:
     answer = Answer(VIP, (NODE_MAC,), nodes=("iris1",)) if asks else None
-    own = OwnTest(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 3, accepted),), known_mac=known)
+    own = LocalProbe(VIP, BESIDE, answer, (LanConnection("", VIP, 80, 3, accepted),), known_mac=known)
     found = explain(STATE, STATE.services["default/web"], NODES_CONNECT, [own])
     assert (f"still had the MAC address of a former owner ({known})" in found.conclusion) == is_old
     assert found.healthy != is_old

@@ -7,8 +7,8 @@ from dataclasses import replace
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
-from crier_cli.why.client_location import Place
-from crier_cli.why.client_path import ClientPath, OwnTest
+from crier_cli.why.client_location import ClientLocation
+from crier_cli.why.client_path import ClientPath, LocalProbe
 from crier_cli.why.command import Explanation, explain
 from tests.crier.diagnosis.builders import TWO_NETWORKS, clones, losing, with_host
 from tests.crier_cli.builders import cluster
@@ -21,7 +21,11 @@ NO_FORWARDING = {"all": {"forwarding": 0}}
 def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) -> Explanation:
     """Explain `web`, after iris1 has accepted so many of the 3 SYNs of iris2, and of iris3."""
     tests = {f"iris{n}": [LanConnection("iris1", VIP, 80, 3, count)] for n, count in enumerate(accepted, 2)}
-    own = [] if here is None else [OwnTest(VIP, Place(), None, (LanConnection("", VIP, 80, 12, here),))]
+    own = (
+        []
+        if here is None
+        else [LocalProbe(VIP, ClientLocation(), None, (LanConnection("", VIP, 80, 12, here),))]
+    )
     return explain(state, state.services["default/web"], tests, own)
 
 

@@ -10,8 +10,8 @@ from msgspec.structs import replace as change
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import Connection, KernelRoute, PortCheck, ServicePlacement, WhyDocument
 from crier_cli.common.address_query import Answer
-from crier_cli.why.client_location import Place
-from crier_cli.why.client_path import OwnTest
+from crier_cli.why.client_location import ClientLocation
+from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import explain
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.builders import cluster
@@ -33,10 +33,10 @@ FAULTS = {
 }
 
 
-def from_here(*accepted: int, answer: Answer | None = None) -> list[OwnTest]:
+def from_here(*accepted: int, answer: Answer | None = None) -> list[LocalProbe]:
     """Return a test in which the ports 80, 81 and so on have each accepted so many of 3 connections."""
     connections = (LanConnection("", VIP, port, 3, count) for port, count in enumerate(accepted, 80))
-    return [OwnTest(VIP, Place("10.20.31.9", "eth0"), answer, tuple(connections))]
+    return [LocalProbe(VIP, ClientLocation("10.20.31.9", "eth0"), answer, tuple(connections))]
 
 
 def verdict(state, own=(), tests=None) -> str:
