@@ -22,8 +22,8 @@ from crier_cli.drain.steps import Moved, Stuck
 
 SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
 EPILOG: Final = """\
-Open connections survive a move, except on nodes for which `crier status` says that they are not kept, or
-with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
+Open connections survive a move, except on nodes for which `crier status` reports no connection persistence,
+or with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
 After an interruption, run the command again: it continues.
 """
 

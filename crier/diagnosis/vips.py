@@ -214,10 +214,10 @@ def find_skip_reason(cluster: ClusterState, limits: Sequence[Admission], node: s
         return ""
     if tried.node:  # to a pod
         may_differ = not cluster.has_kube_proxy and any(each.is_selective for each in limits)
-        return "a NetworkPolicy may keep nodes away" if may_differ and tried.node != node else ""
+        return "a NetworkPolicy may block the nodes" if may_differ and tried.node != node else ""
     for each in limits:
         if bar := each.find_blocking_policy(find_addresses(cluster, node), tried.address):
-            return f"{bar} may keep nodes away"
+            return f"{bar} may block the nodes"
     if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.at):
         return ""
     return "without kube-proxy, a node may serve only other hosts"

@@ -77,7 +77,7 @@ _WITHOUT_EFFECT: Final = ("spec.disableMP", "spec.passwordSecret.namespace")
 """Fields that the CRDs have and the decoders skip."""
 _NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]{0,251}[a-z0-9])?")
 _EVERY_ADDRESS: Final = Pool(name="any", networks=(ip_network("0.0.0.0/0"), ip_network("::/0")))
-_CORRECT: Final = "correct the field; docs/configuration.md lists the valid values"
+_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
 _ELSEWHERE: Final = "if it is defined elsewhere, check both files together"
 
 

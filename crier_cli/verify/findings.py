@@ -135,7 +135,9 @@ def check_service(vip: CheckedVip, clients: Sequence[Client]) -> Finding:
     if errors:
         text = f"{vip}: no connection from {some(errors)}: {next(iter(errors.values()))}"
         causes = CLUSTER_POLICY, "the pod network", "the node has no rule for the Service"
-        look = watch_packets("see where the packets end", next(iter(errors)), "port", str(BACKEND_PORT))
+        look = watch_packets(
+            "see where the packets are dropped", next(iter(errors)), "port", str(BACKEND_PORT)
+        )
         return Finding("error", text, look, grade="possible", causes=causes, check=StepName.SERVICE)
     if not clients:
         return step(StepName.SERVICE, "skipped", f"{vip}: no node could be asked")
@@ -183,7 +185,7 @@ def _judge_lan(
     else:
         text = f"{hosts[0]} answers ARP and NDP, but accepts no connection from {some(closed)}"
         causes = CLUSTER_POLICY, "a firewall or rp_filter on the node"
-        look = watch_packets("see where the packets end", owner, "tcp", "and", "host", vip.address)
+        look = watch_packets("see where the packets are dropped", owner, "tcp", "and", "host", vip.address)
     return Finding("error", f"{vip}: {text}", look, grade="possible", causes=causes, check=StepName.LAN)
 
 
@@ -206,7 +208,7 @@ def check_shares(vip: CheckedVip, clients: Sequence[Client], explanation: Explan
             f"{vip}: other hosts get no answer from {some(missing)}",
             watch_packets("see whether its answers leave", missing[0], "src", "host", vip.address),
             grade="possible",
-            causes=(f"a switch drops its answers ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
+            causes=(f"a switch drops its replies ({GUIDE}, Balancing does not work)", CLUSTER_POLICY),
             check=StepName.BALANCING,
         )
     return step(StepName.BALANCING, "ok", f"{vip}: {some(sorted(serving))} serve other hosts")

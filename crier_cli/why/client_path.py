@@ -158,7 +158,7 @@ class ClientPath:
         }
         proofs = {sender: each for sender, each in results.items() if each.accepted or not policies[sender]}
         if not proofs:
-            why = f"{some(policies.values())} may keep nodes away"
+            why = f"{some(policies.values())} may block the nodes"
             return step(
                 StepName.CLIENT, "skipped", f"{address} port {port}: not tested from the nodes, because {why}"
             )
@@ -173,7 +173,7 @@ class ClientPath:
         barrier = "a firewall or policy that admits clients, but no nodes"
         if own and port in own.closed_ports:
             barrier = "a firewall or policy"  # it keeps this machine out, too
-        return replace(fault, causes=("the node does not pass them on", barrier, SOURCE_GUARD))
+        return replace(fault, causes=("the node does not forward them", barrier, SOURCE_GUARD))
 
     def _find_untested(self, tried: set[str]) -> Iterator[Finding]:
         if untested := sorted(find_serving(self._vip) - tried):
@@ -224,7 +224,7 @@ class ClientPath:
         return Finding(
             "error",
             f"{text}, so it has missed the move to {self._vip.owner or 'another node'}",
-            Remedy("see whether it ignores announcements; then each failover fails for it", settings),
+            Remedy("see whether it ignores gratuitous ARP; then each failover fails for it", settings),
             grade="possible",
             about=own.address,
             evidence="the query of this test may have corrected the entry" if own.answer else "",
@@ -243,7 +243,7 @@ class ClientPath:
             return replace(fault, causes=("a stateful firewall that sees only one direction",))
         return replace(
             fault,
-            evidence=f"the SYN went to the router {location.gateway}, and the answer came straight from "
+            evidence=f"the SYN went to the router {location.gateway}, and the reply came straight from "
             f"{some(beside)}, in the subnet of {HERE}",
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
@@ -267,7 +267,7 @@ class ClientPath:
         is_far = location.doubt and not policy
         if is_far and (nodes := self._find_without_route(location.source)):
             return self._explain_no_route_back(fault, nodes, location.source)
-        if doubt := f"{policy} may keep it away" if policy else location.doubt:
+        if doubt := f"{policy} may block it" if policy else location.doubt:
             return step(StepName.HERE, "skipped", f"{fault.about}: {text}, but {doubt}")
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
@@ -280,7 +280,7 @@ class ClientPath:
             return replace(fault, remedy=look, evidence=evidence, causes=own_faults)
         if nodes_connect and not result.accepted:
             causes = "a firewall that admits only the cluster", *own_faults
-            return replace(fault, evidence="other nodes get answers", causes=causes)
+            return replace(fault, evidence="other nodes get replies", causes=causes)
         return fault
 
     def _find_without_route(self, client: str) -> list[str]:
@@ -337,7 +337,7 @@ class ClientPath:
         causes = ["another host has the address", "a router or access point does proxy ARP"]
         return Finding(
             "warning",
-            f"{text}, and is no node",
+            f"{text}, and is not a node",
             self._watch_queries(),
             grade="possible",
             causes=("this machine is on another LAN", *causes) if location.doubt else tuple(causes),
@@ -364,7 +364,7 @@ class ClientPath:
     def _watch_queries(self) -> Remedy:
         address = self._vip.address
         condition = ("icmp6",) if ":" in address else ("arp", "host", address)
-        return watch_packets("see whether its queries arrive", self._vip.owner or "a node", *condition)
+        return watch_packets("see whether its requests arrive", self._vip.owner or "a node", *condition)
 
     def _fault(self, port: int, nodes: Sequence[str], results: Iterable[LanConnection], text: str) -> Finding:
         """Return the finding about connections that fail."""
@@ -373,7 +373,7 @@ class ClientPath:
         return Finding(
             "warning" if any(each.accepted for each in results) else "error",
             text,
-            watch_packets("see where the packets end", some(nodes) or "a node", *condition),
+            watch_packets("see where the packets are dropped", some(nodes) or "a node", *condition),
             named("Node", *nodes),
             grade="possible",
             about=f"{address} port {port}",

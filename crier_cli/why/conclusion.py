@@ -22,7 +22,7 @@ HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
 TESTS: Final = (StepName.CLIENT, StepName.ANSWER, StepName.LAN, StepName.PORT)
 REQUESTS: Final = "requests (the test only opens connections)"
-CLIENTS: Final = "the way between a client and the node"
+CLIENTS: Final = "the path between a client and the node"
 ROUTED_CLIENTS: Final = "clients behind a router"
 
 # The first words of a conclusion that names a fault.
@@ -163,7 +163,7 @@ def _describe_success(path: ServicePath, steps: Sequence[Finding], own: Sequence
         return Conclusion(OPENS_AND_CLOSES if is_past_handshake else OPENS, untested=tuple(untested))
     untested.append(CLIENTS)
     has_failed_here = any(each.closed_ports for each in own)
-    here = " This machine gets no connection, but it may be no client." if has_failed_here else ""
+    here = " This machine gets no connection, but it may not be a client." if has_failed_here else ""
     if any(vip.is_only_routed for vip in path.vips):
         text = "It works as far as the nodes see: its routes were sent, but a router can refuse them."
         look = Remedy("look for the route on the router; if it is missing, check the import policy")

@@ -95,9 +95,9 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
             destinations += f", except {exceptions}"
         yield from _describe_evidence(sending, destinations)
     elif not addresses:
-        yield step(StepName.EGRESS, "skipped", "it has no address from which its pods could send")
+        yield step(StepName.EGRESS, "skipped", "it has no address to SNAT its pods to")
     elif not any(sender.problems for sender in senders):
-        yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod that sends from {addresses}")
+        yield step(StepName.EGRESS, "skipped", f"no speaker reports a pod with SNAT to {addresses}")
     yield from _describe_udp_ports(service)
     silent = {speaker.node for speaker in cluster.speakers if not speaker.document}
     if unknown := some(sorted(silent & find_pod_nodes(cluster)[service.key])):

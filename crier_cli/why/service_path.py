@@ -369,7 +369,9 @@ class ServicePath:
             yield step(StepName.GOSSIP, "ok", "every candidate can take over")
         if others := some(role.node for role in self.roles if not role.agrees):
             text = f"{others}: the speaker has other candidates than the API shows"
-            look = Remedy("ask again, because it may only be late", shell("crier", "why", self.service.key))
+            look = Remedy(
+                "ask again, because it may only be lagging", shell("crier", "why", self.service.key)
+            )
             yield step(StepName.ELECTION, "warning", text, look, grade="possible")
         if shares := some((f"{role.node} {role.share:.0%}" for role in self.roles if role.share), MAX_NAMES):
             yield step(StepName.BALANCING, "ok", f"connections go to {shares}")

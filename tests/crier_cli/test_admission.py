@@ -36,7 +36,7 @@ def test_source_ranges_without_the_nodes() -> None:
     assert found.conclusion == "It works up to its node. Its ports were not tested."
     skipped = [step.text for step in found.steps if step.state == "skipped"]
     assert len(skipped) == 2
-    assert all("loadBalancerSourceRanges may keep nodes away" in text for text in skipped)
+    assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
 
 
 def test_source_ranges_with_the_nodes() -> None:

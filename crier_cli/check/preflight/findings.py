@@ -22,7 +22,7 @@ from speaker.settings import BgpType
 from speaker.settings import Settings as SpeakerSettings
 
 OLDEST_METALLB: Final = (0, 13, 2)
-_CORRECT: Final = "correct the field; docs/configuration.md lists the valid values"
+_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
 _OF_EACH_POD: Final = {"METALLB_POD_NAME": "pod", "METALLB_NODE_NAME": "node", "METALLB_HOST": "192.0.2.1"}
 """Stand-ins for the values that the kubelet fills in."""
 _IN_MANIFESTS: Final = re.compile(

@@ -66,7 +66,7 @@ def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> N
     assert f"iris1 and host {STRANGER}, which has no speaker, both answer" in found.conclusion
     found = why(BESIDE, 3, STRANGER)
     assert (found.healthy, found.grade) == (True, "possible"), "an access point may answer for the node"
-    assert f"{STRANGER} answers this machine, and is no node" in found.conclusion
+    assert f"{STRANGER} answers this machine, and is not a node" in found.conclusion
 
 
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
@@ -148,7 +148,7 @@ async def test_a_handshake_alone_is_not_enough(
     own = await try_closing(LocalProbe(VIP, location, connections=(LanConnection("", VIP, 80, 3, 3),)))
     found = explain(state, state.services["default/web"], NODES_CONNECT, [own])
     assert found.conclusion.startswith(verdict)
-    path = "the SYN went to the router 10.20.0.1, and the answer came straight from iris1"
+    path = "the SYN went to the router 10.20.0.1, and the reply came straight from iris1"
     assert (path in found.conclusion, found.healthy) == (not all(answers), all(answers))
 
 

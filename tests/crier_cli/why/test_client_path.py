@@ -34,7 +34,7 @@ def test_it_works_names_the_limit_of_the_test() -> None:
     assert found.conclusion == "It works from other nodes, over the LAN, as far as a handshake shows."
     assert found.untested == (
         "requests (the test only opens connections)",
-        "the way between a client and the node",
+        "the path between a client and the node",
     )
     assert found.command == "crier why default/web"
     assert found.steps[-1].text.endswith(
@@ -90,7 +90,7 @@ def test_this_machine_finds_a_firewall_that_admits_only_the_cluster() -> None:
     assert found.conclusion.startswith(
         f"It does not work: {VIP} port 80: it answers no connections from this"
     )
-    assert "other nodes get answers" in found.conclusion
+    assert "other nodes get replies" in found.conclusion
 
 
 def test_no_firewall_is_said_to_admit_clients_if_this_machine_fails_too() -> None:
