@@ -204,10 +204,11 @@ class Egress:
         try:
             if planner.needs_table:
                 await trio.to_thread.run_sync(self._table.write, self._build_table(wanted))
-            if planner.needs_table or not planner.knows_pods:
                 await self._renew_lease()
-            else:
+            elif planner.knows_pods:
                 await trio.to_thread.run_sync(self._table.remove)
+            else:  # the previous speaker's table must stay until the pods are known
+                await self._renew_lease()
         except OSError as problem:
             if str(problem.strerror) != self._kernel_error:
                 log.warning("egress_table_not_written", error=problem)
