@@ -111,8 +111,10 @@ class OwnerElection:
 
     def _is_one_of_two(self, now: float) -> bool:
         """Return whether this speaker is alone, and only one other one ran until its last loss."""
-        is_alone = self.peers.reachable == {self.me}
-        return is_alone and self.history.count_side(self.peers.abilities, None, None, now).known <= 2
+        if self.peers.reachable != {self.me}:
+            return False
+        # Without interfaces, only speakers count.  The other kernel may still reply on a second LAN.
+        return self.history.count_side(self.peers.abilities, None, frozenset(), now).known <= 2
 
     def _hold_back(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
         """Take no VIP while this speaker is alone in a large cluster, nor while the others return."""
