@@ -68,9 +68,7 @@ reported."""
 class VipReport:
     """Creates the snapshot of all VIPs, a few at a time.  It encodes only the VIPs that have changed."""
 
-    def __init__(
-        self, ownership: Ownership, layer2: Layer2, monitor: VipMonitor | None, macs: MacTable
-    ) -> None:
+    def __init__(self, ownership: Ownership, layer2: Layer2, monitor: VipMonitor, macs: MacTable) -> None:
         self._ownership = ownership
         self._layer2 = layer2
         self._monitor = monitor
@@ -105,8 +103,8 @@ class VipReport:
         address = pack(vip.address)
         interfaces = self._layer2.interfaces(address) if vip.answering else ()
         counters = self._layer2.counters.get(address)
-        monitor = self._monitor
-        if monitor is not None and monitor.blames_former_owner(vip.address, vip.owner):
+        monitor: VipMonitor | None = self._monitor
+        if self._monitor.blames_former_owner(vip.address, vip.owner):
             monitor = None  # a reader would blame the new one
         answered_by, anomaly = monitor.state(vip.address) if monitor is not None else ((), "")
         answered_at = monitor.answered_at(vip.address) if monitor is not None else None
@@ -139,7 +137,7 @@ class VipReport:
         """Return the MAC address of another host that has used the VIP recently; "" if there is none."""
         if trio.current_time() - vip.claimed_at >= CLAIM_LIFETIME or self._macs.is_speaker(vip.claimed_by):
             return ""
-        if self._monitor is not None and self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
+        if self._monitor.refutes(vip.address, vip.claimed_by, vip.claimed_at):
             return ""
         return vip.claimed_by
 
@@ -155,13 +153,13 @@ class StatusReports:
         gossip: Gossip | None,
         bfd: Sessions,
         *,
-        monitor: VipMonitor | None,
+        monitor: VipMonitor,
         macs: MacTable,
     ) -> None:
         self._own, self._ownership, self._l2, self._gossip, self._bfd = own, ownership, l2, gossip, bfd
         self._node = ownership.me
         self._member_report = MemberReport(ownership.me)
-        self._query_results: set[str] = monitor.changed if monitor is not None else set()
+        self._query_results = monitor.changed
         """VIPs for which the result of the monitor's queries has changed."""
         self._started_at = trio.current_time()
         self._vip_report = VipReport(ownership, l2.layer2, monitor, macs)
