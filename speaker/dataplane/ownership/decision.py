@@ -204,8 +204,10 @@ def _meet_other_record(vip: VipState, facts: Facts, now: float) -> Decision:
 
 def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     """Return whether a partition separated the record's speaker from this one, whose side keeps the VIP."""
+    was_owner_before = facts.parted_at is not None and vip.written_at < facts.parted_at
     if facts.side is Side.ALONE:
-        return False  # it has probably lost its cable, and its clients with it
+        # Without frames from the LAN, it has probably lost its cable, and its clients with it.
+        return was_owner_before and facts.rival_was_alone and facts.had_lan_traffic
     if facts.record.was_alone:
         return True  # also if the partition was too short for this speaker to notice it
     if facts.parted_at is None:
@@ -213,7 +215,7 @@ def _wins_partition(vip: VipState, facts: Facts, now: float) -> bool:
     if now < vip.insisted_at + SETTLED:
         return False  # if both count a majority, they would write higher and higher records
     if facts.side is Side.HALF:
-        return vip.written_at < facts.parted_at  # the owner from before has served all the time
+        return was_owner_before  # it has served all the time
     return facts.side is Side.MAJORITY
 
 

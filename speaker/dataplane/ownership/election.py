@@ -96,7 +96,7 @@ class OwnerElection:
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
         self._hold_back(peers.connectivity, now, has_grown=bool(returned))
         self._set(peers)
-        if (lost or was_away - away) and self._is_one_of_two(now):
+        if (lost or was_away - away) and peers.reachable == {self.me}:
             self.lan_activity.start(now)
         # Without a new decision, no node would answer for the VIPs that this speaker has stayed out of.
         may_take_more = _is_cut_off(before.connectivity) and not _is_cut_off(peers.connectivity)
@@ -108,13 +108,6 @@ class OwnerElection:
             other_results=peers.list_other_results(before),
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
-
-    def _is_one_of_two(self, now: float) -> bool:
-        """Return whether this speaker is alone, and only one other one ran until its last loss."""
-        if self.peers.reachable != {self.me}:
-            return False
-        # Without interfaces, only speakers count.  The other kernel may still reply on a second LAN.
-        return self.history.count_side(self.peers.abilities, None, frozenset(), now).known <= 2
 
     def _hold_back(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
         """Take no VIP while this speaker is alone in a large cluster, nor while the others return."""

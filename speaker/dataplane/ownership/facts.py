@@ -65,12 +65,15 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
     """The speaker that this one can ask to answer."""
 
     side: Side = Side.MAJORITY
-    """The side on which this speaker is, or was until a moment ago.  One of two nodes counts as a half if the
-    LAN has reached it meanwhile."""
+    """The side on which this speaker is, or was until a moment ago."""
     is_alone: bool = False
     """True if it is alone, or was a moment ago, among at least three.  Of two nodes, each is as alone."""
     parted_at: float | None = None
     """The time at which it lost the speaker in the record, if that one has returned only just now."""
+    rival_was_alone: bool = False
+    """True if that speaker reached no other one meanwhile."""
+    had_lan_traffic: bool = False
+    """True if this node received frames from the LAN meanwhile, although its speaker was alone."""
 
 
 def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
@@ -139,5 +142,5 @@ def _add_partition(facts: Facts, context: Context, vip: VipState, now: float) ->
     facts.is_alone = former.side is Side.ALONE and former.known > 2
     if rival is not None and (gap := election.history.find_gap(rival, interfaces)).is_recent(now):
         facts.parted_at = gap.began
-        if former.known == 2 and gap.began < election.lan_activity.proven_at <= min(gap.ended, now):
-            facts.side = Side.HALF
+        facts.rival_was_alone = facts.record.was_alone or former.known == 2
+        facts.had_lan_traffic = gap.began < election.lan_activity.proven_at <= min(gap.ended, now)

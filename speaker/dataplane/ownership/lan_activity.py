@@ -1,7 +1,7 @@
-"""Finds out whether the LAN still reaches one of the last two nodes after it has lost the other one.
+"""Finds out whether the LAN still reaches this node after its speaker has lost all others.
 
-Of two nodes, neither has a majority, so a count cannot tell which one is cut off.  The frame counter can: a
-node behind a blocked switch port receives nothing until the partition ends.
+If two owners were both alone, a count cannot tell which one was cut off.  The frame counter can: a node
+behind a blocked switch port receives nothing until the partition ends.
 """
 
 from __future__ import annotations

@@ -22,6 +22,19 @@ def test_the_owners_from_before_keep_their_vips(size: int, seconds: float) -> No
     assert {address: simulation.owners(address) for address in before} == before
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("size", [3, 4])
+def test_nodes_that_all_lose_each_other_but_not_their_clients_keep_their_vips(size: int, seed: int) -> None:
+    simulation = SpeakerSimulation(seed=seed, size=size, vips=6, stand_in_time=300.0, equal=True)
+    simulation.run(4.0)
+    before = {vip.address: simulation.owners(vip.address) for vip in simulation.state.vips}
+    simulation.partition(*([name] for name in simulation.speakers))
+    simulation.run(2.0)
+    simulation.heal()
+    simulation.run(5.0)
+    assert {address: simulation.owners(address) for address in before} == before
+
+
 @pytest.mark.parametrize("seconds", [1.0, 2.0, 8.0, 70.0])
 def test_of_two_nodes_the_one_that_was_unplugged_does_not_insist(seconds: float) -> None:
     """The clients have used the other one meanwhile."""
