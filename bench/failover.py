@@ -1,7 +1,7 @@
 """Measures failover as a client on the LAN sees it: Crier, MetalLB and keepalived, one after another.
 
     python bench/failover.py [--json FILE] [--runs 20] [--systems crier,metallb,keepalived,crier-20ms,...]
-                             [--rows power-off,update,...] [--logs DIR]
+                             [--rows power-off,update,...] [--logs DIR] [--gateways]
                              [--plugin tcx|tc] [--plugin-starts before|after]
 
 A time in a system's name is Crier's `--failover-time`, or keepalived's `advert_int`.
@@ -55,6 +55,7 @@ import trio
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from bench import pauses
+from bench.symmetric import set_gateway
 from bench.tables.failover import HICCUPS, NOT_MEASURED, SYSTEMS, Book, Sample, table
 from crier.kube.model.annotations import NODE_ANNOTATION
 from crier.net import arp
@@ -180,6 +181,7 @@ class Lab:
     service: str
     fabric: bool
     plugin: PluginSettings | None = field(default=None, compare=False)
+    gateways: bool = False
 
     @classmethod
     def of(cls, row: str) -> Lab:
@@ -231,6 +233,8 @@ class Bench:
         """
         await self._system.start(lambda text: print(f"{self.name}: {text}", file=sys.stderr))
         (addresses,) = (await self._system.addresses()).values()
+        if self._lab.gateways and self._is_crier and self._cluster is not None:
+            await set_gateway(self._cluster, self._cluster.lan.control_plane)
         vips = tuple(ProbedVip(self._service, address) for address in addresses)
         self._prober = Prober(self._system.processes, self._system.lan, vips, probe_interval=PROBE_INTERVAL)
         for scenario, number in wanted:
@@ -564,6 +568,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="file for all samples; runs that it has are not repeated")
     parser.add_argument("--logs", type=Path, help="copy the programs' logs to this directory")
+    parser.add_argument("--gateways", action="store_true", help="turn symmetric routing on for the pool")
     add_plugin_flags(parser)
     parser.add_argument("--flood", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -580,7 +585,7 @@ def main() -> int:
                 continue  # the lab sets it up for IPv4 only
             wanted = missing(book.samples, name, lab, options.rows, options.runs)
             if wanted:
-                with_plugin = replace(lab, plugin=plugin_of(options))
+                with_plugin = replace(lab, plugin=plugin_of(options), gateways=options.gateways)
                 problem = measure(name, with_plugin, wanted, book, options.seed, options.logs)
                 problems += [problem] if problem is not None else []
     description = ", ".join(f"{key} {value}" for key, value in machine().items())

@@ -19,6 +19,7 @@ SMALLEST = {
     "controller": "--services 20 --more 5",
     "detection": "--trials 2 --large 10 --large-trials 1 --seconds 5",
     "egress": "--runs 1 --seconds 1 --services 5 --pods 20 --events 2",
+    "symmetric": "--runs 1 --seconds 1",
     "failover": "--runs 1 --rows power-off",
     "frr": "--prefixes 100 --runs 1",
     "memberlist_peers": "--trials 1 --members 4 --seconds 1",
