@@ -5,6 +5,10 @@ on:
     tags: ["v*"]
 permissions: {}
 jobs:
+  test:
+    uses: ./.github/workflows/ci.yaml
+    permissions:
+      contents: read
   build:
     runs-on: ubuntu-latest
     container: debian:bookworm
@@ -21,7 +25,7 @@ jobs:
           name: release
           path: dist
   publish:
-    needs: build
+    needs: [test, build]
     runs-on: ubuntu-latest
     permissions:
       attestations: write
