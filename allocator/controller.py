@@ -226,8 +226,9 @@ class Controller:
         received = self.services.take_change_times()
         finished = self._queue.take_finished(received.keys(), self.services.restores)
         changed = received.keys() | finished | self._end_pauses(now)
-        for key in received.keys() - services.keys():
-            self.overwrites.forget(key)
+        for key in received:  # a difference of the two views would visit every Service
+            if key not in services:
+                self.overwrites.forget(key)
         busy = self._queue.busy
         moved = self._placement.read_statuses(self.l2_statuses.take_changes(), self.l2_statuses.objects)
         seen = (changed | moved) - busy
