@@ -23,7 +23,8 @@ pytestmark = pytest.mark.system
 GATEWAYS = "172.30.0.1/24, fd00:c71e:7::1/64"
 MANAGEMENT = ("172.31.0.1", "fd00:c71e:8::1")
 FIREWALL = """table inet firewall { chain forward { type filter hook forward priority 0
-    fib saddr . iif oif missing drop; ct state invalid drop; limit rate over 5000/second drop; }; }"""
+    fib saddr . iif oif missing drop; ct state invalid drop
+    limit rate over 5000/second burst 1000 packets drop; }; }"""
 
 
 @pytest.fixture(scope="module")

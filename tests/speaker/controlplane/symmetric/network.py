@@ -25,7 +25,8 @@ BACKENDS = {"pod": (201, PODS, 2), "host": (202, 0, 11), "peer": (203, PEER_PODS
 """The number of each one's VIPs, and its own network and number."""
 CLIENTS = {"far": ("far", FAR, 2), "near": ("near", 0, 100), "branch": ("peer", BRANCH, 2)}
 _FIREWALL = """table inet firewall { chain forward { type filter hook forward priority 0
-    fib saddr . iif oif missing drop; ct state invalid drop; limit rate over 5000/second drop; }; }"""
+    fib saddr . iif oif missing drop; ct state invalid drop
+    limit rate over 5000/second burst 1000 packets drop; }; }"""
 
 
 def pair(network, host):
