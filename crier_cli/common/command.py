@@ -68,6 +68,10 @@ class Parser(argparse.ArgumentParser):
         Output(sys.stderr).say(f"{self.prog}: {message}")
         raise SystemExit(Exit.USAGE)
 
+    def print_help(self, file: Any = None) -> None:
+        """Print it with `Output`, because versions of argparse differ in what they do on a full disk."""
+        Output(file or sys.stdout).write(self.format_help())
+
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         complete(self)
         return super().parse_args(args, namespace)

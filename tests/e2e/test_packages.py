@@ -5,7 +5,6 @@ import json
 import shutil
 import subprocess
 import sys
-import tarfile
 import tomllib
 import zipfile
 from pathlib import Path
@@ -72,8 +71,7 @@ def test_sdist_and_wheel_are_complete(library: str, tmp_path: Path) -> None:
     shutil.copytree(CHECKOUT / library, folder, ignore=ignored)
     wanted = {f"{library}/{path.relative_to(folder)}" for path in folder.rglob("*.py")}
     subprocess.run([sys.executable, "-c", BUILD, "build_sdist", tmp_path], cwd=folder, check=True)
-    with tarfile.open(tmp_path / f"{name}.tar.gz") as sdist:
-        sdist.extractall(tmp_path, filter="data")
+    subprocess.run(["tar", "-xf", f"{name}.tar.gz"], cwd=tmp_path, check=True)
     subprocess.run([sys.executable, "-c", BUILD, "build_wheel", tmp_path], cwd=tmp_path / name, check=True)
     with zipfile.ZipFile(tmp_path / f"{name}-py3-none-any.whl") as wheel:
         files = {file for file in wheel.namelist() if not file.startswith(f"{name}.dist-info/")}

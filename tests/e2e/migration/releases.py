@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import subprocess
 import sys
-import tarfile
 from configparser import ConfigParser
 from pathlib import Path
 from typing import Final
@@ -29,8 +27,8 @@ def unpack(version: str, directory: Path) -> None:
     )
     if archive.returncode != 0:
         pytest.skip(f"the source of {version} is missing: run this in a clone with the whole history")
-    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
-        files.extractall(directory, filter="data")
+    directory.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=directory, check=True)
 
 
 def programs(version: str, directory: Path) -> Programs:
