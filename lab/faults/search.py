@@ -106,7 +106,7 @@ class Search:
     def _annotate_pools(self, topology: Topology) -> None:
         api, pools = self._stage.api, resources.IP_ADDRESS_POOLS
         patch = {"metadata": {"annotations": {GATEWAYS_ANNOTATION: self._wiring.describe_gateways(topology)}}}
-        for pool in api.get(pools.path())["items"]:
+        for pool in api.request("GET", pools.path())["items"]:
             api.merge(pools.path(pool["metadata"]["namespace"], pool["metadata"]["name"]), patch)
 
     @contextmanager

@@ -49,7 +49,7 @@ class KernelRouting:
     def write(
         self, paths: Collection[ReturnPath], own: Collection[Address], numbers: Mapping[str, int]
     ) -> None:
-        """Without paths, leave nothing.  Raises OSError, also if another program has the mask or a table."""
+        """Leave only these paths.  Raises OSError, also if another program has the mask or a table."""
         layout, before = self._layout, self.footprint
         if not paths and not before.tables and not self._file.exists():
             return

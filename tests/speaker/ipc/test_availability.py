@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import pytest
 
@@ -10,14 +10,26 @@ from crier.election.owner import find_owner
 from memberlist import Node, State
 from speaker.controlplane.l2.own_faults import list_own_faults
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.metadata import MemberMetadata
+from speaker.dataplane.peers.metadata import ABILITIES, Ability, MemberMetadata
 from speaker.dataplane.peers.view import Peers, PeerView
 from speaker.dataplane.reports.members import MemberReport
 from speaker.ipc.availability import Serving
 from speaker.ipc.dataplane_state import DataPlaneState
 from speaker.ipc.messages import PROTOCOL, GroupedVip, GroupedVips, Hello, Members, NodeGroup
-from tests.speaker.stories import TEST_RESULTS
 
+_HEALTHY: Final = {"abilities": int(ABILITIES | Ability.HAS_KUBE_PROXY)}
+TEST_RESULTS: Final[dict[Serving, dict[str, Any]]] = {
+    Serving.YES: _HEALTHY,
+    Serving.UNCONFIRMED: {"abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY)},
+    Serving.NO_KUBE_PROXY: {
+        "abilities": int(ABILITIES | Ability.LACKS_KUBE_PROXY | Ability.KUBE_PROXY_FAILED)
+    },
+    Serving.INTERFACE_DOWN: {**_HEALTHY, "unable": (0,)},
+    Serving.INTERFACE_MISSING: {**_HEALTHY, "missing": (0,)},
+    Serving.UNHEARD: {**_HEALTHY, "unheard": (0,)},
+    Serving.CUT_OFF: {**_HEALTHY, "unheard": (0,), "cut_off": (0,)},
+}
+"""The metadata of a speaker whose node has each fault."""
 FAULTS = [serving for serving in TEST_RESULTS if serving.verdict is False]
 
 
