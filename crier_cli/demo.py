@@ -7,7 +7,7 @@ import sys
 from crier_cli.common.command import Exit, complete
 from crier_cli.common.output import Output
 
-SUMMARY = "run the failover demo on a LAN of network namespaces; needs root"
+SUMMARY = "run the failover demo on a LAN of network namespaces"
 
 
 def main(argv: list[str]) -> int:

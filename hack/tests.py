@@ -3,6 +3,8 @@
 
 A part runs its tests in parallel, and then those with the marker `alone`.  A failed system test gets a second
 try.  tests/tools/suite.py is the other half of this program, inside pytest.
+
+Without root, the part `test` runs in a user namespace.  The last line says what the machine did not permit.
 """
 
 from __future__ import annotations
@@ -13,13 +15,14 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Final
 
 import pytest
 
 from lab.host import run_directory
+from lab.host.privileges import Privileges, find_privileges, restart_in_user_namespace
 
 CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
@@ -48,7 +51,7 @@ def run_pytest(arguments: Sequence[str]) -> Notes:
             status = tests.wait()
         for what, test, details in map(json.loads, file):
             notes[what].setdefault(test, details)
-    if os.geteuid() == 0:
+    if find_privileges() is not Privileges.NONE:
         run_directory.create().remove()  # removes the programs and namespaces of workers that were killed
     if signals:
         sys.exit(INTERRUPTED)
@@ -84,6 +87,8 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
 
 
 def main(parts: Sequence[str], given: Sequence[str]) -> int:
+    if parts == ["test"]:
+        restart_in_user_namespace()
     os.environ.setdefault("PYTHONHASHSEED", "0")  # the order of sets must not change what a seed does
     notes: Notes = defaultdict(dict)
     for part in parts:
@@ -91,11 +96,12 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
             notes[what].update(tests)
     for test, failure in notes["unsteady"].items():
         print(f"\n===== unsteady: {test} passed its second try.  The first failure: =====\n{failure}")
-    for what in ("unsteady", "skipped", "failed"):
+    for what in ("unsteady", "failed"):
         for test in notes[what]:
             print(f"{what}: {test}")
     counts = [f"{len(notes['passed'].keys() - notes['failed'])} passed"]
-    counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "skipped", "failed") if notes[what]]
+    counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "failed") if notes[what]]
+    counts += [f"{count} left out ({why})" for why, count in Counter(notes["skipped"].values()).most_common()]
     more = (
         f"; `make test-all` adds {len(notes['system'])} tests with real programs: "
         "API server, Helm, routers, gossip peers, labs, image, updates, kernels"

@@ -9,3 +9,7 @@ class LabError(Exception):
 
 class NotPossible(LabError):
     """Raised if this machine or user cannot run the lab, for example because a tool is missing."""
+
+
+class NotPermitted(NotPossible):
+    """Raised if only root can run this part of the lab here."""

@@ -17,7 +17,6 @@ node that loses power.
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 import socket
@@ -31,9 +30,10 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from pathlib import Path
 from typing import Final
 
-from lab.errors import LabError, NotPossible
+from lab.errors import LabError, NotPermitted, NotPossible
 from lab.frames import ASKER_MAC, askers6
 from lab.host import netns
+from lab.host.privileges import Privileges, find_privileges
 from lab.host.run_directory import Run
 
 NETWORK4: Final = IPv4Network("172.30.0.0/24")
@@ -179,15 +179,11 @@ def check_machine(*rulesets: str) -> None:
 
     `rulesets`: further nftables rules that this machine must support.
     """
-    if os.geteuid() != 0:
-        raise NotPossible("network namespaces need root: run this as root")
     for tool, package in _TOOLS.items():
         if shutil.which(tool) is None:
             raise NotPossible(f"{tool} is not installed (Debian package {package})")
-    try:
-        netns.run("unshare", "--net", "ip", "link", "set", "lo", "up")
-    except LabError as problem:
-        raise NotPossible(f"this machine does not allow network namespaces: {problem}") from None
+    if find_privileges() is Privileges.NONE:
+        raise NotPermitted("this machine allows you neither network namespaces nor a user namespace")
     if not Path("/proc/sys/net/ipv6").is_dir():
         raise NotPossible("IPv6 is switched off in this kernel (ipv6.disable=1)")
     for ruleset in (render_faults({"silent"}, {"lossy": 0.5}), *rulesets):

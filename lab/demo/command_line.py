@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import importlib.util
+import os
+import shlex
 import sys
 from collections.abc import Callable
 from dataclasses import replace
@@ -17,12 +19,13 @@ from lab.comparison import metallb
 from lab.demo.report import EGRESS, SCENARIOS, STORY
 from lab.demo.run import USAGE_ERROR, Demo, Options, remove
 from lab.demo.scenarios import parse_scenarios
-from lab.errors import LabError, NotPossible
+from lab.errors import LabError, NotPermitted, NotPossible
+from lab.host.privileges import Privileges, advise_root, find_privileges, restart_in_user_namespace
 from lab.kube import KubePrograms, programs
 from lab.lan import MAX_NODES, MIN_NODES
 from lab.services import CATALOGUE, DEFAULT, parse_services
 
-SUMMARY = "the failover demo, on a LAN of network namespaces on this machine (root)"
+SUMMARY = "the failover demo, on a LAN of network namespaces on this machine"
 
 MAX_RUNS = 100
 CONFLICTS = (
@@ -163,7 +166,7 @@ def _add_report_flags(flags: argparse.ArgumentParser) -> None:
     flags.add_argument("--remove", metavar="RUN", help="remove a LAN that was left up, and do nothing else")
 
 
-def main(argv: list[str]) -> int:
+def _parse(argv: list[str]) -> argparse.Namespace:
     flags = parser()
     options = flags.parse_args(argv)
     if options.data_path == "kube-proxy" and options.api != "kube":
@@ -179,8 +182,18 @@ def main(argv: list[str]) -> int:
         flags.error("--interactive needs a terminal")
     if options.interactive and importlib.util.find_spec("blessed") is None:
         flags.error("--interactive needs the Python package blessed: pipx inject crier-lb blessed")
+    return options
+
+
+def main(argv: list[str]) -> int:
+    options = _parse(argv)
+    if sys.argv[1:] == ["demo", *argv]:  # a program that only calls this function must not start again
+        restart_in_user_namespace()
     try:
         check_machine()
+        is_root = find_privileges() is Privileges.ROOT
+        if not is_root:
+            _refuse_flags_of_root(options)
         if options.remove is not None:
             return remove(options.remove, _complain)
         if options.bgp:
@@ -190,7 +203,8 @@ def main(argv: list[str]) -> int:
             _make_directory("--record", options.record.parent)
         return Demo(
             Options(
-                clusters=_plan_clusters(options),
+                clusters=_plan_clusters(options, has_bpf=is_root),
+                has_bpf=is_root,
                 scenarios=options.scenario or STORY,
                 interactive=options.interactive,
                 record=options.record,
@@ -201,6 +215,10 @@ def main(argv: list[str]) -> int:
                 color=not options.no_color,
             )
         ).run()
+    except NotPermitted as problem:
+        arguments = f" ARGS={shlex.quote(shlex.join(argv))}" if argv else ""
+        _complain(f"crier demo: {problem}: {advise_root(f'make demo{arguments}')}")
+        return USAGE_ERROR
     except NotPossible as problem:
         _complain(f"crier demo: {problem}")
         return USAGE_ERROR
@@ -211,7 +229,22 @@ def main(argv: list[str]) -> int:
         return 130
 
 
-def _plan_clusters(options: argparse.Namespace) -> dict[str, ClusterSettings]:
+def _refuse_flags_of_root(options: argparse.Namespace) -> None:
+    """Raise NotPermitted for a flag that cannot work in a user namespace."""
+    for flag, is_given, purpose in (
+        ("--balance", options.balance, "load the BPF program"),
+        (f"--scenario {EGRESS}", EGRESS in (options.scenario or ()), "load the BPF program"),
+        ("--keep", options.keep, "keep namespaces that you can enter"),
+        ("--remove", options.remove, "see a kept LAN"),
+        ("--bgp", options.bgp, "run the router"),
+        ("--api kube", options.api == "kube", "run a real API server"),
+        ("--compare", options.compare, "run a real API server"),
+    ):
+        if is_given:
+            raise NotPermitted(f"{flag} needs root to {purpose}")
+
+
+def _plan_clusters(options: argparse.Namespace, *, has_bpf: bool) -> dict[str, ClusterSettings]:
     """Return the settings of each LAN, by the name of its load balancer.  Build missing programs."""
     story = options.scenario is None
     ours = ClusterSettings(
@@ -223,7 +256,7 @@ def _plan_clusters(options: argparse.Namespace) -> dict[str, ClusterSettings]:
         kube_proxy=options.data_path == "kube-proxy",
         router=options.bgp,
         failover_time=options.failover_time,
-        balance=options.balance or (story and not options.bgp),
+        balance=options.balance or (story and has_bpf and not options.bgp),
         # Behind a router, the client finds out by the pod that answers which node has its flow.  In a
         # comparison, the pods of a dead node would hide MetalLB's failover for 45 s.
         pod_failover=not (story or options.bgp or options.compare),
@@ -249,6 +282,8 @@ def _make_directory(flag: str, directory: Path) -> None:
         directory.mkdir(parents=True, exist_ok=True)
     except OSError as problem:
         raise NotPossible(f"{flag}: {directory}: {problem.strerror}") from None
+    if not os.access(directory, os.W_OK):
+        raise NotPossible(f"{flag}: {directory} is not writable: remove it, or name another")
 
 
 def _complain(text: str) -> None:

@@ -8,16 +8,20 @@ from typing import Final, NamedTuple
 
 from rich.text import Text
 
+from lab.cluster import ClusterSettings
 from lab.demo.picture import BAD, duration
 from lab.demo.report import DemoReport, EventResult
 
-HEADLINES: Final = {
-    "power-off": "A node lost power",
-    "return": "It booted again",
-    "hiccup": "A cable hiccuped",
-    "drain": "A node was drained",
-    "update": "Speakers upgraded",
-}
+HEADLINES: Final = (
+    ("power-off", 0, "A node lost power"),
+    ("return", 0, "It booted again"),
+    ("hiccup", 0, "A cable hiccuped"),
+    ("drain", 0, "A node was drained"),
+    ("drain", 1, "It was undrained"),
+    ("update", 0, "Speakers upgraded"),
+)
+"""Each event of the story, with its scenario and the index of its phase."""
+WITHOUT_BPF: Final = "`sudo make demo` adds the BPF program, which keeps and balances connections."
 MIN_IDLE: Final = 0.1
 """With a smaller share of idle CPU time, programs wait for each other."""
 DEAD_PODS: Final = (
@@ -51,19 +55,25 @@ def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime)
 def tell(reports: Mapping[str, DemoReport]) -> list[Text]:
     """Return one line for each accident of the story, with the worst figures of each load balancer."""
     lines: list[Text] = []
-    played = [each.name for each in next(iter(reports.values())).scenarios for _ in each.phases()]
-    for name, headline in HEADLINES.items():
+    for number, (name, index, headline) in enumerate(HEADLINES, 1):
         results = [
-            [phase for scenario in report.scenarios if scenario.name == name for phase in scenario.phases()]
+            [each.phases()[index] for each in report.scenarios if each.name == name and each.phases()[index:]]
             for report in reports.values()
         ]
         if all(results):
-            title = f"{played.index(name) + 1} {headline}:"  # the number is its mark in the picture
+            title = f"{number} {headline}:"  # the number is its mark in the picture
             cells = (f"{_tell(phases, brief=len(reports) > 1):28} " for phases in results)
             lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
     if lines and len(reports) > 1:
         lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
     return lines
+
+
+def describe_settings(settings: ClusterSettings) -> Text:
+    """Name the settings of the story that differ from a default installation."""
+    return Text(
+        f"It ran with {'`balance` and ' * settings.balance}`trafficDistribution: PreferSameNode`.", "dim"
+    )
 
 
 def _tell(phases: Sequence[EventResult], *, brief: bool) -> str:

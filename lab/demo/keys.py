@@ -14,6 +14,7 @@ from lab.demo.report import ScenarioResult
 from lab.demo.scenarios import Fault
 from lab.demo.side import Side
 from lab.demo.view import View
+from lab.host.privileges import Privileges, find_privileges
 
 ACTIONS: Final = {
     "p": ("power-off", "pull plug"),
@@ -43,7 +44,8 @@ class Keys:
         self._view = view
         self._nodes = list(side.cluster.lan.nodes)
         self._chosen = self._nodes[0]
-        self._page = side.forward_status_page()
+        shares_loopback = find_privileges() is Privileges.ROOT  # with the user's browser
+        self._page = side.forward_status_page() if shares_loopback else "only with sudo"
 
     async def run(self) -> None:
         """Obey keys until `q`."""

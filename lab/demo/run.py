@@ -45,6 +45,7 @@ class Options:
     report_directory: Path
     json: bool
     color: bool
+    has_bpf: bool = True
 
 
 class Cue:
@@ -172,7 +173,8 @@ class Demo:
             print(json.dumps(ours.report.document()))
         story = options.scenarios == STORY and not options.interactive
         warning = ending.warn_if_busy(reports.values(), self._cpu, ending.read_cpu())
-        self._view.end([*(ending.tell(reports) if story else ()), *warning])
+        summary = [*ending.tell(reports), ending.describe_settings(ours.cluster.settings)] if story else []
+        self._view.end([*summary, *warning])
         if not story:
             for line in ending.tabulate(reports):
                 self._console.print(line)
@@ -184,6 +186,8 @@ class Demo:
             self._say(f"problem: {ours.report.failure}")
         if self._recording is not None and options.record is not None and ours.report.failure is None:
             options.record.write_text(self._recording.render(), encoding="utf-8")
+        if not options.has_bpf:
+            self._say(ending.WITHOUT_BPF)
         files = "report.json, timeline.svg" + ", failover.pcap" * bool(ours.tap.shown)
         self._say(f"{time.monotonic() - self._started_at:.0f} s; in {ours.directory}: {files}")
         if ours.cluster.settings.keep:

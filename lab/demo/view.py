@@ -62,8 +62,8 @@ class View:
         """Print the last picture, which stays in the terminal."""
         self._record(footer, end=True)
         width, height = self._console.size
-        # Two lines are left for the names of the files and for the prompt.
-        for line in self._draw(width, max(LINES, height) - 2, footer, end=True):
+        # Two lines are left for the names of the files and for the prompt, unless the summary needs them.
+        for line in self._draw(width, max(LINES, height - 2), footer, end=True):
             line.rstrip()
             self._console.print(line)
 

@@ -7,7 +7,6 @@ scapy is imported late, because that takes a second.
 from __future__ import annotations
 
 import math
-import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -30,7 +29,6 @@ PROTOCOLS: Final = "arp or icmp or icmp6 or udp"
 GOSSIP_PORT: Final = 7946
 BUFFER: Final = 1 << 20
 """Bytes that the kernel keeps for each port.  That is enough for the first seconds."""
-_SO_RCVBUFFORCE: Final = 33  # socket(7)
 LEAD: Final = 0.1
 """Seconds that are captured before a fault, and saved after the failover."""
 MAX_SHOWN: Final = 6
@@ -154,7 +152,7 @@ class Tap:
                 arrives = f"(ether dst {host.mac} or ether dst {ASKER_MAC})"
                 ours = f"ether src {host.mac} or (ether src {lan.nodes[lost].mac} and {arrives})"
                 sock = L2ListenSocket(iface=host.name, filter=f"({ours}) and ({PROTOCOLS})", promisc=False)
-                sock.ins.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)
+                netns.set_receive_buffer(sock.ins, BUFFER)
                 sock.ins.setblocking(False)
                 self._sockets.append(sock)
 
@@ -187,7 +185,7 @@ class Tap:
     def _read(self) -> Iterator[tuple[float, bytes]]:
         while self._sockets:
             with self._sockets.pop() as sock, suppress(BlockingIOError):
-                sock.ins.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 0)  # no further frames fit in
+                netns.set_receive_buffer(sock.ins, 0)  # no further frames fit in
                 while True:
                     _, data, at = sock.recv_raw()
                     yield at, data

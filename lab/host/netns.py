@@ -29,6 +29,7 @@ CLONE_NEWNET: Final = 0x40000000
 SIOCGIFFLAGS: Final = 0x8913  # netdevice(7)
 SIOCSIFFLAGS: Final = 0x8914
 IFF_UP: Final = 1
+SO_RCVBUFFORCE: Final = 33  # socket(7)
 COMMAND_TIMEOUT: Final = 60.0
 """Seconds after which an `ip` or `nft` command counts as hanging.  Usually it needs milliseconds."""
 
@@ -104,6 +105,14 @@ def inside(name: str, work: Callable[[], T]) -> T:
 
 def open_socket(name: str, family: int, kind: int, protocol: int = 0) -> socket.socket:
     return inside(name, lambda: socket.socket(family, kind, protocol))
+
+
+def set_receive_buffer(sock: socket.socket, size: int) -> None:
+    """Set the size.  In a user namespace, `net.core.rmem_max` limits it."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, size)
+    except PermissionError:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
 
 
 def set_link(name: str, interface: str, *, up: bool) -> None:

@@ -19,7 +19,6 @@ from lab.nemesis.history import Frame
 BUFFER: Final = 256 << 20
 """Bytes of frames that can wait while a busy machine lets the reader starve."""
 INTERVAL: Final = 0.1
-_SO_RCVBUFFORCE: Final = 33  # socket(7)
 _SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 263, 6, 23  # packet(7)
 _ETH_P_ALL: Final = 3
 _TCP_FLAGS: Final = (("S", 2), ("F", 1), ("R", 4))
@@ -79,7 +78,7 @@ def record_frames(switch: str, decoder: Decoder, frames: list[Frame]) -> Iterato
 
     with netns.open_socket(switch, socket.AF_PACKET, socket.SOCK_RAW, socket.htons(_ETH_P_ALL)) as sock:
         sock.setblocking(False)
-        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, BUFFER)
+        netns.set_receive_buffer(sock, BUFFER)
         sock.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
         arrivals.enable_timestamps(sock)
         reader = threading.Thread(target=read, name="tap")

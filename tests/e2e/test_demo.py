@@ -76,6 +76,14 @@ def test_the_story_loses_connections_only_with_the_power(tmp_path: Path) -> None
     assert "1 A node lost power:" in ElementTree.parse(tmp_path / "demo.svg").getroot().itertext()
 
 
+def test_without_privileges_it_fails_over_in_a_user_namespace(tmp_path):
+    unprivileged = "setpriv", "--bounding-set=-sys_admin,-net_admin", "--inh-caps=-all"
+    command = *unprivileged, CRIER, "demo", "--scenario=power-off", "--services=web", "--report-dir", tmp_path
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "`sudo make demo` adds the BPF program" in done.stdout
+
+
 def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path) -> None:
     (scenario,) = run_demo(tmp_path, "--scenario", "egress", "--services", "web")["scenarios"]
     off, back = scenario["outgoing"], scenario["afterwards"]["outgoing"]

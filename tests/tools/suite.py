@@ -14,6 +14,8 @@ from typing import Any, Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
+from lab.host.privileges import Privileges, advise_root, find_privileges
+
 REAL_PROGRAMS: Final = frozenset(
     ["go", "helm", "kubectl", "kube-apiserver", "etcd", "promtool", "prometheus", "runc", "serf", "chromium"]
 ) | {
@@ -30,6 +32,11 @@ REAL_PROGRAMS: Final = frozenset(
 """The programs that only a test with the marker `system` may start."""
 WRAPPERS: Final = frozenset(["nsenter", "setpriv", "unshare", "nice", "timeout", "chrt", "env"])
 """Programs that start another one, which their arguments name."""
+NEEDS: Final = {
+    "root": (Privileges.ROOT, "they need root, most of them to load BPF"),
+    "netns": (Privileges.NAMESPACES, "they need network namespaces, and user namespaces are forbidden here"),
+}
+"""The privileges that each marker stands for, and the reason for leaving its tests out."""
 TOGETHER: Final = {
     "tests/e2e/differential/": "differential",
     "tests/e2e/routed/": "routed",
@@ -59,6 +66,15 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(Guard())
     if config.option.notes:
         config.pluginmanager.register(Notes(config))
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Skip the tests that this process has too few privileges for."""
+    privileges = find_privileges()
+    lacking = {marker: reason for marker, (needed, reason) in NEEDS.items() if privileges < needed}
+    for item in items:
+        if marker := next(filter(item.get_closest_marker, lacking), None):
+            item.add_marker(pytest.mark.skip(f"{lacking[marker]}: {advise_root('make test')}"))
 
 
 class Guard:
@@ -120,7 +136,9 @@ class Notes:
         if self._worker is None:
             if report.failed:
                 self._write("failed", report.nodeid, report.longreprtext)
-            elif report.skipped or report.when == "call":
+            elif report.skipped and isinstance(report.longrepr, tuple):
+                self._write("skipped", report.nodeid, report.longrepr[2].removeprefix("Skipped: "))
+            elif report.when == "call":
                 self._write(report.outcome, report.nodeid)
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
@@ -152,7 +170,7 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     try:
         return (yield)
     finally:
-        if item.get_closest_marker("system") or item.get_closest_marker("netns"):
+        if any(map(item.get_closest_marker, ("system", *NEEDS))):
             gc.collect()
 
 

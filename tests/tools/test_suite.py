@@ -29,7 +29,7 @@ def test_it(request):
 
 def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, str]:
     """Run hack/tests.py on a suite of one file, and return its exit status and output."""
-    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n")
+    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n netns\n")
     (directory / "test_one.py").write_text(f"import pytest, subprocess\n{source}")
     plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "xdist.plugin,tests.tools.suite"}
     done = subprocess.run(
@@ -85,6 +85,16 @@ def test_skips_and_real_programs_without_the_marker_fail(tmp_path: Path, source:
     status, output = run(tmp_path, "test", f"def test_good(): assert True\n{source}", "--no-skips")
     assert status != 0
     assert reason in output
+
+
+def test_the_last_line_names_what_the_machine_forbids_and_ci_fails(tmp_path, monkeypatch):
+    (tmp_path / "unshare").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    source = "def test_good(): assert True\n@pytest.mark.netns\ndef test_lan(): assert True"
+    status, output = run(tmp_path, "test", source)
+    assert status == 0
+    assert output.splitlines()[-1].startswith("1 passed, 1 left out (they need network namespaces")
+    assert run(tmp_path, "test", source, "--no-skips")[0] == 1
 
 
 def test_the_guard_sees_a_router_in_a_namespace_but_no_script_of_a_test(tmp_path: Path) -> None:

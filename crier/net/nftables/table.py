@@ -90,7 +90,7 @@ class KernelTable:
         kernel = self._open()
         try:
             if len(requests) > kernel.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF) // 2:
-                kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(requests))
+                _enlarge_send_buffer(kernel, len(requests))
             kernel.send(requests)
             answers = list(netlink.messages(kernel.recv(netlink.MAX_DATAGRAM, socket.MSG_DONTWAIT)))
         except BlockingIOError:
@@ -103,3 +103,10 @@ class KernelTable:
                 self.close()  # more errors may wait in the socket
                 raise netlink.read_error(answer)
         return [answer.body for answer in answers]
+
+
+def _enlarge_send_buffer(kernel: socket.socket, size: int) -> None:
+    try:
+        kernel.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, size)
+    except PermissionError:  # in a user namespace, `net.core.wmem_max` is the limit
+        kernel.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from crier_cli import main
-from lab import lan, router
+from lab import router
 from lab.demo import command_line as demo
-from lab.errors import NotPossible
+from lab.host.privileges import Privileges
 
 
 @pytest.mark.parametrize(
@@ -49,21 +49,32 @@ def test_a_flag_that_makes_no_sense(
     assert captured.err.count("\n") == 1
 
 
+@pytest.mark.netns
 def test_a_report_directory_that_cannot_be(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "file").write_text("in the way", encoding="utf-8")
     assert demo.main(["--report-dir", str(tmp_path / "file")]) == 2
     assert capsys.readouterr().err.startswith(f"crier demo: --report-dir: {tmp_path / 'file'}: ")
 
 
+@pytest.mark.root
 def test_a_run_that_is_not_there(capsys: pytest.CaptureFixture[str]) -> None:
     assert demo.main(["--remove", "abcdef"]) == 2
     assert "there is no run abcdef" in capsys.readouterr().err
 
 
-def test_not_root(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--balance"], "--balance needs root to load the BPF program: run `sudo make demo ARGS=--balance`"),
+        (["--api", "kube"], "run `sudo make demo ARGS='--api kube'`"),
+    ],
+)
+def test_a_flag_that_needs_root_names_the_command(arguments, message, monkeypatch, capsys):
     monkeypatch.setattr("os.geteuid", lambda: 1000)
-    assert demo.main([]) == 2
-    assert capsys.readouterr().err == "crier demo: network namespaces need root: run this as root\n"
+    monkeypatch.setattr(demo, "check_machine", lambda: None)
+    monkeypatch.setattr(demo, "find_privileges", lambda: Privileges.NAMESPACES)
+    assert demo.main(arguments) == 2
+    assert message in capsys.readouterr().err
 
 
 def test_a_missing_tool_is_named_with_its_package(
@@ -74,6 +85,7 @@ def test_a_missing_tool_is_named_with_its_package(
     assert capsys.readouterr().err == "crier demo: ip is not installed (Debian package iproute2)\n"
 
 
+@pytest.mark.root
 def test_a_missing_router_is_named_with_its_packages(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -96,7 +108,7 @@ def test_a_missing_python_package_is_named_before_anything_starts(
     assert "pipx inject crier-lb blessed" in capsys.readouterr().err
 
 
-def test_no_namespaces_to_be_had(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_no_namespaces_to_be_had(monkeypatch, tmp_path, capsys):
     for tool in ("ip", "nft", "nsenter", "setpriv"):
         (tmp_path / tool).symlink_to("/bin/true")
     refuses = tmp_path / "unshare"
@@ -105,8 +117,9 @@ def test_no_namespaces_to_be_had(monkeypatch: pytest.MonkeyPatch, tmp_path: Path
     )
     refuses.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(NotPossible, match=r"does not allow network namespaces: .*Operation not permitted"):
-        lan.check_machine()
+    monkeypatch.setattr("os.geteuid", lambda: 1000)
+    assert demo.main([]) == 2
+    assert capsys.readouterr().err.endswith("nor a user namespace: run `sudo make demo`\n")
 
 
 def test_the_command_line_knows_its_verbs(capsys: pytest.CaptureFixture[str]) -> None:

@@ -13,6 +13,7 @@ from scapy.layers.l2 import ARP, Ether
 
 from lab.client.prober import VipSegments, VipView
 from lab.client.probes import Segment, join_by_node
+from lab.cluster import ClusterSettings
 from lab.demo import ending
 from lab.demo.ending import CpuTime
 from lab.demo.observe import Snapshot, SpeakerStatus, find_homeless
@@ -47,7 +48,9 @@ def _scene(nodes: int = 3) -> Scene:
 
 
 def _report(phase: EventResult = PHASE) -> DemoReport:
-    scenarios = [ScenarioResult(name, 1, "node-1", phase, None) for name in STORY]
+    scenarios = [
+        ScenarioResult(name, 1, "node-1", phase, phase if name == "drain" else None) for name in STORY
+    ]
     return DemoReport(3, {"pod_failover": True}, {}, scenarios)
 
 
@@ -66,11 +69,20 @@ def test_the_picture_shows_who_answers_who_serves_and_the_connections() -> None:
 def test_nothing_is_cut_off(width: int, height: int, nodes: int, systems: list[str]) -> None:
     reports = dict.fromkeys(systems, _report())
     scenes = [_scene(nodes)] * len(systems)
-    footer = [*ending.tell(reports), *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9))]
-    live, last = draw(scenes, width, height), draw(scenes, width, height - 2, footer, end=True)
+    settings = ending.describe_settings(ClusterSettings(nodes, (), balance=True))
+    footer = [
+        *ending.tell(reports),
+        settings,
+        *ending.warn_if_busy(reports.values(), CpuTime(0, 0), CpuTime(0, 9)),
+    ]
+    live, last = draw(scenes, width, height), draw(scenes, width, max(24, height - 2), footer, end=True)
     assert max(len(line) for line in (*live, *last, *ending.tabulate(reports))) <= width
     assert any("rolling upgrade of all speakers" in line for line in live), "the newest event"
     assert last[-len(footer) :] == footer
+
+
+def test_the_ending_numbers_all_events():
+    assert [line.plain[0] for line in ending.tell({"Crier": _report()})] == list("123456")
 
 
 def test_the_ending_has_the_measured_figures() -> None:

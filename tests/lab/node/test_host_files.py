@@ -36,7 +36,7 @@ def test_a_pod_gets_the_directories_of_its_node(tmp_path: Path) -> None:
         find_source({"path": "/../node-2", "type": "DirectoryOrCreate"}, files, tmp_path)
 
 
-@pytest.mark.netns
+@pytest.mark.root
 def test_only_the_programs_of_a_node_see_its_bpffs(tmp_path: Path) -> None:
     files = HostFiles(tmp_path / "node-1")
     files.create()

@@ -24,7 +24,7 @@ from lab.node.plugin.kernel import list_programs
 from tests.lab.lans import ask_udp, inside, open_lan, pings, start_backend
 from tests.tools.waiting import PATIENCE, wait_until
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 
 VIPS = (ip_address("172.30.0.200"), ip_address("fd00:c71e:7::200"))
 HOOKS = ("tcx", "tc") if has_tcx() else ("tc",)

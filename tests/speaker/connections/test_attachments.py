@@ -18,7 +18,7 @@ from speaker.ipc.messages import LanLink
 from tests.speaker.connections.programs import Loaded
 from tests.speaker.lan import lan
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 HOOKS = [Tcx, ClassicTc] if has_tcx() else [ClassicTc]
 """Linux before 6.6 has no tcx."""
 

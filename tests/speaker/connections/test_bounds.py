@@ -14,7 +14,7 @@ from tests.speaker.connections.packets import stray, to, too_big
 from tests.speaker.connections.played import CLIENT_MAC, MACS, NO_INTERFACE, PlayedLan, make_frame
 from tests.speaker.connections.programs import NODES, PORT, VIPS
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 MOST_FRAMES = 2 * (2 * Bound.MAX_ASKED + 1) + 1
 """A question and its answer for the guess, and twice for each place of the list; then one frame to take."""
 IDS = [node_id(name) for name in (*NODES, "d")]

@@ -17,7 +17,7 @@ from tests.speaker.connections.played import MACS, PlayedConnection, make_frame,
 from tests.speaker.connections.programs import PORT, VIPS
 from tests.tools.waiting import wait_until
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 LARGE = bytes(1000)
 
 # ------------------------------------------------------------------------------------------------- TCP

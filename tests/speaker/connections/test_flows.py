@@ -18,7 +18,7 @@ from tests.speaker.connections.packets import PORTS, back, both_versions, stray,
 from tests.speaker.connections.played import NO_INTERFACE, PlayedConnection, PlayedLan, PlayedNode
 from tests.speaker.connections.programs import EXTRA_TIME, PORT, VIPS
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 VIP = VIPS[0]
 MIB = 1 << 20
 

@@ -33,7 +33,7 @@ from tests.speaker.connections.played import (
 )
 from tests.speaker.connections.programs import IDLE_VIPS, PORT, VIPS
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 IPV4, IPV6 = VIPS
 ONCE_A_DAY = 1 / 86400
 

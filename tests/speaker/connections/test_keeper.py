@@ -51,7 +51,7 @@ from tests.speaker.controlplane.builders import (
 )
 from tests.tools.waiting import until
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 WAITING = ConnectionRules(ready=False, keeps=False, spreads=False)
 READY = ConnectionRules(ready=True, keeps=True, spreads=False)
 WITHOUT_KEEPING = ConnectionRules(ready=True, keeps=False, spreads=False)

@@ -15,7 +15,7 @@ from tests.speaker.connections.packets import both_versions, stray, to, too_big
 from tests.speaker.connections.programs import IDLE_VIPS, NODES, PORT, VIPS
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 
 
 def test_without_the_program_a_move_resets_connections(cluster):

@@ -21,7 +21,6 @@ from speaker.ipc.messages import LanLink
 from tests.speaker.connections.bpffs import open_bpffs
 from tests.speaker.connections.programs import NO_BPFFS, SMALL, Loaded
 
-pytestmark = pytest.mark.netns
 LINK = LanLink(1, "lo", bytes(6))
 ROOT = Path(__file__).parents[3]
 PREPARE = """
@@ -57,6 +56,7 @@ def prepare(directory, *capabilities):
     return json.loads(subprocess.check_output([*pod, sys.executable, "-c", PREPARE, *flags]))
 
 
+@pytest.mark.root
 def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(tmp_path):
     found = prepare(tmp_path, "bpf", "net_admin", "perfmon")
     assert "connections" in found["result"][0]
@@ -69,10 +69,12 @@ def test_perfmon_goes_with_the_load_and_only_the_control_plane_uses_the_others(t
     ("capabilities", "missing"),
     [((), "BPF, NET_ADMIN, PERFMON"), (("net_admin",), "BPF, PERFMON"), (("bpf", "perfmon"), "NET_ADMIN")],
 )
+@pytest.mark.root
 def test_a_missing_capability_is_named(tmp_path, capabilities, missing):
     assert prepare(tmp_path, *capabilities)["result"] == f"the speaker lacks the capability {missing}"
 
 
+@pytest.mark.root
 def test_a_missing_library_is_named(monkeypatch):
     monkeypatch.setattr(libbpf, "LIBRARY", "libbpf.so.0.missing")
     monkeypatch.setattr(libbpf, "_open_library", libbpf._open_library.__wrapped__)
@@ -80,6 +82,7 @@ def test_a_missing_library_is_named(monkeypatch):
         loader.load(NO_BPFFS, SMALL)
 
 
+@pytest.mark.root
 def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now():
     with open_bpffs() as bpffs, closing(Loaded("a", LINK, pin_dir=bpffs / "crier")) as first:
 
@@ -93,6 +96,7 @@ def test_pinned_flows_are_used_only_if_their_program_has_followed_them_until_now
         assert load_next() != first.program.maps["connections"].id
 
 
+@pytest.mark.root
 def test_the_maps_of_balance_take_no_memory_without_it_and_come_with_it():
     with open_bpffs() as bpffs, ExitStack() as stack:
 
@@ -130,6 +134,7 @@ def test_the_memory_for_a_flow_follows_its_structures():
     assert block + bucket == memory.ENTRY, "change ENTRY in memory.py, and the figures in docs/keeping.md"
 
 
+@pytest.mark.root
 def test_the_planners_know_the_sizes_of_the_maps():
     known = {
         "vips": contents.MAX_VIPS,

@@ -25,7 +25,7 @@ from tests.speaker.connections.played import DROP, GO_ON, MACS, make_frame
 from tests.speaker.connections.programs import PORT, VIPS
 from tests.speaker.controlplane.egress.builders import records
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 OF_B, OF_C = 0x2000, 0x3000
 """A port in a block of each node."""
 PODS = {VIPS[0]: "10.244.1.2", VIPS[1]: "fd00:244::2"}

@@ -24,7 +24,7 @@ from tests.speaker.connections.packets import both_versions, stray, too_big
 from tests.speaker.connections.programs import NODES, PORT, VIPS
 from tests.tools.waiting import eventually
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 ALL = dict.fromkeys(NODES, 1)
 
 

@@ -14,7 +14,7 @@ from tests.speaker.connections.packets import PORTS, back, both_versions, to
 from tests.speaker.connections.played import CLIENT_MAC, MACS, make_frame
 from tests.speaker.connections.programs import PORT, VIPS
 
-pytestmark = pytest.mark.netns
+pytestmark = pytest.mark.root
 
 
 class Stream:

@@ -29,6 +29,7 @@ print(json.dumps([os.getpriority(os.PRIO_PROCESS, 0), int(subprocess.check_outpu
         ("from bgp_lite.host.realtime import prioritize; prioritize()", [-20, 0]),
     ],
 )
+@pytest.mark.root
 def test_a_process_without_real_time_priority_gets_the_best_nice_value(
     start: str, priorities: list[int]
 ) -> None:

@@ -296,6 +296,7 @@ def test_a_flow_that_is_ended_gets_the_address_of_the_node(stage):
     assert list_sources() == [NODES[0], VIPS[0]]
 
 
+@pytest.mark.root
 def test_a_large_table_is_one_transaction(stage):
     services = [service(f"s{n}", [f"10.20.30.{n + 130}"], app=f"s{n}") for n in range(100)]
     pods = [pod(f"p{n}", f"10.245.{n // 250}.{n % 250}", app=f"s{n % 100}") for n in range(1000)]
