@@ -116,7 +116,7 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     set_gateways(lab, GATEWAYS, ["active"] * 2)
     incoming, outgoing = connect(lab, "echo"), lab.open_calls(lab.start_pods())
     lab.check(outgoing)
-    wait_until(lambda: why(lab, "echo"), lambda text: text.startswith("It works") and "clients" not in text)
+    wait_until(lambda: why(lab, "echo"), lambda text: "this machine: " in text and "annotate" not in text)
     lab.move("node-2", "echo")
     lab.stop_speaker("node-3")
     assert sources(incoming) == {*SERVER}
@@ -129,6 +129,12 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     lab.check(outgoing)
 
     lab.clear()
+    flapping = lab.lan.nodes["node-1"].netns
+    netns.set_sysctls(flapping, {"ipv6/conf/eth0/keep_addr_on_down": 1})
+    netns.ip(flapping, "link set eth0 down", "link set eth0 up")
+    wait_until(lambda: "default via 172.30.0.1 dev eth0 table 7946" in " ".join(routing_of(lab, "node-1")))
+    connect(lab, "echo")
+
     lab.restart_speaker("node-3", CRIER_REMOVE_BPF="true")
     wait_until(lambda: routing_of(lab, "node-3"), before["node-3"].__eq__)
     lab.restart_speaker("node-3")

@@ -48,10 +48,7 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
     host, document, is_ipv6 = cluster.hosts.get(node), cluster.documents.get(node), ":" in vip.address
     if host is None or document is None:
         return None
-    of_pool = (
-        each for each in document.gateways if each.pool == vip.pool and (":" in each.gateway) == is_ipv6
-    )
-    gateway = min(of_pool, key=lambda each: each.state == "active", default=None)
+    gateway = _find_gateway(document.gateways, vip)
     if gateway is not None and gateway.state == "active" and host.kube_proxy:
         return None
     everything = "::/0" if is_ipv6 else "0.0.0.0/0"
@@ -62,6 +59,13 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
     if inward and outward and inward.isdisjoint(outward):
         return Asymmetry(node, vip, min(inward), min(outward), gateway)
     return None
+
+
+def _find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStatus | None:
+    """Return the pool's gateway of the VIP's family; of several, one that is not in use."""
+    is_ipv6 = ":" in vip.address
+    fitting = (each for each in gateways if each.pool == vip.pool and (":" in each.gateway) == is_ipv6)
+    return min(fitting, key=lambda each: each.state == "active", default=None)
 
 
 def find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> set[str]:

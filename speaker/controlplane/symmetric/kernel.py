@@ -66,14 +66,11 @@ class KernelRouting:
         present_rules, present_routes = self._read_own(after)
         self._note(_unite(before, after))
 
-        for route in wanted_routes:
-            if route not in present_routes:
-                ip.replace_route(route)
-        for rule in wanted_rules:
-            if rule not in present_rules:
-                ip.add_rule(rule)
-        for name in lacking_mark:
-            ip.set_src_valid_mark(name, on=True)
+        _add(
+            [rule for rule in wanted_rules if rule not in present_rules],
+            [route for route in wanted_routes if route not in present_routes],
+            lacking_mark,
+        )
         if paths:
             self._table.write(rules.build_table(paths, own, layout.marks))
         else:
@@ -126,6 +123,15 @@ class KernelRouting:
 def _unite(old: Footprint, new: Footprint) -> Footprint:
     interfaces = old.src_valid_mark | new.src_valid_mark
     return Footprint(old.priorities | new.priorities, old.tables | new.tables, interfaces, new.numbers)
+
+
+def _add(new_rules: Iterable[ip.Rule], new_routes: Iterable[ip.Route], interfaces: Iterable[str]) -> None:
+    for route in new_routes:
+        ip.replace_route(route)
+    for rule in new_rules:
+        ip.add_rule(rule)
+    for name in interfaces:
+        ip.set_src_valid_mark(name, on=True)
 
 
 def _undo(old_rules: Iterable[ip.Rule], old_routes: Iterable[ip.Route], interfaces: Iterable[str]) -> None:

@@ -73,12 +73,7 @@ def locate_gateways(
     connected = {each: _find_connected(each, pool, allowed, own) for each in gateways}
     for gateway, link in connected.items():
         others = [each for each in gateways if each != gateway and each.version == gateway.version]
-        networks = tuple(
-            network
-            for network in pool.networks
-            if network.version == gateway.version
-            and (network.overlaps(gateway.network) or not any(network.overlaps(o.network) for o in others))
-        )
+        networks = _list_served_networks(pool, gateway, others)
         is_for_other_nodes = any(map(connected.get, others)) or any(
             gateway.ip in each for each in known_subnets
         )
@@ -87,6 +82,15 @@ def locate_gateways(
             yield PoolGateway(
                 pool.name, gateway, Uplink(gateway, found.name, found.index) if found else None, networks
             )
+
+
+def _list_served_networks(pool: Pool, gateway: Gateway, others: Collection[Gateway]) -> tuple[Network, ...]:
+    return tuple(
+        network
+        for network in pool.networks
+        if network.version == gateway.version
+        and (network.overlaps(gateway.network) or not any(network.overlaps(each.network) for each in others))
+    )
 
 
 def _find_connected(
