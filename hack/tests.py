@@ -66,7 +66,7 @@ def run_pytest(arguments: Sequence[str]) -> Notes:
 def run_part(part: str, given: Sequence[str]) -> Notes:
     """Run one part.  A test that passes its second try moves from "failed" to "unsteady"."""
     markers, workers = PARTS[part]
-    arguments = ["-q", "-m", markers, "-n", str(workers), *given]
+    arguments = ["-q", "-rfE", "-m", markers, "-n", str(workers), *given]
 
     def run_alone(*tests: str) -> Notes:
         return run_pytest([*arguments, "-n0", *(f"--only={test}" for test in tests)])

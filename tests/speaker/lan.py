@@ -15,8 +15,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from tests.tools.waiting import wait_until
-
 COMMAND_TIMEOUT: Final = 60
 ETH_P_ALL: Final = 3
 
@@ -107,10 +105,6 @@ class Lan:
         station.attach("eth0")
         station.ip("address", "add", f"{station.ipv4}/24", "dev", "eth0")
         station.ip("address", "add", f"{station.ipv6}/64", "dev", "eth0", "nodad")
-        port = "ip", "-n", self.bridge, "-details", "link", "show", f"{name}-eth0"
-        wait_until(
-            lambda: "state forwarding" in run(*port) and "state UP" in station.ip("link", "show", "eth0")
-        )
         return station
 
     def stop(self) -> None:

@@ -19,6 +19,8 @@ from speaker.dataplane.l2.answers import pack
 from tests.speaker.lan import lan
 from tests.tools.waiting import PATIENCE
 
+SENDER_MAC = "02:00:00:00:00:09"
+"""Otherwise scapy takes one of this machine, or zeros, which a bridge drops."""
 OURS4 = ["10.77.0.100", "10.77.0.103", "192.0.2.1", "255.255.255.255"]
 OURS6 = ["2001:db8::1", "fe80::ffff:ffff"]
 
@@ -53,18 +55,25 @@ def test_the_kernel_drops_frames_about_other_addresses() -> None:
     ranges6 = bpf.ranges({bpf.block(pack(text)) for text in OURS6})
 
     def question(target: str, sender: str = "10.9.9.9", op: int = 1) -> bytes:
-        return bytes(Ether(dst="ff:ff:ff:ff:ff:ff") / ARP(op=op, psrc=sender, pdst=target))
+        return bytes(Ether(src=SENDER_MAC, dst="ff:ff:ff:ff:ff:ff") / ARP(op=op, psrc=sender, pdst=target))
 
     def solicitation(target: str, source: str = "fe80::9") -> bytes:
         options = ICMPv6NDOptSrcLLAddr(lladdr="02:00:00:00:00:09")
         group = "33:33:00:00:00:01"
         return bytes(
-            Ether(dst=group) / IPv6(src=source, dst="ff02::1", hlim=255) / ICMPv6ND_NS(tgt=target) / options
+            Ether(src=SENDER_MAC, dst=group)
+            / IPv6(src=source, dst="ff02::1", hlim=255)
+            / ICMPv6ND_NS(tgt=target)
+            / options
         )
 
     def advertisement(target: str) -> bytes:
         group = "33:33:00:00:00:01"
-        return bytes(Ether(dst=group) / IPv6(dst="ff02::1", hlim=255) / ICMPv6ND_NA(tgt=target))
+        return bytes(
+            Ether(src=SENDER_MAC, dst=group)
+            / IPv6(src="fe80::9", dst="ff02::1", hlim=255)
+            / ICMPv6ND_NA(tgt=target)
+        )
 
     wanted4 = [
         *(question(text) for text in OURS4),

@@ -256,6 +256,7 @@ def test_the_table_does_nothing_after_its_lease(stage):
 
 
 @pytest.mark.parametrize("others", [{}, TWO_NODES])
+@pytest.mark.root
 def test_nft_saves_and_loads_the_table(stage, others):
     ports = [("UDP", port) for port in range(1100, 65536, 700)]
     stage.write(
