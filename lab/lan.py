@@ -81,8 +81,9 @@ _STOPPED: Final = "rate 80bit burst 1600"
 _UNLIMITED: Final = "rate 10gbit burst 1m"
 _FILLER: Final = bytes(12) + b"\x88\xb5" + bytes(1500)
 """A frame that no host accepts, with an EtherType for experiments (IEEE 802)."""
-_CEILING: Final = """table bridge ceiling { chain forward { type filter hook forward priority -20
-    limit rate over 50000/second burst 20000 packets drop; }; }"""
+_CEILING: Final = """add table bridge ceiling; flush table bridge ceiling
+table bridge ceiling {{ chain forward {{ type filter hook forward priority -20
+    limit rate over {per_second}/second burst 20000 packets drop; }}; }}"""
 _AGEING_TIME: Final = 30000
 """Hundredths of a second for which a bridge remembers a MAC address by default."""
 _BRIDGE_SYSCTLS: Final = {
@@ -254,9 +255,9 @@ class Lan:
         self._plug_in(host)
         return host
 
-    def limit_frames(self) -> None:
+    def limit_frames(self, per_second: int = 50_000) -> None:
         """Keep frames that circle from taking the whole machine."""
-        netns.nft(self.switch, _CEILING)
+        netns.nft(self.switch, _CEILING.format(per_second=per_second))
 
     def mtu_of(self, name: str) -> int:
         return self._wiring.mtu_of(name)
