@@ -45,7 +45,7 @@ test-long:  ## new seeds with coverage, all old releases and kernels, random fau
 test-cluster: setup  ## install, test, update and uninstall Crier on the cluster of KUBECONFIG; IMAGE=... names the image
 	@CRIER_TEST_CLUSTER=yes $(PY) -m pytest -n0 -x $(if $(ARGS),$(ARGS),tests/e2e/cluster)
 
-lint:  ## ruff, mypy --strict, import contracts, plain English
+lint:  ## ruff, mypy --strict, import contracts, terminology
 	@hack/setup.sh test
 	ruff check .
 	ruff format --check .

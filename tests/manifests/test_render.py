@@ -400,6 +400,13 @@ def test_null_removes_an_object_or_a_field(tmp_path):
     assert [each["spec"] for each in documents if each["kind"] == "IPAddressPool"] == [lan]
 
 
+def test_a_pool_carries_its_annotations(tmp_path):
+    spec, gateways = {"addresses": ["192.0.2.16/28"]}, {"crier.dev/gateways": "192.0.2.1/24, 2001:db8::1/64"}
+    documents = helm.render({"ipAddressPools": {"dmz": spec | {"annotations": gateways}}}, tmp_path)
+    (pool,) = (each for each in documents if each["kind"] == "IPAddressPool")
+    assert (pool["metadata"]["annotations"], pool["spec"]) == (gateways, spec)
+
+
 def test_extra_flags_and_variables_override_the_charts(tmp_path):
     variables = [{"name": "METALLB_POD_NAME", "value": "mine"}, {"name": "NUMBER", "value": 1000000}]
     extra = {"extraArgs": ["--log-level=debug"], "extraEnv": variables}

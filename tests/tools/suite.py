@@ -45,7 +45,7 @@ TOGETHER: Final = {
     "tests/crier_cli/common/test_output.py": "cli",
     "tests/crier_cli/test_verbs.py": "cli",
     "tests/crier_cli/verify/test_verify.py": "cli",
-    "tests/lab/test_api_": "contract",
+    "tests/lab/api/test_api_": "contract",
     "tests/lab/kube/test_kube_crds.py": "kube",
     "tests/lab/kube/test_kube_roles.py": "kube",
     "tests/manifests/test_pod_failover.py": "policies",

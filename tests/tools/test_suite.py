@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.tools.suite import real_program
+from tests.tools.suite import TOGETHER, real_program
 
 ROOT = Path(__file__).parents[2]
 IMPORT = re.compile(r"^ *(?:from tests[\w.]* import (?:\([^)]*\)|.*)|import tests\b.*)", re.MULTILINE)
@@ -150,3 +150,7 @@ def test_no_file_imports_from_a_test_module() -> None:
     assert ROOT / "tests" / "conftest.py" in files
     imports = {file: find_imports_of_tests(file.read_text(encoding="utf-8")) for file in files}
     assert {file: found for file, found in imports.items() if found} == {}
+
+
+def test_each_path_that_shares_a_server_exists():
+    assert [start for start in TOGETHER if not any(ROOT.glob(f"{start}*"))] == []
