@@ -371,7 +371,17 @@ class Story(SpeakerSimulation):
         is_rival = node in self._rivals.get(address, ()) and len(self._rivals.pop(address)) > 1
         was_cut_off = self.now < self._healed_at + NOTICE_TIME
         moves = moves or (address, node) in self._without_record
-        return not is_sticky or moves or self._has_failed(node) or is_rival or was_cut_off
+        has_failed = self._has_failed(node) or self._record_was_lost(node, address)
+        return not is_sticky or moves or has_failed or is_rival or was_cut_off
+
+    def _record_was_lost(self, node: str, address: str) -> bool:
+        """Return whether a speaker ended right after it took a VIP, and packet loss hid its record."""
+        if not self.network.loss or node not in self.away:
+            return False
+        owned_for = self._gone.get(node, math.inf) - self._came.get((address, node), -math.inf)
+        versions = {name: each.ownership.record(address).version for name, each in self.speakers.items()}
+        # A successor that knew the record would have written a higher one.
+        return 0 <= owned_for < NOTICE_TIME and versions[node] == max(versions.values())
 
     def _has_failed(self, node: str) -> bool:
         """Return whether a node keeps no VIP: it has no power, or must not keep VIPs without its speaker."""
