@@ -18,6 +18,8 @@ VERSIONS: Final = ("0.16.1", "0.16.2")
 """Versions with differences that matter to Crier.  0.16.2 derives another gossip key from the same secret."""
 VERSION: Final = VERSIONS[-1]
 """The version that is built if the caller names none."""
+OLD_VERSIONS: Final = ("0.13.12", "0.14.9")
+"""Versions that are only tested as the start of a migration.  Their programs need their own CRDs."""
 MODULE: Final = "go.universe.tf/metallb"
 PROGRAMS: Final = ("controller", "speaker")
 
