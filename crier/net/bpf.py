@@ -14,8 +14,8 @@ import struct
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-_LOAD_BYTE, _LOAD_HALF, _LOAD_WORD, _RETURN = 0x30, 0x28, 0x20, 0x06
-_EQUAL, _GREATER, _NOT_LESS, _HAS_BIT = 0x15, 0x25, 0x35, 0x45
+LOAD_BYTE, LOAD_HALF, LOAD_WORD, RETURN = 0x30, 0x28, 0x20, 0x06
+EQUAL, GREATER, NOT_LESS, HAS_BIT = 0x15, 0x25, 0x35, 0x45
 _INSTRUCTION: Final = struct.Struct("=HBBI")
 
 _ANCILLARY: Final = 0xFFFFF000  # SKF_AD_OFF
@@ -35,7 +35,7 @@ MAX_RANGES: Final = 32
 
 Ranges: TypeAlias = tuple[tuple[int, int], ...]
 """Sorted ranges of addresses: the first and the last value of the last 32 bits."""
-_Instruction: TypeAlias = tuple[int, int, str | None, str | None]
+Instruction: TypeAlias = tuple[int, int, str | None, str | None]
 """Code, operand, jump if true, jump if false.  A jump is a label, or None for the next instruction."""
 
 
@@ -60,12 +60,12 @@ def ranges(blocks: Iterable[int]) -> Ranges:
 
 def arp(interface: int, addresses: Ranges) -> bytes:
     """Return a program that accepts ARP messages with one of these addresses as target or sender."""
-    return _program(interface, [(_LOAD_HALF, 20, (1, 2))], [38, 28], addresses)
+    return _program(interface, [(LOAD_HALF, 20, (1, 2))], [38, 28], addresses)
 
 
 def neighbour_discovery(interface: int, addresses: Ranges) -> bytes:
     """Return a program that accepts neighbor messages with one of these addresses as target or source."""
-    tests = [(_LOAD_BYTE, 20, (58,)), (_LOAD_BYTE, 54, (135, 136))]
+    tests = [(LOAD_BYTE, 20, (58,)), (LOAD_BYTE, 54, (135, 136))]
     return _program(interface, tests, [74, 34], addresses)
 
 
@@ -76,7 +76,7 @@ def tcp_from(interface: int, address: bytes) -> bytes:
     """
     last = int.from_bytes(address[-4:], "big")
     protocol, source = (23, 26) if len(address) == 4 else (20, 34)
-    return _program(interface, [(_LOAD_BYTE, protocol, (6,))], [source], ((last, last),))
+    return _program(interface, [(LOAD_BYTE, protocol, (6,))], [source], ((last, last),))
 
 
 def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) -> bytes:
@@ -85,18 +85,18 @@ def route_events(new: int, deleted: int, kind: int, protocols: Sequence[int]) ->
     `new`, `deleted`: the types of the messages about routes.  `kind`, `protocols`: the type and the origins
     of the routes to keep.  The program keeps all other messages, and all answers to requests.
     """
-    code: list[_Instruction] = [
-        (_LOAD_HALF, 4, None, None),  # the message's type
-        (_EQUAL, _native(new), "route", None),
-        (_EQUAL, _native(deleted), "route", "take"),
-        (_LOAD_HALF, 6, None, None),  # its flags
-        (_HAS_BIT, _native(_MULTIPART), "take", None),
-        (_LOAD_BYTE, 23, None, None),  # the route's type
-        (_EQUAL, kind, None, "drop"),
-        (_LOAD_BYTE, 21, None, None),  # its origin
-        *((_EQUAL, protocol, "take", None) for protocol in protocols),
+    code: list[Instruction] = [
+        (LOAD_HALF, 4, None, None),  # the message's type
+        (EQUAL, _native(new), "route", None),
+        (EQUAL, _native(deleted), "route", "take"),
+        (LOAD_HALF, 6, None, None),  # its flags
+        (HAS_BIT, _native(_MULTIPART), "take", None),
+        (LOAD_BYTE, 23, None, None),  # the route's type
+        (EQUAL, kind, None, "drop"),
+        (LOAD_BYTE, 21, None, None),  # its origin
+        *((EQUAL, protocol, "take", None) for protocol in protocols),
     ]
-    return _assemble(code, {"route": 3})
+    return assemble(code, {"route": 3})
 
 
 def _native(number: int) -> int:
@@ -119,38 +119,38 @@ def _program(
     interfaces on top of its own interface.  It drops frames for other hosts.  The kernel marks a frame of an
     unknown VLAN in the same way.
     """
-    code: list[_Instruction] = [
-        (_LOAD_WORD, _INTERFACE, None, None),
-        (_EQUAL, interface, None, "drop"),
-        (_LOAD_WORD, _PACKET_TYPE, None, None),
-        (_EQUAL, _PACKET_OTHERHOST, "drop", None),
-        (_EQUAL, _PACKET_OUTGOING, "drop", None),
+    code: list[Instruction] = [
+        (LOAD_WORD, _INTERFACE, None, None),
+        (EQUAL, interface, None, "drop"),
+        (LOAD_WORD, _PACKET_TYPE, None, None),
+        (EQUAL, _PACKET_OTHERHOST, "drop", None),
+        (EQUAL, _PACKET_OUTGOING, "drop", None),
     ]
     labels: dict[str, int] = {}
     for number, (load, offset, values) in enumerate(tests):
         code.append((load, offset, None, None))
         matched = f"matched {number}"
-        code += [(_EQUAL, value, matched, None) for value in values[:-1]]
-        code.append((_EQUAL, values[-1], matched, "drop"))
+        code += [(EQUAL, value, matched, None) for value in values[:-1]]
+        code.append((EQUAL, values[-1], matched, "drop"))
         labels[matched] = len(code)
     for offset in words:
         over = f"word {offset} is in no range"
-        code.append((_LOAD_WORD, offset, None, None))
+        code.append((LOAD_WORD, offset, None, None))
         for first, last in addresses:
-            code.append((_NOT_LESS, first, None, over))
+            code.append((NOT_LESS, first, None, over))
             next_range = f"word {offset} is beyond {last}"
-            code.append((_GREATER, last, next_range, "take"))
+            code.append((GREATER, last, next_range, "take"))
             labels[next_range] = len(code)
         labels[over] = len(code)
-    return _assemble(code, labels)
+    return assemble(code, labels)
 
 
-def _assemble(code: Sequence[_Instruction], labels: Mapping[str, int]) -> bytes:
+def assemble(code: Sequence[Instruction], labels: Mapping[str, int]) -> bytes:
     """Return a program that ends at one of the labels `drop` and `take`, which this function adds.
 
     `labels`: the number of the instruction at each other label.
     """
-    ends: list[_Instruction] = [(_RETURN, 0, None, None), (_RETURN, _WHOLE, None, None)]
+    ends: list[Instruction] = [(RETURN, 0, None, None), (RETURN, _WHOLE, None, None)]
     at = {**labels, "drop": len(code), "take": len(code) + 1}
     return b"".join(
         _INSTRUCTION.pack(op, *(at[to] - here - 1 if to else 0 for to in (if_true, if_false)), operand)

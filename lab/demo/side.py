@@ -105,7 +105,9 @@ class Side:
             self._prober = RoutedProber(cluster.processes, cluster.lan, vips, cluster.router)
         self._observer = Observer(cluster, self._prober, vips, time.monotonic())
         nursery.start_soon(self._observer.run)
-        tapped = cluster.router is None and cluster.runs_crier and await self.tap.prepare(say)
+        tapped = cluster.router is None and cluster.runs_crier
+        if tapped:
+            await self.tap.prepare()
         if cluster.settings.egress:
             self._outgoing = Outgoing(cluster, vips[0].service.name, vips[0].address)
         self.director = Director(

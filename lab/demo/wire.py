@@ -1,4 +1,4 @@
-"""Captures the frames of a failover with scapy, and picks the few that explain it.
+"""Captures the frames of a failover, decodes them with scapy, and picks the few that explain it.
 
 The kernel keeps the frames until the lab is steady again, so the capture takes no CPU from the failover.
 scapy is imported late, because that takes a second.
@@ -6,9 +6,10 @@ scapy is imported late, because that takes a second.
 
 from __future__ import annotations
 
+import importlib
 import math
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+import socket
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from typing import Any, Final, Literal, TypeAlias
 import trio
 
 from lab.cluster import Cluster
+from lab.demo import capture
 from lab.frames import ASKER_MAC
 from lab.host import netns
 from lab.node.kubelet import SECRET_FILE
@@ -25,10 +27,7 @@ from memberlist.wire.keyring import Keyring
 from memberlist.wire.packet import Wire
 from speaker.dataplane.ownership import messages
 
-PROTOCOLS: Final = "arp or icmp or icmp6 or udp"
 GOSSIP_PORT: Final = 7946
-BUFFER: Final = 1 << 20
-"""Bytes that the kernel keeps for each port.  That is enough for the first seconds."""
 LEAD: Final = 0.1
 """Seconds that are captured before a fault, and saved after the failover."""
 MAX_SHOWN: Final = 6
@@ -117,25 +116,13 @@ class Tap:
     def __init__(self, cluster: Cluster, file: Path) -> None:
         self._cluster = cluster
         self._file = file
-        self._sockets: list[Any] = []
+        self._sockets: list[socket.socket] = []
         self.shown: Sequence[Frame] = ()
         """The frames that explain the failover in the file."""
 
-    async def prepare(self, say: Callable[[str], None]) -> bool:
-        """Import scapy.  Return False if it cannot capture on this machine."""
-
-        def load() -> None:
-            import scapy.layers.inet6  # noqa: F401
-            from scapy.arch.common import compile_filter
-
-            compile_filter(PROTOCOLS, linktype=1)
-
-        try:
-            await trio.to_thread.run_sync(load)
-        except ImportError as problem:
-            say(f"no frames are captured: {problem} (Debian package libpcap0.8)")
-            return False
-        return True
+    async def prepare(self) -> None:
+        """Import scapy now, so that its import takes no CPU from a later event."""
+        await trio.to_thread.run_sync(importlib.import_module, "scapy.layers.inet6")
 
     async def start(self, lost: str) -> None:
         """Begin to capture, before the node `lost` fails."""
@@ -143,18 +130,12 @@ class Tap:
         await trio.sleep(LEAD)
 
     def _listen(self, lost: str) -> None:
-        from scapy.arch.linux import L2ListenSocket
-
         lan = self._cluster.lan
-        for host in (lan.client, *lan.nodes.values()):
-            if host.name != lost and lan.is_on(host.name):
-                # Frames of the lost node count where they arrive, because a cut cable lets none through.
-                arrives = f"(ether dst {host.mac} or ether dst {ASKER_MAC})"
-                ours = f"ether src {host.mac} or (ether src {lan.nodes[lost].mac} and {arrives})"
-                sock = L2ListenSocket(iface=host.name, filter=f"({ours}) and ({PROTOCOLS})", promisc=False)
-                netns.set_receive_buffer(sock.ins, BUFFER)
-                sock.ins.setblocking(False)
-                self._sockets.append(sock)
+        self._sockets = [
+            capture.start(host.name, capture.build_filter(host.mac, lan.nodes[lost].mac))
+            for host in (lan.client, *lan.nodes.values())
+            if host.name != lost and lan.is_on(host.name)
+        ]
 
     async def stop(self, lost: str) -> None:
         """End the capture.  Keep it if an address has moved."""
@@ -170,7 +151,7 @@ class Tap:
         secret = (cluster.kubelet.secret_directory(lost) / SECRET_FILE).read_bytes()
         gossip, port = Wire(Keyring.metallb(secret)), cluster.settings.gossip_port or GOSSIP_PORT
         packets, frames, end = [], [], math.inf
-        for at, data in sorted(self._read()):
+        for at, data in sorted(frame for sock in self._sockets for frame in capture.finish(sock)):
             if at > end:
                 break
             packets.append(packet := Ether(data))
@@ -181,11 +162,3 @@ class Tap:
         if shown := pick(frames, lost):
             self.shown = shown
             wrpcap(str(self._file), packets)
-
-    def _read(self) -> Iterator[tuple[float, bytes]]:
-        while self._sockets:
-            with self._sockets.pop() as sock, suppress(BlockingIOError):
-                netns.set_receive_buffer(sock.ins, 0)  # no further frames fit in
-                while True:
-                    _, data, at = sock.recv_raw()
-                    yield at, data

@@ -53,6 +53,8 @@ DOCUMENTS = {
 """The classes of the JSON documents."""
 HANDED_OUT = ("Events", "Member")
 """Classes whose objects the library makes, so their constructors may change."""
+ENUM_PARAMETERS = ("value", "names", "module", "qualname", "type", "start", "boundary")
+"""Python's own parameters of every enumeration.  The released lists have them, but Python 3.13 hides them."""
 NAME = re.compile(r"(crier\.dev|metallb\.io|metallb\.universe\.tf)/(?!v\d)[\w-]+")
 
 
@@ -77,7 +79,8 @@ def parser_of(start: Callable[[], object]) -> argparse.ArgumentParser:
         raise Found(self)
 
     try:
-        with patch.object(argparse.ArgumentParser, "parse_known_args", stop):
+        # In Python 3.13, the second method no longer calls the first.
+        with patch.multiple(argparse.ArgumentParser, parse_known_args=stop, parse_known_intermixed_args=stop):
             start()
     except Found as found:
         return typing.cast("argparse.ArgumentParser", found.args[0])
@@ -288,6 +291,9 @@ def function(place: str, value: Any) -> Iterator[str]:
     """Yield a function or class with the parameters that callers can name."""
     yield place
     if place.rpartition(".")[2] in HANDED_OUT:
+        return
+    if isinstance(value, enum.EnumMeta):
+        yield from (f"{place}({name})" for name in ENUM_PARAMETERS)
         return
     try:
         parameters = list(inspect.signature(value).parameters.values())

@@ -255,6 +255,12 @@ def test_the_table_does_nothing_after_its_lease(stage):
     assert stage.send(PODS[0])[0] == VIPS[0]
 
 
+def normalize_ruleset(text):
+    """Remove the differences between two ways to print the same ruleset."""
+    text = re.sub(r" timeout \w+(?=,| })", "", text)  # Linux 6.1 reports it only if a rule added the element
+    return re.sub(r"\b(\d+)-\1\b", r"\1", text)  # nft 1.1 loads a range of one port as that port
+
+
 @pytest.mark.parametrize("others", [{}, TWO_NODES])
 @pytest.mark.root
 def test_nft_saves_and_loads_the_table(stage, others):
@@ -266,10 +272,7 @@ def test_nft_saves_and_loads_the_table(stage, others):
     saved = stage.nft("--stateless", "list", "ruleset")
     netns.nft(stage.node, f"flush ruleset\n{saved}")
     loaded = stage.nft("--stateless", "list", "ruleset")
-    of_element = re.compile(
-        r" timeout \w+(?=,| })"
-    )  # Linux 6.1 reports it only if a rule has added the element
-    assert of_element.sub("", loaded) == of_element.sub("", saved)
+    assert normalize_ruleset(loaded) == normalize_ruleset(saved)
     assert [stage.send(source)[0] for source in PODS] == list(VIPS)
 
 
