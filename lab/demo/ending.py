@@ -21,7 +21,7 @@ HEADLINES: Final = (
     ("update", 0, "Speakers upgraded"),
 )
 """Each event of the story, with its scenario and the index of its phase."""
-WITHOUT_BPF: Final = "`sudo make demo` adds the BPF program, which keeps and balances connections."
+WITHOUT_BPF: Final = "`sudo make demo` adds BPF, which keeps open connections when an address moves."
 MIN_IDLE: Final = 0.1
 """With a smaller share of idle CPU time, programs wait for each other."""
 DEAD_PODS: Final = (
@@ -52,7 +52,7 @@ def warn_if_busy(reports: Iterable[DemoReport], before: CpuTime, after: CpuTime)
     return [Text(f"This machine was too busy to measure: {why}.", "bold yellow")]
 
 
-def tell(reports: Mapping[str, DemoReport]) -> list[Text]:
+def tell(reports: Mapping[str, DemoReport], *, has_bpf: bool = True) -> list[Text]:
     """Return one line for each accident of the story, with the worst figures of each load balancer."""
     lines: list[Text] = []
     for number, (name, index, headline) in enumerate(HEADLINES, 1):
@@ -62,7 +62,8 @@ def tell(reports: Mapping[str, DemoReport]) -> list[Text]:
         ]
         if all(results):
             title = f"{number} {headline}:"  # the number is its mark in the picture
-            cells = (f"{_tell(phases, brief=len(reports) > 1):28} " for phases in results)
+            brief = len(reports) > 1
+            cells = (f"{_tell(phases, brief=brief, has_bpf=has_bpf):28} " for phases in results)
             lines.append(Text.assemble((f"{title:22}", "bold"), *cells))
     if lines and len(reports) > 1:
         lines.insert(0, Text(" " * 22 + "".join(f"{name:29}" for name in reports), "bold"))
@@ -76,15 +77,18 @@ def describe_settings(settings: ClusterSettings) -> Text:
     )
 
 
-def _tell(phases: Sequence[EventResult], *, brief: bool) -> str:
+def _tell(phases: Sequence[EventResult], *, brief: bool, has_bpf: bool) -> str:
     outage = max(phase.outage_ms for phase in phases)
+    gap = f"{duration(outage)} outage" if outage else "no outage"
+    if not has_bpf and any(phase.has_moved_vip for phase in phases):
+        # Connection persistence is off, so the number of connections says nothing about it.
+        return f"{gap}, the address moved to {' and '.join(phases[-1].vips[0].after) or 'no node'}"
     counts = max((phase.connections for phase in phases), key=lambda counts: counts.reset)
     kept = (
         f"{counts.open - counts.reset}{'/' if brief else ' of '}{counts.open}"
         if counts.reset
         else f"all {counts.open}"
     )
-    gap = f"{duration(outage)} outage" if outage else "no outage"
     return f"{gap}, {kept}{'' if brief else ' connections'} kept" if counts.open else gap
 
 

@@ -39,6 +39,7 @@ class Scene:
     events: Sequence[Event]
     wire: Sequence[Frame] = ()
     outgoing: OutgoingResult | None = None
+    has_bpf: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +86,7 @@ def draw(
     events_room = 0 if end and footer else 4
     wire = wire if room - len(wire) >= events_room else []
     room -= len(wire) + 1
-    events = _beside([_draw_events(scene.events, each, room) for scene in scenes], each)
+    events = _beside([_draw_events(scene, each, room) for scene in scenes], each)
     return [*top, *([Text(), *events] if events and events_room else []), *wire, *bottom][:height]
 
 
@@ -144,8 +145,8 @@ def _name_state(scene: Scene, node: str) -> Text:
     return Text(("routed" if scene.snapshot.routed else "answers") if answers else "", "bold")
 
 
-def _draw_events(events: Sequence[Event], width: int, height: int) -> list[Text]:
-    wide = width >= WIDE
+def _draw_events(scene: Scene, width: int, height: int) -> list[Text]:
+    events, wide = scene.events, width >= WIDE
     left = 44 if wide else 8
     count = (height - 1) // (1 if wide else 2)
     if not events or count < 1:
@@ -157,7 +158,10 @@ def _draw_events(events: Sequence[Event], width: int, height: int) -> list[Text]
         if (result := event.result) is not None:
             lost = result.connections
             figures.append(f"{duration(result.outage_ms):>8}", BAD if result.outage_ms else "green")
-            figures.append(f"{lost.reset:5} of {lost.open}" * bool(lost.open), BAD if lost.reset else "green")
+            if lost.reset and result.has_moved_vip and not scene.has_bpf:
+                figures.append(f"{lost.reset:5} (no BPF)", "dim")
+            elif lost.open:
+                figures.append(f"{lost.reset:5} of {lost.open}", BAD if lost.reset else "green")
         lines += (
             [title + " " * (left - len(title)) + figures] if wide else [title, Text(" " * left) + figures]
         )

@@ -165,6 +165,10 @@ class EventResult:
         return max(vip.outage_ms for vip in self.vips)
 
     @property
+    def has_moved_vip(self) -> bool:
+        return any(vip.before != vip.after for vip in self.vips)
+
+    @property
     def connections(self) -> ConnectionCounts:
         """Return the sums for all VIPs."""
         return ConnectionCounts(

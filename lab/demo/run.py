@@ -108,6 +108,7 @@ class Demo:
                         scenarios=scenarios,
                         runs=options.runs,
                         seed=options.seed,
+                        has_bpf=options.has_bpf,
                     )
                 )
             async with trio.open_nursery() as nursery:
@@ -173,7 +174,8 @@ class Demo:
             print(json.dumps(ours.report.document()))
         story = options.scenarios == STORY and not options.interactive
         warning = ending.warn_if_busy(reports.values(), self._cpu, ending.read_cpu())
-        summary = [*ending.tell(reports), ending.describe_settings(ours.cluster.settings)] if story else []
+        headlines = ending.tell(reports, has_bpf=options.has_bpf)
+        summary = [*headlines, ending.describe_settings(ours.cluster.settings)] if story else []
         self._view.end([*summary, *warning])
         if not story:
             for line in ending.tabulate(reports):

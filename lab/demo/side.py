@@ -40,7 +40,15 @@ FLOWS: Final = 8
 
 class Side:
     def __init__(
-        self, name: str, cluster: Cluster, directory: Path, *, scenarios: Sequence[str], runs: int, seed: int
+        self,
+        name: str,
+        cluster: Cluster,
+        directory: Path,
+        *,
+        scenarios: Sequence[str],
+        runs: int,
+        seed: int,
+        has_bpf: bool = True,
     ) -> None:
         """`name`: that of the load balancer.  `directory`: where the report goes."""
         self.name = name
@@ -74,6 +82,7 @@ class Side:
         self.since: float | None = None
         """Time at which the picture begins; None while the cluster starts."""
         self.tap = Tap(cluster, directory / "failover.pcap")
+        self._has_bpf = has_bpf
         self._rng = random.Random(seed)
         self.director: Director
         self._prober: Prober
@@ -143,6 +152,7 @@ class Side:
             self.director.events,
             self.tap.shown,
             self._outgoing.latest if self._outgoing else None,
+            has_bpf=self._has_bpf,
         )
 
     def forward_status_page(self) -> str:

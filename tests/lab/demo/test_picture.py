@@ -85,6 +85,17 @@ def test_the_ending_numbers_all_events():
     assert [line.plain[0] for line in ending.tell({"Crier": _report()})] == list("123456")
 
 
+def test_without_bpf_a_move_shows_the_new_owner_instead_of_reset_connections():
+    (moved, *_) = ending.tell({"Crier": _report()}, has_bpf=False)
+    assert moved.plain.split(":")[1].strip() == "62 ms outage, the address moved to node-10"
+    assert any("33 (no BPF)" in line for line in draw([replace(_scene(), has_bpf=False)], 80, 24))
+
+
+def test_without_bpf_a_reset_without_a_move_is_still_shown():
+    stayed = replace(PHASE, vips=(replace(RESULT, after=RESULT.before),))
+    assert "67 of 100 connections kept" in ending.tell({"Crier": _report(stayed)}, has_bpf=False)[0]
+
+
 def test_the_ending_has_the_measured_figures() -> None:
     fine = replace(PHASE, vips=(replace(RESULT, outage_ms=0, connections_reset=0),))
     assert (
