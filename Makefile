@@ -63,6 +63,7 @@ generate:  ## compile the BPF programs; write the chart's schema and the referen
 	@$(PY) hack/reference.py
 
 image:  ## the image, and manifests in dist/; IMAGE=... pushes it there, LOAD="ssh -l root" loads it into each node
+	@hack/setup.sh image
 	@python3 hack/deliver.py $(if $(IMAGE),--image "$(IMAGE)") $(if $(LOAD),--load "$(LOAD)") $(if $(ARCH),--arch "$(ARCH)") dist
 
 release:  ## everything for a release page, in dist/; IMAGE=... says where the image will be, URL=... the repository

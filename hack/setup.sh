@@ -1,110 +1,228 @@
 #!/usr/bin/env bash
-# Installs the virtual environment in .venv, and as root on Debian the missing packages. Otherwise it names those,
-# and fails. A second run takes milliseconds. `hack/setup.sh demo`, `test`, `generate` and `release` install only
-# what that command needs; without an argument it installs what the system tests and the measurements need,
-# and `long` adds the emulator of arm64 and an old Kubernetes.
+# Prepares a target of the Makefile: `hack/setup.sh [demo|test|generate|image|release|system|long|bare]`; the default
+# is `system`. It checks the programs that the target needs and their versions, and creates the virtual environment
+# .venv. As root on Debian it installs missing packages. Otherwise it names them, and fails.
+# `make image` also runs on macOS, so this script keeps to Bash 3.2.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-PYTHON=${PYTHON:-python3.11}
-command -v "$PYTHON" >/dev/null || PYTHON=python3
-command -v "$PYTHON" >/dev/null || { echo "setup: Crier needs Python 3.11 or newer (package python3)" >&2; exit 1; }
+# Each outside program. The oldest version is the oldest one that is known to work; "-" accepts any.
+# A program without a package is optional, or is downloaded below. iproute2 brings libbpf, which loads the BPF program.
+#
+#   program                         oldest  Debian package   targets                    prints the version
+PROGRAMS='
+    ip                              5.9     iproute2         demo,test,system           -V
+    tc                              5.9     iproute2         demo,test,system           -V
+    nft                             1.0.6   nftables         demo,test,system           --version
+    unshare                         2.36    util-linux       demo,test,system,bare      --version
+    setpriv                         2.36    util-linux       demo,test,system           --version
+    git                             2.30    git              test,system,release,bare   --version
+    git                             2.30    -                image                      --version
+    sysctl                          -       procps           test,system
+    ping                            -       iputils-ping     test,system
+    clang-14                        14      clang-14         generate,system            --version
+    llvm-strip-14                   14      llvm-14          generate,system            --version
+    /usr/include/bpf/bpf_helpers.h  -       libbpf-dev       generate,system
+    docker                          20.10   -                image                      --version
+    kubectl                         1.21    -                image,release              version --client
+    qemu-aarch64-static             7.2     qemu-user-static release                    --version
+    mmdebstrap                      1.3     mmdebstrap       bare                       --version
+    go                              1.25    -                system                     version
+    kubectl                         1.32    -                system                     version --client
+    helm                            3.18    -                system                     version --short
+    kube-apiserver                  1.34    -                system                     --version
+    etcd                            3.4     etcd-server      system                     --version
+    keepalived                      2.2     keepalived       system                     --version
+    bird                            2.0     bird2            system                     --version
+    /usr/lib/frr/bgpd               8.4     frr              system                     --version
+    gobgpd                          3.10    gobgpd           system                     --version
+    promtool                        2.42    prometheus       system                     --version
+    runc                            1.1     runc             system                     --version
+    fish                            3.6     fish             system                     --version
+    qemu-system-x86_64              7.2     qemu-system-x86  system                     --version
+    tcpdump                         4.99    tcpdump          system                     --version
+    chromium                        -       chromium         system
+    capsh                           -       libcap2-bin      system
+    arping                          -       arping           system
+    ndisc6                          -       ndisc6           system
+    qemu-system-aarch64             7.2     qemu-system-arm  long                       --version
+'
+OLDEST_PYTHON=3.11
 VENV=.venv
-# command -> the Debian package that has it. iproute2 brings libbpf, which loads the speaker's BPF program.
-declare -A TOOLS=([nft]=nftables [ip]=iproute2 [tc]=iproute2 [unshare]=util-linux [setpriv]=util-linux)
-# Debian package -> its name elsewhere, for `make demo` and `make test`
-declare -A DNF=([iproute2]="iproute iproute-tc" [procps]=procps-ng [iputils-ping]=iputils [python3-venv]=python3)
-declare -A PACMAN=([procps]=procps-ng [iputils-ping]=iputils [python3-venv]=python)
-# to compile the BPF programs
-declare -A COMPILER=([clang-14]=clang-14 [llvm-strip-14]=llvm-14 [/usr/include/bpf/bpf_helpers.h]=libbpf-dev)
-purpose=${1:-all}
-extras=lab,dev
+CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/crier
+PYTHON=${PYTHON:-$(command -v python$OLDEST_PYTHON || echo python3)}
+target=${1:-system}
+# The Makefile and the tests search these directories, too.
+PATH=$PWD/$VENV/bin:$PATH:/usr/sbin:/sbin:/usr/local/go/bin
+[[ ! $target =~ system|long ]] || PATH=${KUBEBUILDER_ASSETS:+$KUBEBUILDER_ASSETS:}$CACHE/programs/bin:$PATH
 
-die() { echo "setup: $*" >&2; exit 1; }
-have() { [[ $1 = /* && -e $1 ]] || PATH=$PATH:/usr/sbin:/sbin command -v "$1" >/dev/null; }
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/crier
-# download DIRECTORY PROGRAM PACKAGE...: installs packages of conda-forge into the cache, unless the program is there
-download() {
-    [ -x "$cache/$1/bin/$2" ] || { have micromamba &&
-        micromamba create --quiet --yes --prefix "$cache/$1" --override-channels --channel conda-forge "${@:3}"; }
+warn() { echo "setup: $*" >&2; }
+die() { warn "$@"; exit 1; }
+
+# ------------------------------------------------------------------------------------------ programs and versions
+
+# needed_programs [PROGRAM]: prints the rows of PROGRAMS for the target. `long` needs all that `system` needs.
+needed_programs() {
+    local program oldest package targets arguments
+    while read -r program oldest package targets arguments; do
+        if [[ $program = "${1:-$program}" && ,$targets, =~ ,($target|${target/long/system}), ]]; then
+            echo "$program $oldest $package $arguments"
+        fi
+    done <<<"$PROGRAMS"
 }
-# ask_for DEBIAN-PACKAGE...: prints the commands that install them, and fails
-ask_for() {
-    local package dnf=() pacman=()
-    [[ $purpose =~ demo|test ]] || die "this target needs Debian's packages: sudo apt install $*"
-    for package; do dnf+=("${DNF[$package]:-$package}") pacman+=("${PACMAN[$package]:-$package}"); done
+
+is_installed() { [[ $1 = /* && -e $1 ]] || command -v "$1" >/dev/null; }
+
+# is_older VERSION OTHER
+is_older() { [ "$1" != "$2" ] && [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" = "$1" ]; }
+
+# find_outdated [PROGRAM]: prints a line for each installed program that is too old. An unreadable version passes.
+find_outdated() {
+    local program oldest package arguments
+    needed_programs "$@" | while read -r program oldest package arguments; do
+        if [ "$oldest" = - ] || ! is_installed "$program"; then continue; fi
+        # shellcheck disable=SC2086
+        if [[ $("$program" $arguments 2>&1 </dev/null) =~ [0-9]+(\.[0-9]+)+ ]] && is_older "${BASH_REMATCH[0]}" "$oldest"; then
+            echo "  $(command -v "$program") is version ${BASH_REMATCH[0]}; $oldest or newer is needed"
+        fi
+    done
+}
+
+is_usable() { is_installed "$1" && [ -z "$(find_outdated "$1")" ]; }
+
+check_python() {
+    is_installed "$PYTHON" || die "Crier needs Python $OLDEST_PYTHON or newer (package python3)"
+    local version
+    version=$("$PYTHON" --version)
+    ! is_older "${version#Python }" $OLDEST_PYTHON || die "$version is too old: Crier needs $OLDEST_PYTHON or newer"
+}
+
+# ------------------------------------------------------------------------------------------------ system packages
+
+find_missing_packages() {
+    local program oldest package arguments
+    needed_programs | while read -r program oldest package arguments; do
+        [ "$package" = - ] || is_installed "$program" || echo "$package"
+    done
+    [ -z "$extras" ] || [ -e $VENV/.stamp ] || "$PYTHON" -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
+}
+
+# translate_packages dnf|pacman DEBIAN-PACKAGE...: prints their names for that package manager
+translate_packages() {
+    local package
+    for package in "${@:2}"; do
+        case $1:$package in
+        dnf:iproute2) package="iproute iproute-tc" ;;
+        dnf:python3-venv) package=python3 ;;
+        pacman:python3-venv) package=python ;;
+        *:procps) package=procps-ng ;;
+        *:iputils-ping) package=iputils ;;
+        esac
+        printf ' %s' "$package"
+    done
+}
+
+# ask_for_packages DEBIAN-PACKAGE...: prints the commands that install them, and fails
+ask_for_packages() {
+    [[ $target =~ demo|test ]] || die "this target needs Debian's packages: sudo apt install $*"
     die "programs are missing. Install them with one of these commands, and try again:
   sudo apt install $*
-  sudo dnf install ${dnf[*]}
-  sudo pacman -S ${pacman[*]}"
+  sudo dnf install$(translate_packages dnf "$@")
+  sudo pacman -S$(translate_packages pacman "$@")"
 }
 
-case $purpose in
-test | generate) ;;
-demo) extras=lab ;;
-release) extras=lab TOOLS+=([qemu-aarch64-static]=qemu-user-static [kubectl]=kubernetes-client) ;;
-all | long) TOOLS+=([keepalived]=keepalived [bird]=bird2 [/usr/lib/frr/bgpd]=frr [gobgpd]=gobgpd [etcd]=etcd-server
-             [promtool]=prometheus [capsh]=libcap2-bin [chromium]=chromium [runc]=runc
-             [fish]=fish [qemu-system-x86_64]=qemu-system-x86
-             [arping]=arping [tcpdump]=tcpdump [ndisc6]=ndisc6 [kubectl]=kubernetes-client) ;;
-*) die "$purpose: demo, test, long, generate or release expected" ;;
-esac
-[ "$purpose" != long ] || download kubernetes-1.29 kube-apiserver kubernetes-server=1.29 ||
-    echo "setup: no download of Kubernetes 1.29 with micromamba, so its tests will fail" >&2
-[ "$purpose" != long ] || purpose=all TOOLS+=([qemu-system-aarch64]=qemu-system-arm)
-[ "$purpose" = demo ] || TOOLS+=([git]=git [sysctl]=procps [ping]=iputils-ping)
-[[ ! $purpose =~ all|generate ]] || for tool in "${!COMPILER[@]}"; do TOOLS[$tool]=${COMPILER[$tool]}; done
-
-if [ "$purpose" = all ]; then
-    have go || have /usr/local/go/bin/go ||
-        echo "setup: there is no Go, so the tests with MetalLB and Go's memberlist will fail: install Go 1.25 or newer" >&2
-    # The tests compile kube-apiserver and Helm if they find none. That takes ten minutes, a download seconds.
-    { have helm && have "${KUBEBUILDER_ASSETS:+$KUBEBUILDER_ASSETS/}kube-apiserver"; } ||
-        download programs helm kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
-        echo "setup: no download of kube-apiserver and Helm with micromamba; the tests compile them once" >&2
-    download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||
-        echo "setup: no download of Helm 4 and kustomize with micromamba, so their tests will fail" >&2
-fi
-
-# The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
-# editable install remembers.
-stamp=$( { pwd; cat setup.cfg pyproject.toml constraints.txt hack/setup.sh; "$PYTHON" --version; } 2>/dev/null | sha256sum | cut -d' ' -f1)
-missing=()
-for tool in "${!TOOLS[@]}"; do
-    have "$tool" || missing+=("${TOOLS[$tool]}")
-done
-installed=$(cat $VENV/.stamp 2>/dev/null || true)
-current() { [[ $installed = "$stamp" || $installed = "$stamp $extras" ]]; }
-if [ ${#missing[@]} -eq 0 ] && current; then exit 0; fi
-
-"$PYTHON" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "$("$PYTHON" --version) is too old: Crier needs 3.11 or newer"
-"$PYTHON" -c 'import ensurepip, venv' 2>/dev/null || missing+=(python3-venv)
-
-if [ ${#missing[@]} -gt 0 ]; then
-    mapfile -t missing < <(printf '%s\n' "${missing[@]}" | sort -u)
-    { [ "$(id -u)" = 0 ] && have apt-get; } || ask_for "${missing[@]}"
-    echo "setup: installing ${missing[*]}"
-    log=$(mktemp)
+install_packages() {
+    { [ "$(id -u)" = 0 ] && is_installed apt-get; } || ask_for_packages "$@"
+    echo "setup: installing $*"
     # The tests start routers in their own namespaces, so the packages must not start any.
-    policy=/usr/sbin/policy-rc.d
+    local log policy=/usr/sbin/policy-rc.d
     if [ ! -e $policy ]; then
         printf '#!/bin/sh\nexit 101\n' >$policy
         chmod +x $policy
-        trap 'rm -f $policy' EXIT
+        # shellcheck disable=SC2064
+        trap "rm -f $policy" EXIT
     fi
-    if ! { apt-get -q update && DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends "${missing[@]}"; } >"$log" 2>&1; then
-        tail -n 5 "$log" >&2; rm -f "$log"
-        die "apt-get could not install: ${missing[*]}"
+    if ! log=$({ apt-get -q update && DEBIAN_FRONTEND=noninteractive apt-get -q install -y --no-install-recommends "$@"; } 2>&1); then
+        tail -n 5 <<<"$log" >&2
+        die "apt-get could not install: $*"
     fi
-    rm -f "$log"
-fi
+}
 
-if current; then exit 0; fi
-[ ! -e $VENV ] || [ -w $VENV ] || die "$VENV belongs to another user. Take it over: sudo chown -R $(id -u) ."
-echo "setup: Python packages into $VENV"
-[ -x $VENV/bin/python ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
-$VENV/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt \
-    --config-settings editable_mode=compat --editable ".[$extras]" ||
-    die "pip could not install the Python packages named in setup.cfg"
-[ $extras = lab ] && stamp="$stamp $extras"
-echo "$stamp" >$VENV/.stamp
+# -------------------------------------------------------------------------------------------- virtual environment
+
+install_python_packages() {
+    # The stamp changes with everything that decides what is installed, and with the path of the checkout, which an
+    # editable install remembers.
+    local stamp installed
+    stamp=$({ pwd; cat setup.cfg pyproject.toml constraints.txt; "$PYTHON" --version; } | sha256sum | cut -d' ' -f1)
+    installed=$(cat $VENV/.stamp 2>/dev/null || true)
+    if [[ $installed = "$stamp lab,dev" || $installed = "$stamp $extras" ]]; then return; fi
+    [ ! -e $VENV ] || [ -w $VENV ] || die "$VENV belongs to another user. Take it over: sudo chown -R $(id -u) ."
+    echo "setup: Python packages into $VENV"
+    [ -x $VENV/bin/pip ] || "$PYTHON" -m venv $VENV || die "cannot make a virtual environment in $VENV"
+    $VENV/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt \
+        --config-settings editable_mode=compat --editable ".[$extras]" ||
+        die "pip could not install the Python packages named in setup.cfg"
+    echo "$stamp $extras" >$VENV/.stamp
+}
+
+# ------------------------------------------------------------------------------------------------------ downloads
+
+# download DIRECTORY PROGRAM PACKAGE...: installs packages of conda-forge into the cache, unless the program is there
+download() {
+    [ -x "$CACHE/$1/bin/$2" ] || { is_installed micromamba &&
+        micromamba create --quiet --yes --prefix "$CACHE/$1" --override-channels --channel conda-forge "${@:3}"; }
+}
+
+# Unpacks the kubectl of Debian 13 into the virtual environment. That of Debian 12 cannot render the manifests.
+# apt gets lists of its own for that, so the machine's sources stay as they are.
+download_kubectl() (
+    is_installed apt-get || exit 1
+    echo "setup: kubectl of Debian 13 into $VENV"
+    scratch=$(mktemp -d)
+    trap 'rm -rf "$scratch"' EXIT
+    mkdir -p "$scratch/lists/partial"
+    echo "deb $(hack/debian-mirror.sh) trixie main" >"$scratch/sources.list"
+    apt=(apt-get -qq -o "Dir::Etc::SourceList=$scratch/sources.list" -o Dir::Etc::SourceParts=/dev/null
+        -o "Dir::State::Lists=$scratch/lists" -o "Dir::Cache=$scratch" -o APT::Sandbox::User=root -o Acquire::Languages=none)
+    (cd "$scratch" && "${apt[@]}" update && "${apt[@]}" download kubectl && dpkg-deb --extract kubectl_*.deb unpacked) &&
+        cp "$scratch/unpacked/usr/bin/kubectl" $VENV/bin/
+)
+
+download_programs_of_system_tests() {
+    is_installed go || warn "there is no Go, so the tests with MetalLB and Go's memberlist will fail"
+    # The tests compile kube-apiserver and Helm if they find none. That takes ten minutes, a download seconds.
+    { is_usable helm && is_usable kube-apiserver; } ||
+        download programs helm kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=3.18 ||
+        warn "no download of kube-apiserver and Helm with micromamba; the tests compile them once"
+    download helm-4 helm kubernetes-helm=4.2 kustomize=5.8 ||
+        warn "no download of Helm 4 and kustomize with micromamba, so their tests will fail"
+    [ "$target" != long ] || download kubernetes-1.29 kube-apiserver kubernetes-server=1.29 ||
+        warn "no download of Kubernetes 1.29 with micromamba, so its tests will fail"
+}
+
+# ---------------------------------------------------------------------------------------------------------- steps
+
+case $target in
+image | bare) extras= ;; # no virtual environment
+demo | release) extras=lab ;;
+test | generate | system | long) extras=lab,dev ;;
+*) die "$target: demo, test, generate, image, release, system, long or bare expected" ;;
+esac
+
+[ -z "$extras" ] || check_python
+missing=$(find_missing_packages | sort -u)
+# shellcheck disable=SC2086
+[ -z "$missing" ] || install_packages $missing
+[ -z "$extras" ] || install_python_packages
+if [[ $target =~ release|system|long ]]; then
+    # Tests and scripts run the kubectl on the Makefile's PATH, which lacks the cache.
+    PATH=${PATH/"$CACHE/programs/bin:"/} is_usable kubectl || download_kubectl ||
+        die "kubectl is missing or too old, and Debian's could not be downloaded: install a current one"
+fi
+[ "$target" != image ] || is_installed kubectl || die "kubectl is not installed"
+[[ ! $target =~ system|long ]] || download_programs_of_system_tests
+hash -r
+outdated=$(find_outdated)
+[ -z "$outdated" ] || die "programs are too old:
+$outdated"

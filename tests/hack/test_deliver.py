@@ -51,7 +51,7 @@ def make(line: str) -> None:
     """Run the program with the arguments that the Makefile gives it."""
     command = [*shlex.split(line, comments=True), "--dry-run", "--no-print-directory"]
     recipe = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, check=True).stdout
-    deliver.main(shlex.split(recipe)[2:])
+    deliver.main(shlex.split(recipe.splitlines()[-1])[2:])
 
 
 @pytest.mark.parametrize(
