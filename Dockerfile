@@ -4,12 +4,15 @@
 
 # The base image only builds: no file of it gets into the result.  docs/building.md says how to pin its digest.
 ARG BASE=debian:bookworm-slim
-FROM ${BASE} AS build
+# This stage runs on the builder's architecture, and only unpacks the packages of the target's. So it needs no QEMU.
+# Docker's legacy builder defines neither BUILDPLATFORM nor TARGETARCH; hack/deliver.py passes the latter.
+FROM --platform=${BUILDPLATFORM:-linux} ${BASE} AS build
 RUN apt-get -q update \
     && apt-get -q install -y --no-install-recommends ca-certificates python3 python3-pip python3-setuptools
 COPY . /src
 ARG SOURCE_DATE_EPOCH=0
-RUN python3 /src/hack/rootfs.py /rootfs
+ARG TARGETARCH
+RUN python3 /src/hack/rootfs.py ${TARGETARCH:+--arch=$TARGETARCH} /rootfs
 
 FROM scratch AS crier
 COPY --from=build /rootfs /

@@ -83,7 +83,8 @@ def build(made: Release, arch: str, scratch: Path) -> Path:
         release.image(made, arch, scratch / "cache", scratch / arch)
     else:
         run(
-            "docker", "build", f"--platform=linux/{arch}", f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
+            "docker", "build", f"--platform=linux/{arch}", f"--build-arg=TARGETARCH={arch}",
+            f"--build-arg=SOURCE_DATE_EPOCH={made.moment}",
             "--target=crier", f"--tag={made.reference}", str(made.source),
         )  # fmt: skip
         run("docker", "save", f"--output={made.archive(arch)}", made.reference)

@@ -195,6 +195,8 @@ def debian(root: Path, arch: str, cache: Path) -> None:
         unpack = ("tar", "-x", "--keep-directory-symlink", "--no-same-owner", "-C", str(root))
         subprocess.run(unpack, input=archive.stdout, check=True)
         (status / name).write_text(run("dpkg-deb", "--field", str(package)), encoding="utf-8")
+        checksums = run("dpkg-deb", "--info", str(package), "md5sums")
+        (status / f"{name}.md5sums").write_text(checksums, encoding="utf-8")
 
 
 def wheels(site: Path, machine: str, cache: Path) -> None:
@@ -270,18 +272,18 @@ def prune(root: Path) -> None:
     for path in list((root / "usr/share/doc").rglob("*")):
         if path.is_file() and path.name != "copyright":
             path.unlink()
-    correct_records(root / SITE)
+    remove_scripts_from_records(root / SITE)
 
 
-def correct_records(site: Path) -> None:
-    """Remove missing files from the packages' lists of their files.
+def remove_scripts_from_records(site: Path) -> None:
+    """Remove the scripts from the packages' lists of their files.
 
-    The image has none of the packages' scripts, whose hashes depend on the directory of the build.
+    The image has none of these scripts, whose hashes depend on the directory of the build.  The other lines
+    stay, so that hack/sbom.py and image scanners can tell which files the image changes or lacks.
     """
     for record in site.glob("*.dist-info/RECORD"):
         lines = record.read_text(encoding="utf-8").splitlines(keepends=True)
-        kept = (line for line in lines if (site / line.partition(",")[0]).exists())
-        record.write_text("".join(kept), encoding="utf-8")
+        record.write_text("".join(line for line in lines if not line.startswith("../")), encoding="utf-8")
 
 
 def remove(path: Path) -> None:

@@ -2,20 +2,23 @@
 """Lists the content of an image's file system as CycloneDX 1.5 JSON: `hack/sbom.py ROOT [--out FILE]`.
 
 It finds Python distributions by their metadata, and Debian packages by their control files in
-/var/lib/dpkg/status.d.  The same files give the same output.
+/var/lib/dpkg/status.d.  It compares the files with the checksums that each package ships, and lists those
+that the image changes or lacks.  The same files give the same output.
 """
 
 from __future__ import annotations
 
 import argparse
+import base64
+import csv
 import email.parser
 import hashlib
 import json
 import sys
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from importlib.metadata import Distribution, distributions
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
 SITE: Final = "usr/lib/python3/dist-packages"
@@ -73,6 +76,7 @@ def python(root: Path) -> Iterator[Component]:
             "version": distribution.version,
             "purl": url,
             **licence(distribution),
+            **describe_changes(root, "sha256", read_record(distribution)),
         }
 
 
@@ -89,12 +93,60 @@ def licence(found: Distribution) -> Component:
     return {"licenses": [{"license": {"name": name}} for name in named]} if named else {}
 
 
+def read_record(distribution: Distribution) -> dict[str, bytes]:
+    """Return the SHA-256 of each file of a wheel, by its path in the image (PEP 376)."""
+    rows = csv.reader((distribution.read_text("RECORD") or "").splitlines())
+    return {
+        f"{SITE}/{path}": base64.urlsafe_b64decode(checksum.removeprefix("sha256=") + "=")
+        for path, checksum, _size in rows
+        if checksum
+    }
+
+
 def debian(root: Path) -> Iterator[Component]:
-    for file in sorted((root / "var/lib/dpkg/status.d").iterdir()):
-        control = email.parser.Parser().parsestr(file.read_text(encoding="utf-8"))
+    for md5sums in sorted((root / "var/lib/dpkg/status.d").glob("*.md5sums")):
+        control = email.parser.Parser().parsestr(md5sums.with_suffix("").read_text(encoding="utf-8"))
         name, version, arch = control["Package"], control["Version"], control["Architecture"]
         url = f"pkg:deb/debian/{name}@{version}?arch={arch}"
-        yield {"type": "library", "bom-ref": url, "name": name, "version": version, "purl": url}
+        lines = (line.split(maxsplit=1) for line in md5sums.read_text(encoding="utf-8").splitlines())
+        changes = describe_changes(root, "md5", {path: bytes.fromhex(checksum) for checksum, path in lines})
+        yield {"type": "library", "bom-ref": url, "name": name, "version": version, "purl": url, **changes}
+
+
+def describe_changes(root: Path, algorithm: str, checksums: Mapping[str, bytes]) -> Component:
+    """Return the fields that say how a package in the image differs from the original; none if it does not.
+
+    The property `crier:changed` names a file with other content.  `crier:removed` names a missing file, or a
+    directory that is missing or has only changed files.
+    """
+    removed = {path for path in checksums if not (root / path).exists()}
+    changed = {
+        path
+        for path in checksums.keys() - removed
+        if hashlib.new(algorithm, (root / path).read_bytes(), usedforsecurity=False).digest()
+        != checksums[path]
+    }
+    if not removed and not changed:
+        return {}
+    intact_directories = {PurePosixPath(path).parent for path in checksums.keys() - removed - changed}
+    stub_directories = {PurePosixPath(path).parent for path in changed} - intact_directories
+
+    def find_topmost_removed(path: PurePosixPath) -> PurePosixPath:
+        gone = (
+            each for each in reversed(path.parents) if each in stub_directories or not (root / each).exists()
+        )
+        return next(gone, path)
+
+    topmost = {str(find_topmost_removed(PurePosixPath(path))) for path in removed}
+    return {
+        "pedigree": {
+            "notes": f"Crier's image changes {len(changed)} and removes {len(removed)} of its files."
+        },
+        "properties": [
+            *({"name": "crier:changed", "value": f"/{path}"} for path in sorted(changed)),
+            *({"name": "crier:removed", "value": f"/{path}"} for path in sorted(topmost)),
+        ],
+    }
 
 
 if __name__ == "__main__":

@@ -48,5 +48,5 @@ jobs:
       - run: buildah manifest add crier oci-archive:crier-image-arm64.tar
       - run: buildah manifest push --all crier "docker://ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
       - run: echo "$GH_TOKEN" | helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
-      - run: helm push crier-*.tgz "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
+      - run: for chart in crier-*.tgz metallb-*.tgz; do helm push "$chart" "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"; done
       - run: gh release create "$GITHUB_REF_NAME" --verify-tag --title "Crier ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." -- *

@@ -148,6 +148,7 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
     packages = {
         email.parser.Parser().parsestr(file.read_text(encoding="utf-8"))["Package"]
         for file in (image / "var/lib/dpkg/status.d").iterdir()
+        if file.suffix != ".md5sums"
     }
     assert document["metadata"]["component"]["name"] == "crier-lb"
     assert listed == (installed - {"crier-lb"}) | packages
@@ -159,6 +160,17 @@ def test_the_bill_of_materials_is_complete(image: Path) -> None:
     assert again.stdout == text, "the same tree, the same list"
 
 
+def test_the_bill_of_materials_and_the_guide_name_each_changed_file(image: Path) -> None:
+    components = json.loads((image / "usr/share/crier/sbom.cdx.json").read_bytes())["components"]
+    properties = [(each["name"], each["value"]) for part in components for each in part.get("properties", ())]
+    changed = {path for name, path in properties if name == "crier:changed"}
+    assert changed == {f"/{path}" for path in runpy.run_path(str(CHECKOUT / "hack" / "rootfs.py"))["EMPTIED"]}
+    assert ("crier:removed", f"/{SITE}/kubernetes/client/models") in properties
+    assert ("crier:removed", "/usr/lib/python3.11/venv") in properties
+    guide = (CHECKOUT / "docs/building.md").read_text(encoding="utf-8")
+    assert all(f"`{Path(path).parent.relative_to(f'/{SITE}')}`" in guide for path in changed)
+
+
 def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
     lines = (CHECKOUT / "Dockerfile").read_text(encoding="utf-8").splitlines()
     stages = [n for n, line in enumerate(lines) if line.startswith("FROM ")]
@@ -168,7 +180,8 @@ def test_the_dockerfile_adds_nothing_to_the_tested_files() -> None:
     assert words == ["FROM", "COPY", "USER", "CMD"]
     assert image[0] == "FROM scratch AS crier"
     assert "COPY --from=build /rootfs /" in image
-    assert "hack/rootfs.py /rootfs" in "\n".join(lines)
+    assert "RUN python3 /src/hack/rootfs.py ${TARGETARCH:+--arch=$TARGETARCH} /rootfs" in lines
+    assert lines[stages[0]].startswith("FROM --platform=${BUILDPLATFORM"), "otherwise RUN needs QEMU"
 
 
 def test_the_docker_context_has_all_sources() -> None:
