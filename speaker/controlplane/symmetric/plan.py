@@ -70,6 +70,8 @@ def locate_gateways(
     `ads`: those that select the pool and this node.  `known_subnets`: those of all nodes.
     """
     allowed = [link for link in own.links if not ads or any(ad.selects_interface(link.name) for ad in ads)]
+    if not allowed and any(ad.interfaces for ad in ads):
+        return  # the node has none of the named interfaces, so it is not on the pool's network
     connected = {each: _find_connected(each, pool, allowed, own) for each in gateways}
     for gateway, link in connected.items():
         others = [each for each in gateways if each != gateway and each.version == gateway.version]
