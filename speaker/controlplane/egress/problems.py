@@ -97,7 +97,8 @@ def _find_lost_answers(selected: SelectedPods, state: NodeState) -> Iterator[Egr
     result = "The pods' packets leave with the Service's address, but get no replies"
     if nodes := find_receivers(state.not_passing):
         text = (
-            f"the replies arrive at {some(nodes)}, whose speaker lacks --egress or its BPF program. {result}"
+            f"the replies arrive at {some(nodes)}, whose speaker does not pass them on: it is still "
+            f"starting, or it runs without --egress or its BPF program. {result}"
         )
         yield make_problem("not_passed_on", nodes, text)
     if nodes := find_receivers(state.unreached - state.not_passing):
