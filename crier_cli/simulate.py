@@ -110,7 +110,8 @@ def _shift(
     old_owner, new_owner = before.owner(decision), after.owner(later)
     bgp_after = tuple(name for name in bgp if name != node)
     outcome: Outcome = "none"
-    why = after.why_no_owner(later) if old_owner or not bgp else ""
+    to_drain = node if after.view.nodes.get(node) != before.view.nodes.get(node) else ""
+    why = after.why_no_owner(later, to_drain) if old_owner or not bgp else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
         if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.restriction):

@@ -199,7 +199,8 @@ def _find_exclusion(node: Node, options: ServiceOptions, *, is_selected: bool) -
     if node.network_unavailable:
         return NodeExclusion.NETWORK_UNAVAILABLE
     if node.excluded and not options.ignore_exclude_lb:
-        return NodeExclusion.EXCLUDED
+        # `crier drain` sets the label, too
+        return NodeExclusion.DRAINED if ALL_ADDRESSES in node.drained else NodeExclusion.EXCLUDED
     if not is_selected:
         return NodeExclusion.NOT_SELECTED
     if node.without_speaker:

@@ -65,15 +65,20 @@ class Election:
         obstacles = ((name, self.obstacle(decision, name)) for name in decision.candidates)
         return "; ".join(f"{name}: {obstacle}" for name, obstacle in obstacles if obstacle)
 
-    def why_no_owner(self, decision: ServiceDecision) -> str:
-        """Return why no node answers for a Service in layer 2; "" if one does."""
+    def why_no_owner(self, decision: ServiceDecision, to_drain: str = "") -> str:
+        """Return why no node answers for a Service in layer 2; "" if one does.
+
+        `to_drain`: a node that is drained only in this election, and has no such label or annotation yet.
+        """
         if self.owner(decision):
             return ""
         if decision.candidates:
             return self.list_obstacles(decision)
         if decision.objection is L2Objection.NO_CANDIDATE and decision.excluded:
-            excluded = sorted(decision.excluded.items())
-            return "; ".join(f"{name}: {objection.text}" for name, objection in excluded)
+            return "; ".join(
+                f"{name}: {'it is the node to drain' if name == to_drain else objection.text}"
+                for name, objection in sorted(decision.excluded.items())
+            )
         return decision.objection.text if decision.objection else ""
 
 

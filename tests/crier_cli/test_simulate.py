@@ -174,3 +174,9 @@ def test_routes_of_nodes_that_cannot_serve_do_not_save_an_address() -> None:
     )
     state = with_faults(cluster(bgp_statuses=statuses, l2_advertisements=()), iris3=NO_KUBE_PROXY)
     assert shifts(state, "drain", "iris1")["default/web"].outcome == "lost"
+
+
+@pytest.mark.parametrize("drains", [{}, {"iris1": "10.20.30.99"}])
+def test_the_node_to_drain_is_not_said_to_have_a_label(drains: dict[str, str]) -> None:
+    shift = shifts(cluster(local={"web": "iris1"}, drains=drains), "drain", "iris1")["default/web"]
+    assert shift.why.startswith("iris1: it is the node to drain; iris2: externalTrafficPolicy is Local")

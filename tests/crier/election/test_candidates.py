@@ -437,6 +437,13 @@ def test_every_excluded_node_has_a_reason() -> None:
     }
 
 
+def test_the_reason_of_a_drained_node_is_not_the_label_that_the_drain_has_set() -> None:
+    found = decision(
+        service("web", "10.20.30.1"), [endpoint()], [node("a", excluded=True, drain="*")], ad_object()
+    )
+    assert found.excluded == {"a": NodeExclusion.DRAINED}
+
+
 def test_all_addresses_of_a_service_have_the_same_owner() -> None:
     found = decide(service("web", "10.20.30.2", "fc00:f853:ccd:e799::1"), [endpoint()], nodes(*IRIS))
     assert found.vips == (
