@@ -38,6 +38,7 @@ from crier.kube.model.secret import Secret
 from crier.kube.model.service import Service
 from crier.kube.model.wire import ConfigMetaWire
 from crier.ops.text import find_variable, printable
+from crier_cli.check.annotations import find_useless_annotations, find_useless_gateways
 from crier_cli.check.documents import MAX_BYTES, Fields, Unreadable, find_line, read_documents
 from crier_cli.check.egress import Senders, Workload, read_workload
 from crier_cli.check.preflight.command import check_cluster
@@ -46,7 +47,6 @@ from crier_cli.check.without_effect import (
     find_misspelled_type,
     find_old_configuration,
     find_service_mistakes,
-    find_stray_annotations,
     find_variables,
     part,
 )
@@ -175,7 +175,7 @@ class Checker:
             self._add_object(source, kind, version)
 
     def _add_object(self, source: _Source, kind: str, version: str) -> None:
-        self._warn(source, find_stray_annotations(source.document))
+        self._warn(source, find_useless_annotations(source.document, self._lb_class))
         self._old_configurations += [(source, each) for each in find_old_configuration(source.document)]
         if re.match("metal+i?b", version.lower()) or (kind in _OURS and "." not in version):
             self._warn(source, find_variables(source.document))
@@ -304,6 +304,8 @@ class Checker:
             else:
                 self._unread.add(api.IP_ADDRESS_POOLS.kind)
             self._report(sources[name], cause, fix)
+        for pool in pools:
+            self._warn(sources[pool.name], find_useless_gateways(sources[pool.name].document, pool))
         return pools
 
     def _check_configuration(self, pools: tuple[Pool, ...]) -> None:

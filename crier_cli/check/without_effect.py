@@ -12,8 +12,6 @@ from crier.kube.resources import Resource
 from crier.ops.text import find_variable, printable
 from crier_cli.check.documents import Entries, Fields
 
-_NO_SERVICES: Final = ("DaemonSet", "Deployment", "IPAddressPool", "Ingress", "Pod", "StatefulSet")
-"""The kinds to which users give the annotations of a Service by mistake."""
 _FIELDS: Final = (
     "externalIPs",
     "externalTrafficPolicy",
@@ -61,17 +59,6 @@ def find_misspelled_type(document: Fields, checked: Iterable[Resource]) -> Itera
                 f"{printable(f'{version} {kind}'.strip())} is not checked: its kind or apiVersion is wrong"
             )
             yield Remark(line, cause, f"write apiVersion: {meant.api_version} and kind: {meant.kind}")
-
-
-def find_stray_annotations(document: Fields) -> Iterator[Remark]:
-    """Find the annotations of a Service on other objects."""
-    if document.get("kind") not in _NO_SERVICES:
-        return
-    for path in ("metadata.annotations", "spec.template.metadata.annotations"):
-        annotations = part(document, *path.split("."))
-        for key in sorted(SET_BY_USERS & annotations.keys()):
-            cause = f"{path}: {key} has no effect on this object"
-            yield Remark(annotations.lines[key], cause, "move it to metadata.annotations of the Service")
 
 
 def find_service_mistakes(document: Fields) -> Iterator[Remark]:

@@ -1,4 +1,4 @@
-"""Reads the annotations of Services: MetalLB's, with their current and their old prefix, and Crier's.
+"""Declares the annotations that users set, and reads those of Services: MetalLB's and Crier's.
 
 Users can write 256 KiB of annotations to each Service. Every speaker and the controller have a copy of all
 Services. So `pick` keeps only the annotations in the table `DECLARED`.
@@ -30,17 +30,25 @@ class Declaration(NamedTuple):
     """Then Crier warns if it is misspelled, a label, or on another object."""
     choices: tuple[str, ...]
     """The valid values in lower case.  Any other gets a warning, which suggests the first."""
+    kind: str = "Service"
+    """The kind of object on which it has an effect."""
 
 
+ON_ANY_KIND: Final[dict[str, Declaration]] = {}
 DECLARED: Final[dict[Name, Declaration]] = {}
+"""The part of the table that is about Services."""
 
 
-def _declare(name: str, *, set_by_users: bool = True, choices: tuple[str, ...] = ()) -> Name:
-    DECLARED[Name(name)] = Declaration(set_by_users, choices)
+def _declare(
+    name: str, *, set_by_users: bool = True, choices: tuple[str, ...] = (), kind: str = "Service"
+) -> Name:
+    ON_ANY_KIND[name] = Declaration(set_by_users, choices, kind)
+    if kind == "Service":
+        DECLARED[Name(name)] = ON_ANY_KIND[name]
     return Name(name)
 
 
-# The table: each annotation of a Service is declared here, once.
+# The table: each annotation of a Service, and each that users set on another kind, is declared here, once.
 
 for _name in _READ:
     _declare(PREFIX + _name)
@@ -65,13 +73,32 @@ EGRESS_TO_ANNOTATION: Final = _declare("crier.dev/egress-to")
 """Limits that to some destinations."""
 EGRESS_EXCEPT_ANNOTATION: Final = _declare("crier.dev/egress-except")
 """Names destinations for which the pods keep their normal source."""
+GATEWAYS_ANNOTATION: Final = _declare("crier.dev/gateways", kind="IPAddressPool")
+"""The routers to which the replies from the pool's addresses go.  `gateways.py` checks its value."""
+SHARE_ACROSS_NAMESPACES: Final = _declare("crier.dev/share-across-namespaces", kind="IPAddressPool")
+"""With "false", Services of different namespaces may not share an address.  `pool.py` checks its value."""
+DRAIN_ANNOTATION: Final = _declare("crier.dev/drain", kind="Node")
+"""The VIPs that the node hands over, separated by commas; "*" for all.  `node.py` checks its value."""
 
 # The end of the table.
 
+BOOKKEEPING_KINDS: Final = frozenset(
+    {
+        "ConfigurationState",
+        "CustomResourceDefinition",
+        "Event",
+        "Lease",
+        "ServiceBGPStatus",
+        "ServiceL2Status",
+    }
+)
+"""The kinds on which Crier and its chart keep further annotations for themselves."""
 OF_EGRESS: Final = (EGRESS_ANNOTATION, EGRESS_TO_ANNOTATION, EGRESS_EXCEPT_ANNOTATION)
 SET_BY_USERS: Final[frozenset[str]] = frozenset(name for name, each in DECLARED.items() if each.set_by_users)
 BY_LOWER_CASE: Final = {
-    name.rpartition("/")[2].lower(): name for name in SET_BY_USERS if not name.startswith(OLD_PREFIX)
+    name.rpartition("/")[2].lower(): name
+    for name, each in ON_ANY_KIND.items()
+    if each.set_by_users and not name.startswith(OLD_PREFIX)
 }
 """The annotations that users can set, by their names in lower case. This finds wrong spellings."""
 OF_OTHERS: Final = {
@@ -136,11 +163,16 @@ def is_misspelled(name: str) -> bool:
     """Return True if an annotation is meant for Crier or another load balancer, but has no effect."""
     if is_for_other_load_balancer(name) or find_field(name):
         return True
-    return name not in DECLARED and _OURS.match(name.lower()) is not None
+    return name not in DECLARED and is_for_us(name)
+
+
+def is_for_us(name: str) -> bool:
+    """Return True if the prefix of an annotation is that of Crier or MetalLB, or nearly."""
+    return _OURS.match(name.lower()) is not None
 
 
 def is_for_other_load_balancer(name: str) -> bool:
-    return _OF_OTHER_LOAD_BALANCER.match(name) is not None and not _OURS.match(name.lower())
+    return _OF_OTHER_LOAD_BALANCER.match(name) is not None and not is_for_us(name)
 
 
 def find_field(name: str) -> str:

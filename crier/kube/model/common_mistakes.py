@@ -78,13 +78,23 @@ def _explain_unknown(key: str) -> str:
     if field := names.find_field(key):
         effect = ", so all clients may connect" if field == "loadBalancerSourceRanges" else ""
         return f'annotation "{key}" has no effect outside a cloud{effect}: write spec.{field}'
+    if key in names.ON_ANY_KIND:
+        return f'annotation "{key}" has no effect on a Service: move it to the {names.ON_ANY_KIND[key].kind}'
     name = re.split("[/.]", key)[-1].lower()
     if names.is_for_other_load_balancer(key):
         hint = f'; Crier has "{names.BY_LOWER_CASE[name]}"' if name in names.BY_LOWER_CASE else ""
         return f'annotation "{key}" is for another load balancer and has no effect{hint}'
-    similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1)
-    hint = f': did you mean "{names.BY_LOWER_CASE[similar[0]]}"?' if similar else ""
+    meant = find_meant(key)
+    place = "" if not meant or meant in names.DECLARED else f" on the {names.ON_ANY_KIND[meant].kind}"
+    hint = f': did you mean "{meant}"{place}?' if meant else ""
     return f'annotation "{key}" is unknown and has no effect{hint}'
+
+
+def find_meant(key: str, similarity: float = 0.6) -> str:
+    """Return the declared annotation whose name without the prefix is nearest to that of `key`, or ""."""
+    name = re.split("[/.]", key)[-1].lower()
+    similar = difflib.get_close_matches(name, names.BY_LOWER_CASE, n=1, cutoff=similarity)
+    return names.BY_LOWER_CASE[similar[0]] if similar else ""
 
 
 def _explain_values(annotations: names.Annotations) -> Iterator[str]:

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 
+from crier.kube.model import annotations as names
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.scheduling import Taint
 from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
@@ -15,9 +16,7 @@ from crier.kube.model.wire import NO_LABELS, MetaWire, ObjectDecoder
 EXCLUDE_LABEL: Final = "node.kubernetes.io/exclude-from-external-load-balancers"
 """A node with this label never owns a VIP. The label's value has no meaning."""
 
-DRAIN_ANNOTATION: Final = "crier.dev/drain"
-"""Annotation with the VIPs that a node must hand over to other nodes, separated by commas. `*` means all
-VIPs."""
+DRAIN_ANNOTATION: Final = names.DRAIN_ANNOTATION
 ALL_ADDRESSES: Final = "*"
 MAX_DRAINED: Final = 4096
 """Limit for the addresses in one annotation."""

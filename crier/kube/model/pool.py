@@ -13,14 +13,12 @@ import msgspec
 
 from crier.kube.model.address_ranges import FORMS, ClaimedAddresses, parse_networks
 from crier.kube.model.addresses import Address, Network
+from crier.kube.model.annotations import SHARE_ACROSS_NAMESPACES
 from crier.kube.model.errors import by_age, quote
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from crier.kube.model.selector import Selector, SelectorWire, any_matches, duplicates, parse_selectors
 from crier.kube.model.wire import NO_LABELS, ConfigMetaWire, Namespaced, ObjectDecoder
 
-SHARE_ACROSS_NAMESPACES: Final = "crier.dev/share-across-namespaces"
-"""Annotation of an IPAddressPool. With the value "false", Services of different namespaces may not share an
-address."""
 MAX_NETWORKS: Final = 65536
 """Limit for the networks of one pool. A range of addresses can consist of many networks."""
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from crier.kube.model.annotations import OF_OTHERS
+from crier.kube.model.annotations import OF_OTHERS, ON_ANY_KIND
 from crier_cli.check.command import Checker, Finding
 from crier_cli.main import main
 
@@ -320,3 +320,56 @@ def test_an_annotation_for_a_cloud_names_its_field_unless_that_is_set(
     (found,) = check(head + "spec: {type: LoadBalancer}")
     assert (found.severity, found.cause.endswith(f"write spec.{field}")) == ("warning", True)
     assert check(head + f"spec: {{type: LoadBalancer, {field}: {value}}}") == []
+
+
+SET_BY_USERS = {
+    name: each.kind for name, each in ON_ANY_KIND.items() if each.set_by_users and "crier" in name
+}
+SPECS = {
+    "Service": ("v1", "type: LoadBalancer, ports: [{port: 80}]"),
+    "IPAddressPool": ("metallb.io/v1beta1", "addresses: [192.0.2.0/28]"),
+    "L2Advertisement": ("metallb.io/v1beta1", ""),
+    "Node": ("v1", ""),
+    "Namespace": ("v1", ""),
+    "Job": ("batch/v1", ""),
+}
+
+
+def annotated(kind: str, key: str, value: str = "x", field: str = "annotations") -> list[str]:
+    """Return the findings about the metadata of an object, each with its fix."""
+    version, spec = SPECS[kind]
+    found = check(ours(kind, spec, f"name: a, {field}: {{{key}: '{value}'}}", version))
+    return [f"{each.cause} {each.fix}" for each in found if each.line == 4]
+
+
+@pytest.mark.parametrize("name", SET_BY_USERS)
+def test_each_annotation_is_known_on_each_kind(name: str) -> None:
+    last = name.partition("/")[2]
+    for kind in SPECS:
+        for wrong in (name[:-1], f"metallb.io/{last}", f"crier.io/{last}", f"cirer.dev/{last}"):
+            (text,) = annotated(kind, wrong)
+            assert wrong in text
+            assert name in text.replace(wrong, "", 1)
+        if kind != SET_BY_USERS[name]:
+            (text,) = annotated(kind, name)
+            assert f"the {SET_BY_USERS[name]}" in text
+    assert annotated(SET_BY_USERS[name], name, "Not a value!"), "a value without effect"
+    assert "as a label" in annotated(SET_BY_USERS[name], name, field="labels")[0]
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "value", "has_effect"),
+    [
+        ("IPAddressPool", "crier.dev/gateways", "192.0.2.1/24", True),
+        ("IPAddressPool", "crier.dev/gateways", "", False),
+        ("IPAddressPool", "crier.dev/gateways", "2001:db8::1/64", False),
+        ("IPAddressPool", "gateways", "192.0.2.1/24", False),
+        ("Node", "crier.dev/drain", "*", True),
+        ("Node", "crier.dev/drain", "true", False),
+        ("Job", "crier.dev/anything", "x", False),
+        ("Job", "example.org/gateways", "x", True),
+        ("Service", "crier.dev/egress: 'false', crier.dev/egress-to", "192.0.2.0/24", False),
+    ],
+)
+def test_an_annotation_without_effect_is_named(kind: str, key: str, value: str, has_effect: bool) -> None:
+    assert len(annotated(kind, key, value)) == (not has_effect)

@@ -1,0 +1,114 @@
+"""Finds annotations without effect on any kind of object, by the table in `crier.kube.model.annotations`."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from typing import Final
+
+from crier.kube.model import annotations as names
+from crier.kube.model.common_mistakes import find_meant
+from crier.kube.model.gateways import InvalidGateways, parse_gateways
+from crier.kube.model.node import parse_drain
+from crier.kube.model.pool import Pool
+from crier.ops.text import find_variable, printable
+from crier_cli.check.documents import Fields
+from crier_cli.check.without_effect import Remark, part
+
+_OWN: Final = "metadata.annotations"
+_PLACES: Final = (
+    _OWN,
+    "metadata.labels",
+    "spec.template.metadata.annotations",
+    "spec.jobTemplate.spec.template.metadata.annotations",
+)
+_PREFIX: Final = "crier.dev"
+_SIMILAR: Final = 0.8
+_NODE_NAME: Final = re.compile(r"[a-z0-9]([-.a-z0-9]*[a-z0-9])?")
+_IS_USABLE: Final[Mapping[str, tuple[Callable[[str], object], str]]] = {
+    names.NODE_ANNOTATION: (_NODE_NAME.fullmatch, "the name of one node"),
+    names.GATEWAYS_ANNOTATION: (
+        lambda text: text.replace(",", " ").split(),
+        "a router, such as 192.0.2.1/24",
+    ),
+    names.SHARE_ACROSS_NAMESPACES: (str.strip, '"false"'),
+    names.DRAIN_ANNOTATION: (lambda text: text.strip() and not parse_drain(text)[1], '"*", or IP addresses'),
+}
+"""For the values that the controller ignores without a warning: a test, and what to write."""
+
+
+def find_useless_annotations(document: Fields, lb_class: str) -> Iterator[Remark]:
+    """Find wrong spellings, prefixes, objects and values, except those of which the controller warns."""
+    kind, spec = str(document.get("kind")), part(document, "spec")
+    if kind == "Service" and (spec.get("loadBalancerClass") or "") != lb_class:
+        return
+    is_served = kind == "Service" and spec.get("type") == "LoadBalancer"
+    for path in _PLACES:
+        fields = part(document, *path.split("."))
+        for key in fields:
+            if is_served and path == _OWN and names.is_misspelled(key):
+                continue
+            if mistake := _check_name(kind, path, key[: names.MAX_TEXT]):
+                yield Remark(fields.lines[key], f"{path}: {printable(key, 100)} {mistake[0]}", mistake[1])
+    if is_served or kind != "Service":
+        yield from _check_values(kind, part(document, "metadata", "annotations"))
+
+
+@lru_cache(maxsize=1024)
+def _check_name(kind: str, path: str, key: str) -> tuple[str, str] | None:
+    """Return what is wrong with a key in this place, and the fix; None if nothing is."""
+    declared = names.ON_ANY_KIND.get(key)
+    if path == "metadata.labels":  # those of a Service need the pools, which may select by them
+        is_misplaced = declared and declared.kind == kind != "Service"
+        return ("has no effect as a label", f"move it to {_OWN}") if is_misplaced else None
+    if declared is None:
+        return _check_spelling(kind, key)
+    is_copied = (kind, declared.kind) == ("Gateway", "Service")  # by its controller, such as Istio
+    if not declared.set_by_users or is_copied or (kind, path) == (declared.kind, _OWN):
+        return None
+    if kind in names.BOOKKEEPING_KINDS and key == names.NODE_ANNOTATION:
+        return None
+    return "has no effect on this object", f"move it to {_OWN} of the {declared.kind}"
+
+
+def _check_spelling(kind: str, key: str) -> tuple[str, str] | None:
+    prefix, _, name = key.lower().rpartition("/")
+    if prefix == _PREFIX and kind in names.BOOKKEEPING_KINDS:
+        return None
+    is_crier = prefix.startswith("crier.") or difflib.get_close_matches(prefix, [_PREFIX], cutoff=_SIMILAR)
+    meant = find_meant(key) if is_crier else find_meant(key, _SIMILAR) if names.is_for_us(key) else ""
+    if not prefix and (bare := names.BY_LOWER_CASE.get(name)) and names.ON_ANY_KIND[bare].kind == kind:
+        meant = bare
+    if not meant:
+        return ("is unknown and has no effect", "correct or remove it") if prefix == _PREFIX else None
+    right_kind = names.ON_ANY_KIND[meant].kind
+    place = "" if kind == right_kind else f" in {_OWN} of the {right_kind}"
+    return "is unknown and has no effect", f"write {meant}{place}"
+
+
+def _check_values(kind: str, annotations: Fields) -> Iterator[Remark]:
+    texts = {key: "" if value is None else str(value) for key, value in annotations.items()}
+    for key, (is_usable, wanted) in _IS_USABLE.items():
+        is_read = key in texts and names.ON_ANY_KIND[key].kind == kind
+        if is_read and not is_usable(texts[key]) and not find_variable(texts[key]):
+            cause = f"{_OWN}: {key} has no effect with this value"
+            yield Remark(annotations.lines[key], cause, f"write {wanted}, or remove the annotation")
+    if kind == "Service" and texts.get(names.EGRESS_ANNOTATION, "").strip().lower() == "false":
+        for key in sorted(texts.keys() & {names.EGRESS_TO_ANNOTATION, names.EGRESS_EXCEPT_ANNOTATION}):
+            cause = f'{_OWN}: {key} has no effect while {names.EGRESS_ANNOTATION} is "false"'
+            yield Remark(annotations.lines[key], cause, 'write "true" there, or remove both')
+
+
+def find_useless_gateways(document: Fields, pool: Pool) -> Iterator[Remark]:
+    """Find gateways of an IP family of which the pool has no address."""
+    annotations, key = part(document, "metadata", "annotations"), names.GATEWAYS_ANNOTATION
+    with suppress(InvalidGateways):  # that has an error of its own
+        for gateway in parse_gateways(str(annotations.get(key) or "")):
+            if all(network.version != gateway.version for network in pool.networks):
+                cause = (
+                    f"{_OWN}: {gateway} in {key} has no effect: the pool has no IPv{gateway.version} address"
+                )
+                yield Remark(annotations.lines[key], cause, "remove it, or add such addresses to the pool")
