@@ -15,7 +15,7 @@ import trio
 from msgspec.structs import replace
 
 from crier.election.reasons import Obstacle
-from crier.inspect.lan_document import MAX_TARGETS, SYNS, LanConnection, LanDocument
+from crier.inspect.lan_document import MAX_TARGETS, SYNS, ClientFlows, LanConnection, LanDocument
 from crier.kube.client import Api
 from crier.kube.errors import ApiError
 from crier.kube.model.errors import DecodeError
@@ -25,6 +25,7 @@ from crier.net.lan_client import USUAL_TTL, AddressQuery, SynSender, hardware_ad
 from crier.ops.http.server import Queried, Response
 from speaker.connections.layout import Signal
 from speaker.controlplane.l2.plan import L2Plan, PlannedService
+from speaker.controlplane.pages.client_flows import read_client_flows
 from speaker.controlplane.pages.kernel_routes import find_route, parse_routes, read_routes
 from speaker.ipc.dataplane_state import DataPlaneState
 
@@ -47,6 +48,7 @@ class LanCheck:
         if "to" not in query:
             return await self._why.answer(query)
         found: list[LanConnection] = []
+        clients: list[ClientFlows] = []
         if planned := self._plan().services.get(query.get("service", "")):
             with suppress(ApiError, DecodeError):  # the speaker's own copy may lack the ports
                 data = await self._api.get(
@@ -54,8 +56,16 @@ class LanCheck:
                 )
                 planned, nodes = replace(planned, service=Service.decode(data)), query["to"].split(",")
                 async with self._one_at_a_time:
+                    clients = await self._read_clients(planned)
                     found = await check_nodes(self._dataplane, planned, nodes, balance=self._balance)
-        return Response.json(LanDocument(self._dataplane.hello.node, tuple(found)))
+        return Response.json(LanDocument(self._dataplane.hello.node, tuple(found), tuple(clients)))
+
+    async def _read_clients(self, planned: PlannedService) -> list[ClientFlows]:
+        own = self._dataplane.addresses
+        ports = {(port.protocol, port.port) for port in planned.service.ports}
+        nodes = [each.address for each in self._dataplane.member_statuses if each.address]
+        routers = own.default_gateways if own else ()
+        return await trio.to_thread.run_sync(read_client_flows, planned.addresses, ports, nodes, routers)
 
 
 def find_targets(planned: PlannedService, nodes: Sequence[str]) -> list[LanConnection]:

@@ -1,0 +1,125 @@
+"""Reads from conntrack whether a Service has replied to real clients lately, for `crier why`.
+
+An entry has no timestamp.  But each packet resets its timeout, so the seconds that are left give its age.
+The numbers are from linux/netfilter/nfnetlink_conntrack.h and nf_conntrack_common.h.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cache
+from ipaddress import ip_address
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from crier.inspect.lan_document import RECENT_REPLY, ClientFlows
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.net.netlink import BadNetlink
+from crier.net.route_lookup import NextHop, find_next_hop
+from speaker.connections.conntrack import dump, read_attributes
+
+MAX_FLOWS: Final = 1000
+"""Number of recent flows that are enough as a sample."""
+SCAN_TIME: Final = 0.5
+"""Seconds after which the scan for one address ends.  A million entries would take several."""
+
+CTA_TUPLE_ORIG, CTA_STATUS, CTA_PROTOINFO, CTA_TIMEOUT = 1, 3, 4, 7
+IPS_SEEN_REPLY, IPS_ASSURED = 1 << 1, 1 << 2
+_HEADER_SIZE: Final = 4
+"""The size of `nfgenmsg`, and that of the header of an attribute."""
+_TUPLES: Final = {4: struct.Struct("!8x4s4x4s8xB7xH6xH"), 6: struct.Struct("!8x16s4x16s8xB7xH6xH")}
+"""Source, destination, protocol and both ports, between the headers of their attributes."""
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
+_TCP_TIMEOUTS: Final = {3: "tcp_timeout_established", 7: "tcp_timeout_time_wait", 8: "tcp_timeout_close"}
+"""The sysctl for each TCP state in which connections stay for a while."""
+_UDP_TIMEOUTS: Final = {False: "udp_timeout", True: "udp_timeout_stream"}
+"""The sysctl for flows without and with IPS_ASSURED."""
+_SYSCTLS: Final = Path("/proc/sys/net/netfilter")
+
+
+class Flow(NamedTuple):
+    """A conntrack entry whose original destination is an address of the Service."""
+
+    client: Address
+    address: str
+    protocol: str
+    port: int
+    is_replied: bool
+    age: int
+    """Seconds since its last packet."""
+
+
+def read_client_flows(
+    addresses: Sequence[str], ports: Container[tuple[str, int]], nodes: Sequence[str], routers: Sequence[str]
+) -> list[ClientFlows]:
+    """Return the flows of clients; none if conntrack cannot be read.  Call it in a thread.
+
+    `ports`: each with its protocol.  `nodes`, `routers`: the addresses of all nodes, and of default gateways.
+    """
+    with suppress(OSError, BadNetlink, struct.error):
+        find_hop, vips = cache(find_next_hop), list(valid_addresses(addresses))
+        # Pods and tunnels have other interfaces than those to the routers, the VIPs and other nodes.
+        hops = map(find_hop, (*vips, *valid_addresses((*routers, *nodes[:2]))))
+        uplinks = {hop.interface for hop in hops if hop}
+        of_nodes = set(valid_addresses(nodes))
+        flows = (each for each in _scan(vips) if (each.protocol, each.port) in ports)
+        from_outside = (each for each in flows if each.client not in of_nodes)
+        return count_flows(islice(from_outside, MAX_FLOWS), find_hop, uplinks)
+    return []
+
+
+def count_flows(
+    flows: Iterable[Flow], find_hop: Callable[[Address], NextHop | None], uplinks: Container[str]
+) -> list[ClientFlows]:
+    """Count the flows of those clients to which the route leads through one of the interfaces `uplinks`."""
+    groups: dict[tuple[str, str, int, bool], list[Flow]] = {}
+    for flow in flows:
+        if (hop := find_hop(flow.client)) and hop.interface in uplinks:
+            key = flow.address, flow.protocol, flow.port, hop.gateway is not None
+            groups.setdefault(key, []).append(flow)
+    counted = []
+    for key, group in sorted(groups.items()):
+        ages = [flow.age for flow in group if flow.is_replied]
+        counted.append(ClientFlows(*key, len(ages), len(group) - len(ages), min(ages, default=0)))
+    return counted
+
+
+def _scan(vips: Collection[Address]) -> Iterator[Flow]:
+    """Yield the recent flows to these addresses.  Other entries are skipped without decoding them."""
+    names = *_TCP_TIMEOUTS.values(), *_UDP_TIMEOUTS.values()
+    timeouts = {name: int((_SYSCTLS / f"nf_conntrack_{name}").read_bytes()) for name in names}
+    for vip in vips:
+        deadline, packed = time.monotonic() + SCAN_TIME, vip.packed
+        start = 5 * _HEADER_SIZE + len(packed)
+        for body in dump(_FAMILIES[vip.version]):
+            if time.monotonic() > deadline:
+                break
+            if body.startswith(packed, start) and (flow := _decode(body, vip, timeouts)):
+                yield flow
+
+
+def _decode(body: bytes, vip: Address, timeouts: Mapping[str, int]) -> Flow | None:
+    """Return None for an old flow, for another protocol, and for a TCP connection without a handshake."""
+    found, layout = read_attributes(body[_HEADER_SIZE:]), _TUPLES[vip.version]
+    if len(found.get(CTA_TUPLE_ORIG, b"")) < layout.size:
+        return None
+    client, _, number, _, port = layout.unpack_from(found[CTA_TUPLE_ORIG])
+    status = int.from_bytes(found.get(CTA_STATUS, b""))
+    if number == socket.IPPROTO_UDP:
+        protocol, sysctl = "UDP", _UDP_TIMEOUTS[bool(status & IPS_ASSURED)]
+    elif number == socket.IPPROTO_TCP and status & IPS_ASSURED and CTA_PROTOINFO in found:
+        protocol, sysctl = "TCP", _TCP_TIMEOUTS.get(found[CTA_PROTOINFO][2 * _HEADER_SIZE], "")
+    else:
+        return None
+    age = timeouts.get(sysctl, -1) - int.from_bytes(found.get(CTA_TIMEOUT, b""))
+    is_replied = bool(status & IPS_SEEN_REPLY)
+    return (
+        Flow(ip_address(client), str(vip), protocol, port, is_replied, age)
+        if 0 <= age <= RECENT_REPLY
+        else None
+    )

@@ -1,0 +1,56 @@
+"""Tests which flows in a real conntrack count as replies to clients."""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from lab.host import netns
+from tests.speaker.lan import lan
+
+VIPS = ("10.77.0.200", "fd77::200")
+READ = f"""
+import msgspec
+from speaker.controlplane.pages.client_flows import read_client_flows
+ports = {{("TCP", 80), ("TCP", 81), ("UDP", 53), ("UDP", 514)}}
+print(msgspec.json.encode(read_client_flows({VIPS}, ports, ["10.77.0.3", "fd77::3"], [])).decode())
+"""
+TRACK = "table inet t { chain c { type filter hook prerouting priority 0; ct state new accept; }; }"
+
+
+@pytest.mark.netns
+def test_only_replies_to_hosts_outside_the_cluster_count() -> None:
+    with lan(("node", "client", "other")) as (node, client, other_node), ExitStack() as sockets:
+        node.run("nft", TRACK)
+
+        def open_socket(namespace: str, vip: str, kind: socket.SocketKind) -> socket.socket:
+            family = socket.AF_INET6 if ":" in vip else socket.AF_INET
+            sock = sockets.enter_context(netns.open_socket(namespace, family, kind))
+            sock.settimeout(60)
+            return sock
+
+        for vip, bits in zip(VIPS, (24, 64), strict=True):
+            node.ip("address", "add", f"{vip}/{bits}", "dev", "eth0", "nodad")
+            web = open_socket(node.namespace, vip, socket.SOCK_STREAM)
+            dns, syslog = (open_socket(node.namespace, vip, socket.SOCK_DGRAM) for _ in range(2))
+            for server, port in ((web, 80), (dns, 53), (syslog, 514)):
+                server.bind((vip, port))
+            web.listen()
+            for host in (client, other_node, node):
+                open_socket(host.namespace, vip, socket.SOCK_STREAM).connect((vip, 80))
+                sockets.enter_context(web.accept()[0])
+                assert open_socket(host.namespace, vip, socket.SOCK_STREAM).connect_ex((vip, 81))
+                sender = open_socket(host.namespace, vip, socket.SOCK_DGRAM)
+                sender.sendto(b"?", (vip, 53))
+                dns.sendto(*dns.recvfrom(1))
+                sender.sendto(b"!", (vip, 514))
+                syslog.recv(1)
+        found = json.loads(node.run(sys.executable, "-c", READ))
+    counts = {(each["address"], each["port"]): (each["replied"], each["unreplied"]) for each in found}
+    assert counts == {
+        (vip, port): count for vip in VIPS for port, count in ((80, (1, 0)), (53, (1, 0)), (514, (0, 1)))
+    }
