@@ -161,6 +161,17 @@ def name_release(release: Release) -> None:
         release.source / "manifests/base/kustomization.yaml",
         {r"newTag: .*": f"newName: {release.image}\n    newTag: {release.tag}"},
     )
+    copy_chart_as_metallb(release.source / "manifests")
+
+
+def copy_chart_as_metallb(directory: Path) -> None:
+    """Add a copy of the chart with the name of MetalLB's chart.
+
+    Flux uninstalls a release whose chart changes its name.  So a migration from MetalLB needs this copy, and
+    releases of the chart `crier` need the original.
+    """
+    copy = shutil.copytree(directory / "chart", directory / "metallb")
+    substitute(copy / "Chart.yaml", {r"^name: crier$": "name: metallb"})
 
 
 def substitute(file: Path, changes: Mapping[str, str]) -> None:
@@ -173,12 +184,13 @@ def substitute(file: Path, changes: Mapping[str, str]) -> None:
 
 
 def manifests(release: Release) -> None:
-    """Write the manifests: the files to apply, a directory for kustomize, and the chart."""
+    """Write the manifests: the files to apply, a directory for kustomize, and the charts."""
     directory = release.source / "manifests"
     write_installations(release)
     for name, part, prefix in (
         ("manifests.tar.gz", directory, "manifests/"),
         (f"crier-{release.semver}.tgz", directory / "chart", "crier/"),
+        (f"metallb-{release.semver}.tgz", directory / "metallb", "metallb/"),
     ):
         release.write(name, archives.compress(archives.tar(part, release.moment, prefix=prefix)))
 

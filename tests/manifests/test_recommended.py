@@ -47,6 +47,18 @@ def test_the_readme_installs_pod_failover(dist: Path) -> None:
     assert names(documents) == names(kustomize("pod-failover")) - {("PodDisruptionBudget", "controller")}
 
 
+def test_both_charts_keep_their_names_and_differ_in_nothing_else(dist: Path, tmp_path: Path) -> None:
+    """Flux would uninstall the releases of a chart whose name has changed."""
+    charts = {"crier": dist / "manifests/chart", "metallb": dist / "manifests/metallb"}
+    rendered = set()
+    for name, chart in charts.items():
+        assert read(chart / "Chart.yaml")[0]["name"] == name
+        text = helm.template({}, tmp_path, chart=chart).stdout
+        assert "crier-speaker" in text
+        rendered.add(text.replace(f"# Source: {name}/", "").replace(f"helm.sh/chart: {name}-", ""))
+    assert len(rendered) == 1
+
+
 def test_no_controller_waits_for_a_node_that_cannot_take_it(dist: Path) -> None:
     """Of two nodes, one usually has the taint of the control plane."""
     pod = find(read(dist / "crier.yaml"), "Deployment", "controller")["spec"]["template"]["spec"]

@@ -6,11 +6,11 @@ import pytest
 
 from lab.comparison import metallb
 from tests.e2e.installers.site import CRDS, POOLS, WORKLOADS
-from tests.e2e.installers.tools import DELETE_WEBHOOKS, PREPARE, TOOLS, Helm4, ServerSide
+from tests.e2e.installers.tools import DELETE_WEBHOOKS, PREPARE, TOOLS, Helm4, HelmRelease, ServerSide
 from tests.e2e.migration import releases
 from tests.e2e.migration.metallb_source import source
 
-UNPREPARED = {Helm4: "kubectl patch crd", ServerSide: "webhookClientConfig: Forbidden"}
+UNPREPARED = {Helm4: "kubectl patch crd", HelmRelease: "kubectl patch crd", ServerSide: "webhookClientConfig: Forbidden"}
 """The message of each tool with server-side apply if the user skips the preparation."""
 
 
@@ -33,6 +33,7 @@ def test_install_and_uninstall(site, tool):
 
 
 @pytest.mark.parametrize("version", [metallb.VERSION, pytest.param("0.14.9", marks=pytest.mark.long)])
+@pytest.mark.parametrize("tool", [*TOOLS, HelmRelease], indirect=True)
 def test_migrate_and_go_back(site, tool, version):
     tool.install_metallb(source(version))
     site.inject_ca()

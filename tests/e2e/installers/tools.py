@@ -4,8 +4,11 @@
 `options`.  `manifests()` returns what the tool has applied last.
 """
 
+import json
 import re
 import shutil
+
+import yaml
 
 from lab.kube.install import SYSTEM
 from tests.docs.blocks import find_block
@@ -17,6 +20,7 @@ INSTALLATION, MIGRATING = "docs/installation.md", "docs/migrating.md"
 PREPARE = find_block(MIGRATING, "f:caBundle")
 DELETE_WEBHOOKS = find_block(MIGRATING, "delete validatingwebhookconfiguration")
 DELETE_NETWORK_POLICIES = find_block(MIGRATING, "delete networkpolicy")
+FLUX_CHART = yaml.safe_load(find_block(MIGRATING, "sourceRef"))["chart"]["spec"]["chart"]
 UNINSTALL = find_block(INSTALLATION, "kubectl delete --wait=false")
 README_POOL = find_block("README.md", "kind: IPAddressPool").split("EOF")[1].removeprefix("'")
 
@@ -95,6 +99,30 @@ class Helm4(Helm3):
     def __init__(self, site):
         super().__init__(site)
         site.shell.use(downloaded("helm-4", "helm"))
+
+
+class HelmRelease(Helm4):
+    """Does what Flux's helm-controller does with a HelmRelease, by default and before 1.6 always.
+
+    It uninstalls the release first if the chart has another name than before: see `ReleaseTargetChanged` in
+    the controller's internal/action/verify.go.
+    """
+
+    def reconcile(self, chart, values):
+        name = yaml.safe_load((self.site.directory / chart / "Chart.yaml").read_text())["name"]
+        if name != json.loads(self.helm("get metadata metallb --output json"))["chart"]:
+            self.helm("uninstall metallb")
+        self.helm(f"upgrade --install metallb {chart} --take-ownership --force-conflicts", values)
+
+    def migrate(self):
+        self.reconcile(FLUX_CHART, METALLB_VALUES)
+
+    def add_pool(self):
+        self.reconcile(FLUX_CHART, chart_values())
+
+    def return_to_metallb(self, source):
+        self.site.run(find_block(MIGRATING, "helm rollback").partition("helm rollback")[0])
+        self.reconcile(source / "charts/metallb", METALLB_VALUES)
 
 
 class FileTool:
