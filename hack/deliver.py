@@ -122,7 +122,7 @@ def load(archive: Path, command: list[str]) -> None:
 
 
 def write_manifests(made: Release) -> None:
-    """Write crier.yaml, crier-base.yaml and the directory `manifests`, with the name of the image."""
+    """Write the files for `kubectl apply -f` and the directory `manifests`, with the name of the image."""
     shutil.rmtree(made.out / "manifests", ignore_errors=True)
     shutil.copytree(made.source / "manifests", made.out / "manifests")
     release.write_installations(made)

@@ -31,8 +31,9 @@ CHECKOUT: Final = Path(__file__).resolve().parents[1]
 URL: Final = "https://git.example.org/crier"
 PERMISSION: Final = """\
 crier.yaml includes pod-failover, which takes a dead node's pods out of their Services. For that, the
-controller may list all pods and patch their status. From Kubernetes 1.30 on, an admission policy limits
-this to the condition Ready. To do without the permission, or to replace MetalLB, apply crier-base.yaml.
+controller may list all pods and patch their status. An admission policy limits this to the condition Ready.
+To do without the permission, or to replace MetalLB, apply crier-base.yaml.
+Kubernetes before 1.30 rejects both files, and needs crier-before-1.30.yaml.
 """
 """The notice about crier.yaml.  Users who upgrade with the same commands as before see it, too."""
 PLUGIN: Final = """#!/bin/sh
@@ -196,11 +197,12 @@ def manifests(release: Release) -> None:
 
 
 def write_installations(release: Release) -> None:
-    """Write the files for `kubectl apply -f`: the recommended installation, and the base alone."""
+    """Write the files for `kubectl apply -f`: the recommended installation, and the two smaller ones."""
     directory = release.source / "manifests"
     recommended = run("kubectl", "kustomize", str(directory / "recommended"))
     release.write("crier.yaml", textwrap.indent(PERMISSION, "# ") + recommended)
-    release.write("crier-base.yaml", run("kubectl", "kustomize", str(directory / "base")))
+    for name in ("base", "before-1.30"):
+        release.write(f"crier-{name}.yaml", run("kubectl", "kustomize", str(directory / name)))
 
 
 def wheels(release: Release) -> None:

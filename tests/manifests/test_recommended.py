@@ -47,6 +47,12 @@ def test_the_readme_installs_pod_failover(dist: Path) -> None:
     assert names(documents) == names(kustomize("pod-failover")) - {("PodDisruptionBudget", "controller")}
 
 
+def test_the_file_for_old_versions_of_kubernetes_lacks_only_the_admission_policies(dist: Path) -> None:
+    base = read(dist / "crier-base.yaml")
+    accepted = tuple(each for each in base if not each["kind"].startswith("ValidatingAdmissionPolicy"))
+    assert read(dist / "crier-before-1.30.yaml") == accepted != base
+
+
 def test_both_charts_keep_their_names_and_differ_in_nothing_else(dist: Path, tmp_path: Path) -> None:
     """Flux would uninstall the releases of a chart whose name has changed."""
     charts = {"crier": dist / "manifests/chart", "metallb": dist / "manifests/metallb"}

@@ -1,5 +1,5 @@
 # Each speaker writes only about its own node.  So a stolen token cannot speak for other nodes.  The token names the node
-# since Kubernetes 1.30.  Older API servers do not know this kind: then kubectl reports that, and applies everything else.
+# since Kubernetes 1.30.  Older API servers reject this kind, so manifests/before-1.30 leaves it out.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
