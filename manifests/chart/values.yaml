@@ -286,6 +286,11 @@ frrk8s:
   # let FRR-K8s read the passwords of BGP peers itself; their Secrets must be in its namespace
   secretPassthrough: false
 
+migration:
+  # let an upgrade from MetalLB's chart delete its FRR-K8s although that is in use, which ends all BGP sessions at once and
+  # deletes all FRRConfigurations; docs/migrating.md#frr-k8s describes a way without this outage
+  removeFrrK8s: false
+
 networkpolicies:
   enabled: false
   defaultDeny: false

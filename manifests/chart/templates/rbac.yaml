@@ -114,7 +114,9 @@ subjects:
 {{- end }}
 {{- end }}
 {{- end }}
-{{- range $feature, $enabled := dict "egress" .Values.speaker.egress.enabled "frr-k8s" .Values.frrk8s.external }}
+{{- /* A speaker that stops using FRR-K8s must still delete its FRRConfiguration, or FRR-K8s keeps the node's sessions. */}}
+{{- $usesFrrK8s := and $running (contains "\"crier-speaker\"" (toJson $running.spec)) (contains "\"value\":\"frr-k8s\"" (toJson $running.spec)) }}
+{{- range $feature, $enabled := dict "egress" .Values.speaker.egress.enabled "frr-k8s" (or .Values.frrk8s.external $usesFrrK8s) }}
 {{- if and $.Values.rbac.create $.Values.speaker.enabled $enabled }}
 {{- $name := printf "%s:speaker-%s" (include "crier.fullname" $) $feature }}
 ---

@@ -1,5 +1,5 @@
 {{- include "crier.defaults" . }}
-{{- /* Refuses values that are wrong but pass the schema, or for which the schema gives no reason. Lists all errors. */}}
+{{- /* Refuses harmful migrations, and wrong values that pass the schema or for which it gives no reason. Lists all errors. */}}
 {{- $wrong := list }}
 {{- range $component := list "controller" "speaker" }}
 {{- with index $.Values $component }}
@@ -78,7 +78,7 @@
 {{- end }}
 {{- with .Values.frrk8s }}
 {{- if .enabled }}
-{{- $wrong = append $wrong "frrk8s.enabled: set `false`, because Crier has its own BGP; to use FRR-K8s, install it separately and set frrk8s.external" }}
+{{- $wrong = append $wrong "frrk8s.enabled: set `false`, because this chart does not install FRR-K8s; to go on using it, see docs/migrating.md#frr-k8s" }}
 {{- end }}
 {{- range $name := list "namespace" "secretPassthrough" }}
 {{- if and (index $.Values.frrk8s $name) (not $.Values.frrk8s.external) }}
@@ -97,6 +97,7 @@
 {{- $wrong = append $wrong "prometheus.namespace: set the namespace of the service account in prometheus.serviceAccount" }}
 {{- end }}
 {{- end }}
+{{- $wrong = concat $wrong (include "crier.migrationRefusals" . | splitList "\n" | compact) }}
 {{- with $wrong }}
 {{- fail (printf "\n\n  * %s\n" (join "\n  * " .)) }}
 {{- end }}

@@ -3,6 +3,7 @@ from dataclasses import replace
 import pytest
 
 from lab.kube import start_kube
+from tests.e2e.installers.nodes import run_nodes
 from tests.e2e.installers.site import Site, downloaded
 
 
@@ -19,3 +20,9 @@ def site(kubernetes, kube_programs, helm_program, tmp_path):
         kube_programs = replace(kube_programs, apiserver=apiserver)
     with start_kube(kube_programs) as kube:
         yield Site(kube, tmp_path)
+
+
+@pytest.fixture
+def kubelets(site):
+    with run_nodes(site.kube) as kubelets:
+        yield kubelets

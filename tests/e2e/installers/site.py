@@ -1,24 +1,55 @@
 """A user's cluster and working directory: a real API server, and a shell beside the files of `make image`."""
 
 import base64
+from contextlib import contextmanager
 
 import pytest
 import yaml
 
 from lab.host import gobuild
 from lab.kube.install import SYSTEM
+from lab.rest import RestError
 from tests.allocator.controller_process import SERVICE, program
 from tests.docs.blocks import Shell
-from tests.tools.waiting import wait_until
+from tests.e2e.installers import nodes
+from tests.tools.waiting import eventually, wait_until
 
 CRDS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 BGP_PEERS = f"{CRDS}/bgppeers.metallb.io"
 POOLS = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/ipaddresspools"
+L2_ADVERTISEMENTS = f"/apis/metallb.io/v1beta1/namespaces/{SYSTEM}/l2advertisements"
 WORKLOADS = {
     kind: f"/apis/apps/v1/namespaces/{SYSTEM}/{kind.lower()}s" for kind in ("Deployment", "DaemonSet")
 }
 WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations"
 ROLES = [f"/apis/rbac.authorization.k8s.io/v1/{kind}" for kind in ("clusterroles", "roles")]
+SECRETS = f"/api/v1/namespaces/{SYSTEM}/secrets"
+SERVICES = "/api/v1/namespaces/default/services"
+BGP_PEER_OBJECTS = f"/apis/metallb.io/v1beta2/namespaces/{SYSTEM}/bgppeers"
+FRR_CONFIGURATIONS = f"/apis/frrk8s.metallb.io/v1beta1/namespaces/{SYSTEM}/frrconfigurations"
+PEER = {
+    "apiVersion": "metallb.io/v1beta2",
+    "kind": "BGPPeer",
+    "metadata": {"name": "router"},
+    "spec": {"myASN": 64500, "peerASN": 64501, "peerAddress": "192.0.2.1"},
+}
+OWN_FRR_CONFIGURATION = {
+    "apiVersion": "frrk8s.metallb.io/v1beta1",
+    "kind": "FRRConfiguration",
+    "metadata": {"name": "metallb-receive-routes"},
+    "spec": {"bgp": {"routers": [{"asn": 64500}]}},
+}
+PROTECTED = (
+    CRDS,
+    POOLS,
+    L2_ADVERTISEMENTS,
+    BGP_PEER_OBJECTS,
+    FRR_CONFIGURATIONS,
+    SERVICES,
+    f"{SECRETS}?labelSelector=foreign",
+    *WORKLOADS.values(),
+)
+"""The collections from which no migration, upgrade or rollback may delete an object."""
 
 
 def downloaded(directory, name):
@@ -42,6 +73,8 @@ def effective_spec(workload):
 
 
 class Site:
+    """An API server, and a shell in the user's directory."""
+
     def __init__(self, kube, directory):
         self.kube, self.rest, self.directory = kube, kube.rest, directory
         self.minor_version = int(self.rest.get("/version")["gitVersion"].split(".")[1])
@@ -59,6 +92,47 @@ class Site:
 
     def metadata(self, field, *collections):
         return {item["metadata"]["name"]: item["metadata"][field] for item in self.list(*collections)}
+
+    @contextmanager
+    def undisturbed(self, kubelets, *, may_delete=lambda name: False):
+        """Check that the block deletes no protected object, and that its rollout stops one speaker at most.
+
+        `may_delete` returns True for the name of an object that may disappear.
+        """
+        before = self._list_protected()
+        yield
+        after = self._list_protected()
+        deleted = [name for uid, name in before.items() if uid not in after]
+        assert [name for name in deleted if not may_delete(name)] == []
+        assert kubelets.roll_out() >= len(nodes.NAMES) - 1
+
+    def _list_protected(self):
+        """Return the names of the protected objects by their UIDs."""
+        existing = filter(None, map(self.rest.get, PROTECTED))
+        items = [item["metadata"] for listing in existing for item in listing["items"]]
+        return {each["uid"]: each["name"] for each in items if "deletionTimestamp" not in each}
+
+    def add_secrets(self, *names):
+        """Create Secrets that belong to no installer, as the controller and the user do."""
+        for name in names:
+            self.rest.create(SECRETS, {"metadata": {"name": name, "labels": {"foreign": "true"}}})
+
+    def create_unchecked(self, collection, document):
+        """Create an object although no pod serves the validating webhooks."""
+
+        def select_namespaces(labels):
+            for configuration in self.list(WEBHOOKS):
+                selector = {"namespaceSelector": {"matchLabels": labels} if labels else {}}
+                change = {"webhooks": [webhook | selector for webhook in configuration["webhooks"]]}
+                self.rest.merge(
+                    f"{WEBHOOKS}/{configuration['metadata']['name']}?fieldManager=MetalLB", change
+                )
+
+        select_namespaces({"matches": "none"})
+        for attempt in eventually(RestError):  # the API server learns of CRDs and webhooks with a delay
+            with attempt:
+                self.rest.create(collection, document)
+        select_namespaces(None)
 
     def refusal_of(self, action):
         """Return the output of an action that must fail without having changed anything."""
@@ -93,7 +167,7 @@ class Site:
         for webhook in webhooks:
             webhook["clientConfig"] |= config
         self.rest.merge(f"{path}?fieldManager=MetalLB", {"webhooks": webhooks})
-        secret = f"/api/v1/namespaces/{SYSTEM}/secrets/metallb-webhook-cert"
+        secret = f"{SECRETS}/metallb-webhook-cert"
         if self.rest.get(secret):
             self.rest.merge(f"{secret}?fieldManager=MetalLB", {"data": {"ca.crt": config["caBundle"]}})
 
@@ -110,11 +184,10 @@ class Site:
 
     def serve(self, name):
         """Run the controller with the installed account, and return the address of a new Service."""
-        path = "/api/v1/namespaces/default/services"
-        self.rest.create(path, SERVICE | {"metadata": {"name": name}})
+        self.rest.create(SERVICES, SERVICE | {"metadata": {"name": name}})
         with program(self.kube.kubeconfig_of(SYSTEM, self.account("controller")), "--leader-elect=false"):
-            wait_until(lambda: self.rest.get(f"{path}/{name}")["status"]["loadBalancer"])
-        return self.rest.get(f"{path}/{name}")["status"]["loadBalancer"]["ingress"][0]["ip"]
+            wait_until(lambda: self.rest.get(f"{SERVICES}/{name}")["status"]["loadBalancer"])
+        return self.rest.get(f"{SERVICES}/{name}")["status"]["loadBalancer"]["ingress"][0]["ip"]
 
     def add_prometheus_kinds(self):
         schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}

@@ -6,12 +6,30 @@ import shutil
 import pytest
 import yaml
 
-from lab.comparison import metallb
 from lab.kube.install import SYSTEM
-from tests.docs.blocks import find_block
-from tests.e2e.installers.site import CRDS, POOLS, ROLES, WORKLOADS
-from tests.e2e.installers.tools import POOL, README_POOL, Helm3, Helm4, chart_values
-from tests.e2e.migration.metallb_source import source
+from tests.docs.blocks import CHECKOUT, find_block
+from tests.e2e.installers.site import (
+    BGP_PEER_OBJECTS,
+    CRDS,
+    FRR_CONFIGURATIONS,
+    OWN_FRR_CONFIGURATION,
+    PEER,
+    POOLS,
+    ROLES,
+    WEBHOOKS,
+    WORKLOADS,
+)
+from tests.e2e.installers.tools import (
+    KEEP_FRR_K8S,
+    POOL,
+    PREPARE,
+    README_POOL,
+    ROLLBACK,
+    Helm3,
+    Helm4,
+    Metallb,
+    chart_values,
+)
 from tests.e2e.migration.releases import unpack
 
 CHART = "dist/manifests/chart"
@@ -118,9 +136,9 @@ def test_no_crd_is_created_if_the_values_say_so(site, tool, alias):
 
 
 def test_a_migration_with_the_printed_step_and_recreate(site):
-    """Earlier versions of the manual prescribed Recreate.  MetalLB's defaults include FRR-K8s."""
+    """Earlier versions of the manual prescribed Recreate.  MetalLB's unused FRR-K8s is deleted."""
     tool = Helm4(site)
-    tool.helm(f"install metallb {source(metallb.VERSION)}/charts/metallb", {})
+    tool.install_metallb(Metallb())
     site.inject_ca()
     run_printed_step(site, site.refusal_of(tool.migrate))
     too_early = f"upgrade metallb {CHART} --set podFailover.enabled=true"
@@ -130,10 +148,66 @@ def test_a_migration_with_the_printed_step_and_recreate(site):
         assert [each["spec"]["strategy"]["type"] for each in site.list(WORKLOADS["Deployment"])] == [strategy]
         assert ("metallb:speaker-before-upgrade" in site.metadata("uid", *ROLES)) == has_old_roles
 
+    tool.apply()
+    site.run(ROLLBACK)
+    assert site.metadata("uid", POOLS).keys() == {"lan"}, "a pool from Crier's values survives the rollback"
+
+
+def test_frr_k8s_is_deleted_only_if_it_is_unused_or_the_user_agrees(site, tool):
+    tool.install_metallb(Metallb())
+    site.run(PREPARE)
+    selector = {"nodeSelector": {"matchLabels": {"kubernetes.io/hostname": "node-1"}}}
+    of_speaker = OWN_FRR_CONFIGURATION | {"metadata": {"name": "metallb-node-1"}, "spec": selector}
+    site.create_unchecked(FRR_CONFIGURATIONS, of_speaker)
+    site.create_unchecked(BGP_PEER_OBJECTS, PEER)
+    assert "and so end all BGP sessions; keep it" in site.refusal_of(tool.migrate)
+
+    site.rest.request("DELETE", f"{BGP_PEER_OBJECTS}/router")
+    site.create_unchecked(FRR_CONFIGURATIONS, OWN_FRR_CONFIGURATION)
+    assert "and so delete your FRRConfigurations" in site.refusal_of(lambda: tool.migrate(frr_k8s=True))
+    site.run(f"kubectl -n {SYSTEM} annotate daemonset metallb-frr-k8s helm.sh/resource-policy=keep")
+    assert "and so delete your FRRConfigurations" in site.refusal_of(tool.migrate), "the CRD is not kept"
+
+    site.run(f"kubectl -n {SYSTEM} annotate daemonset metallb-frr-k8s helm.sh/resource-policy-")
+    tool.helm(f"upgrade metallb {CHART} --set migration.removeFrrK8s=true")
+    assert site.metadata("uid", WORKLOADS["DaemonSet"]).keys() == {"metallb-speaker"}
+
+
+def test_speakers_take_over_a_kept_frr_k8s_and_can_leave_it_later(site, tool):
+    tool.install_metallb(Metallb())
+    site.create_unchecked(BGP_PEER_OBJECTS, PEER)
+    site.run(PREPARE)
+    site.run(KEEP_FRR_K8S)
+    assert "frrk8s.external: set `true`" in site.refusal_of(tool.migrate)
+    tool.migrate(frr_k8s=True)
+    tool.helm(f"upgrade metallb {CHART} --set speaker.updateStrategy.type=OnDelete")
+    assert "metallb:speaker-frr-k8s" in site.metadata("uid", *ROLES), (
+        "speakers delete their FRRConfigurations"
+    )
+    tool.helm(f"upgrade metallb {CHART} --reset-values")
+    site.run(re.search("`(kubectl delete .*frr-k8s.txt.)`", (CHECKOUT / "docs/frr.md").read_text())[1])
+    left = site.metadata("uid", CRDS, WEBHOOKS, *WORKLOADS.values(), *ROLES)
+    assert [name for name in left if "frr" in name] == []
+
+
+@pytest.mark.long
+def test_a_migration_from_metallb_0_13_deletes_no_legacy_pool(site, tool):
+    tool.install_metallb(Metallb("0.13.12"))
+    site.run(PREPARE)
+    spec = {"protocol": "layer2", "addresses": ["192.0.2.0/28"]}
+    pool = {
+        "apiVersion": "metallb.io/v1beta1",
+        "kind": "AddressPool",
+        "metadata": {"name": "old"},
+        "spec": spec,
+    }
+    site.create_unchecked(POOLS.replace("ipaddresspools", "addresspools"), pool)
+    assert "AddressPool old: Crier does not read this kind" in site.refusal_of(tool.migrate)
+
 
 @pytest.mark.long
 def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
-    Helm3(site).install_metallb(source(metallb.VERSION))
+    Helm3(site).install_metallb(Metallb())
     site.inject_ca()
     tool = Helm4(site)
     tool.migrate()
@@ -143,12 +217,15 @@ def test_helm_4_migrates_a_release_of_helm_3_without_preparation(site):
 
 def test_a_trial_beside_metallb(site, tool):
     """Both speakers use the node's ports.  MetalLB's webhook, which has no pod here, must not be asked."""
-    tool.install_metallb(source(metallb.VERSION))
+    tool.install_metallb(Metallb())
     site.inject_ca()
     trial = find_block("docs/trying.md", "helm install")
     site.refusal_of(lambda: site.run(trial.replace("crds: {enabled: false}", "")))
     site.run(trial)
     pods = [each["spec"]["template"]["spec"] for each in site.list("/apis/apps/v1/daemonsets")]
-    ours, metallbs = ({port["containerPort"] for port in pod["containers"][0]["ports"]} for pod in pods)
-    assert not ours & metallbs
+    ours, *others = (
+        {port["containerPort"] for container in pod["containers"] for port in container.get("ports", ())}
+        for pod in pods
+    )
+    assert ours.isdisjoint(set.union(*others))
     site.kube.kubectl("apply", "--filename=-", stdin=README_POOL.replace(SYSTEM, "crier"))

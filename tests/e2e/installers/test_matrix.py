@@ -1,16 +1,54 @@
 """Runs each operation with each tool, on a real API server of each version."""
 
 import json
+import re
+from functools import partial
 
 import pytest
+import yaml
 
-from lab.comparison import metallb
-from tests.e2e.installers.site import CRDS, POOLS, WORKLOADS
-from tests.e2e.installers.tools import DELETE_WEBHOOKS, PREPARE, TOOLS, Helm4, HelmRelease, ServerSide
+from tests.e2e.installers.site import (
+    BGP_PEER_OBJECTS,
+    FRR_CONFIGURATIONS,
+    L2_ADVERTISEMENTS,
+    OWN_FRR_CONFIGURATION,
+    PEER,
+    POOLS,
+    SERVICES,
+    WORKLOADS,
+)
+from tests.e2e.installers.tools import (
+    DELETE_WEBHOOKS,
+    KEEP_FRR_K8S,
+    PREPARE,
+    README_POOL,
+    TOOLS,
+    ClientSide,
+    Helm3,
+    Helm4,
+    HelmRelease,
+    Metallb,
+    ServerSide,
+    Template,
+)
 from tests.e2e.migration import releases
-from tests.e2e.migration.metallb_source import source
 
-UNPREPARED = {Helm4: "kubectl patch crd", HelmRelease: "kubectl patch crd", ServerSide: "webhookClientConfig: Forbidden"}
+STARTS = (Metallb(), Metallb(mode="native"), Metallb("0.14.9", "frr"), Metallb("0.13.12", "frr"))
+QUICK = {
+    *((tool, Metallb()) for tool in (Helm3, Helm4, HelmRelease, ServerSide, Template)),
+    (ClientSide, Metallb("0.14.9", "frr")),  # has sidecars, which the migration must remove
+}
+"""The migrations without the marker `long`."""
+MIGRATIONS = [
+    pytest.param(tool, start, marks=() if (tool, start) in QUICK else pytest.mark.long)
+    for tool in (*TOOLS, HelmRelease)
+    for start in STARTS
+]
+UNPREPARED = {
+    Helm4: "kubectl patch crd",
+    HelmRelease: "kubectl patch crd",
+    ServerSide: "webhookClientConfig: Forbidden",
+}
 """The message of each tool with server-side apply if the user skips the preparation."""
 
 
@@ -32,58 +70,88 @@ def test_install_and_uninstall(site, tool):
     assert site.list(*WORKLOADS.values()) == []
 
 
-@pytest.mark.parametrize("version", [metallb.VERSION, pytest.param("0.14.9", marks=pytest.mark.long)])
-@pytest.mark.parametrize("tool", [*TOOLS, HelmRelease], indirect=True)
-def test_migrate_and_go_back(site, tool, version):
-    tool.install_metallb(source(version))
-    site.inject_ca()
-    objects = site.metadata("uid", CRDS, *WORKLOADS.values())
-    preflight = json.loads(site.run("crier check --cluster -o json"))
-    assert preflight["installation"]["tool"] == tool.detected_as
-    assert ("patch crd" in preflight["installation"]["steps"][0]) == (type(tool) in UNPREPARED)
-    assert all("mode frr" in each["cause"] for each in preflight["findings"])
-    if words := UNPREPARED.get(type(tool)):
-        assert words in site.refusal_of(tool.migrate)
+def name_parameter(value):
+    return getattr(value, "__name__", str(value))
 
-    site.run(PREPARE)
-    site.inject_ca()  # MetalLB's controller reacts to each change of the CRD
-    tool.migrate()
+
+def is_unused(start, name):
+    """Return True for an object of MetalLB's chart that nothing uses, and that Helm may therefore delete."""
+    is_idle_frr_k8s = start.mode == "native" and re.search("frr-?k8s", name)
+    return is_idle_frr_k8s or name == "addresspools.metallb.io"
+
+
+def set_up_metallb(site, tool, kubelets, start):
+    """Install MetalLB, and add the objects of a user and of MetalLB's controller."""
+    tool.install_metallb(start)
+    site.inject_ca()
+    site.add_secrets("memberlist", "metallb-memberlist")
+    pool, advertisement = yaml.safe_load_all(README_POOL)
+    site.create_unchecked(POOLS, pool)
+    site.create_unchecked(L2_ADVERTISEMENTS, advertisement)
+    if start.mode != "native":
+        site.create_unchecked(BGP_PEER_OBJECTS, PEER)
+    if start.mode == "frr-k8s":
+        site.create_unchecked(FRR_CONFIGURATIONS, OWN_FRR_CONFIGURATION)
+    site.rest.create(SERVICES, {"metadata": {"name": "old"}, "spec": {"ports": [{"port": 80}]}})
+    kubelets.roll_out()
+
+
+@pytest.mark.parametrize(("tool", "start"), MIGRATIONS, indirect=["tool"], ids=name_parameter)
+def test_migrate_and_go_back(site, kubelets, tool, start):
+    set_up_metallb(site, tool, kubelets, start)
+    installation = json.loads(site.run("crier check --cluster -o json || true"))["installation"]
+    assert installation["tool"] == tool.detected_as
+    assert any("patch crd" in step for step in installation["steps"]) == (type(tool) in UNPREPARED)
+
+    has_frr_k8s = start.mode == "frr-k8s"
+    with site.undisturbed(kubelets, may_delete=partial(is_unused, start)):
+        if has_frr_k8s:
+            site.run(KEEP_FRR_K8S)
+        if words := UNPREPARED.get(type(tool)):
+            assert words in site.refusal_of(lambda: tool.migrate(has_frr_k8s))
+        site.run(PREPARE)
+        site.inject_ca()  # MetalLB's controller reacts to each change of the CRD
+        tool.migrate(has_frr_k8s)
+        site.run(DELETE_WEBHOOKS)
+        for resource in ("namespaces", "secrets"):
+            assert site.speaker_may_watch(resource), "MetalLB's speakers run until they are replaced"
     assert "crier-speaker" in tool.manifests()
     site.check_workloads(tool.manifests())
     assert site.conversion() == "None"
-    for resource in ("namespaces", "secrets"):
-        assert site.speaker_may_watch(resource), "MetalLB's speakers run until they are replaced"
-    site.run(DELETE_WEBHOOKS)
-    tool.add_pool()
     assert site.serve("web") == "192.0.2.200"
 
-    tool.return_to_metallb(source(version))
+    with site.undisturbed(kubelets):
+        tool.return_to_metallb(start)
     assert "crier-speaker" not in tool.manifests()
     site.check_workloads(tool.manifests())
     assert site.conversion() == "Webhook"
-    assert site.metadata("uid", POOLS).keys() == {"lan"}
-    assert site.metadata("uid", CRDS, *WORKLOADS.values()).items() >= objects.items()
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("option", [None, "pod-failover"])
-def test_upgrade_and_roll_back(site, tool, option):
+def test_upgrade_and_roll_back(site, kubelets, tool, option):
     releases.unpack(releases.RELEASES[-1], site.directory / "old")
     tool.apply(option, "old")
-    objects = site.metadata("uid", CRDS, POOLS, *WORKLOADS.values())
-    tool.apply(option)
+    site.add_secrets("memberlist", "metallb-memberlist")
+    kubelets.roll_out()
+    with site.undisturbed(kubelets):
+        tool.apply(option)
     site.check_workloads(tool.manifests())
-    tool.roll_back(option, "old")
+    with site.undisturbed(kubelets):
+        tool.roll_back(option, "old")
     site.check_workloads(tool.manifests())
-    assert site.metadata("uid", CRDS, POOLS, *WORKLOADS.values()) == objects
 
 
 @pytest.mark.long
-def test_turn_each_option_on_and_off(site, tool):
+def test_turn_each_option_on_and_off(site, kubelets, tool):
     """Each step turns the previous option off."""
     site.add_prometheus_kinds()
-    for option in (None, *tool.options, None):
-        tool.apply(option)
+    tool.apply()
+    site.add_secrets("one", "two")
+    kubelets.roll_out()
+    for option in (*tool.options, None):
+        with site.undisturbed(kubelets):
+            tool.apply(option)
         site.check_workloads(tool.manifests())
         if option == "webhooks":
             site.inject_ca()

@@ -1,18 +1,22 @@
 """The tools with which people install Crier.  They run the documented command where there is one.
 
 `apply(option, root)` installs or upgrades from the directory `root`/manifests, with one of the tool's
-`options`.  `manifests()` returns what the tool has applied last.
+`options`.  `manifests()` returns what the tool has applied last.  MetalLB's chart always has its default
+values.  `migrate(frr_k8s=True)` uses the guide's settings for an FRR-K8s that stays.
 """
 
 import json
 import re
 import shutil
+from dataclasses import dataclass
 
 import yaml
 
+from lab.comparison import metallb
 from lab.kube.install import SYSTEM
 from tests.docs.blocks import find_block
 from tests.e2e.installers.site import downloaded
+from tests.e2e.migration.metallb_source import source
 from tests.manifests.helm import IMAGE
 from tests.manifests.render import COMPONENTS
 
@@ -20,12 +24,14 @@ INSTALLATION, MIGRATING = "docs/installation.md", "docs/migrating.md"
 PREPARE = find_block(MIGRATING, "f:caBundle")
 DELETE_WEBHOOKS = find_block(MIGRATING, "delete validatingwebhookconfiguration")
 DELETE_NETWORK_POLICIES = find_block(MIGRATING, "delete networkpolicy")
+ROLLBACK = find_block(MIGRATING, "helm rollback").replace("REVISION", "1")
+KEEP_FRR_K8S = find_block(MIGRATING, "frr-k8s.txt")
+FRR_K8S_VALUES = yaml.safe_load(find_block(MIGRATING, "external: true"))
 FLUX_CHART = yaml.safe_load(find_block(MIGRATING, "sourceRef"))["chart"]["spec"]["chart"]
 UNINSTALL = find_block(INSTALLATION, "kubectl delete --wait=false")
 README_POOL = find_block("README.md", "kind: IPAddressPool").split("EOF")[1].removeprefix("'")
 
 POOL = {"ipAddressPools": {"lan": {"addresses": ["192.0.2.200-192.0.2.250"]}}}
-METALLB_VALUES = {"frrk8s": {"enabled": False}, "speaker": {"logLevel": "debug"}}
 ON, OFF = {"enabled": True}, {"enabled": False}
 EXTRA = {"extraArgs": ["--log-level=debug"], "extraEnv": [{"name": "METALLB_NAMESPACE", "value": SYSTEM}]}
 CHART_OPTIONS = {
@@ -46,6 +52,30 @@ CHART_OPTIONS = {
         | {"serviceMonitor": ON, "prometheusRule": ON, "dashboard": ON},
     },
 }
+
+
+@dataclass(frozen=True)
+class Metallb:
+    """An installation of MetalLB from which a migration starts."""
+
+    version: str = metallb.VERSION
+    mode: str = "frr-k8s"
+    """Selects the file of the manifests.  With "native", the user has no BGP."""
+
+    def __str__(self):
+        return f"{self.version}-{self.mode}"
+
+    @property
+    def chart(self):
+        return source(self.version) / "charts/metallb"
+
+    @property
+    def manifests(self):
+        return source(self.version) / f"config/manifests/metallb-{self.mode}.yaml"
+
+
+def migration_values(frr_k8s):
+    return FRR_K8S_VALUES if frr_k8s else {}
 
 
 def chart_values(option=None):
@@ -82,23 +112,28 @@ class Helm3:
     def uninstall(self):
         self.site.run(find_block(INSTALLATION, "helm uninstall"))
 
-    def install_metallb(self, source):
-        self.helm(f"install metallb {source}/charts/metallb", METALLB_VALUES)
+    def install_metallb(self, metallb):
+        self.helm(f"install metallb {metallb.chart} --create-namespace")
 
-    def migrate(self):
+    def migrate(self, frr_k8s=False):
+        if frr_k8s:
+            self.site.write("values.yaml", FRR_K8S_VALUES)
         self.site.run(find_block(MIGRATING, "helm upgrade"))
 
-    def add_pool(self):
-        self.apply()
-
-    def return_to_metallb(self, source):
-        self.site.run(find_block(MIGRATING, "helm rollback").replace("REVISION", "1"))
+    def return_to_metallb(self, metallb):
+        if metallb.mode == "frr-k8s":
+            self.helm(f"upgrade metallb {metallb.chart} --reset-values")
+        else:
+            self.site.run(ROLLBACK)
 
 
 class Helm4(Helm3):
     def __init__(self, site):
         super().__init__(site)
         site.shell.use(downloaded("helm-4", "helm"))
+
+    def return_to_metallb(self, metallb):
+        self.site.run(ROLLBACK)
 
 
 class HelmRelease(Helm4):
@@ -112,17 +147,15 @@ class HelmRelease(Helm4):
         name = yaml.safe_load((self.site.directory / chart / "Chart.yaml").read_text())["name"]
         if name != json.loads(self.helm("get metadata metallb --output json"))["chart"]:
             self.helm("uninstall metallb")
-        self.helm(f"upgrade --install metallb {chart} --take-ownership --force-conflicts", values)
+        self.helm(
+            f"upgrade --install metallb {chart} --reset-values --take-ownership --force-conflicts", values
+        )
 
-    def migrate(self):
-        self.reconcile(FLUX_CHART, METALLB_VALUES)
+    def migrate(self, frr_k8s=False):
+        self.reconcile(FLUX_CHART, migration_values(frr_k8s))
 
-    def add_pool(self):
-        self.reconcile(FLUX_CHART, chart_values())
-
-    def return_to_metallb(self, source):
-        self.site.run(find_block(MIGRATING, "helm rollback").partition("helm rollback")[0])
-        self.reconcile(source / "charts/metallb", METALLB_VALUES)
+    def return_to_metallb(self, metallb):
+        self.reconcile(metallb.chart, {})
 
 
 class FileTool:
@@ -139,46 +172,43 @@ class FileTool:
     def roll_back(self, option, root):
         self.apply(option, root)
 
-    def return_to_metallb(self, source):
+    def return_to_metallb(self, metallb):
         self.site.run(DELETE_NETWORK_POLICIES)
-        self.install_metallb(source)
+        self.install_metallb(metallb)
 
 
 class ClientSide(FileTool):
     options = tuple(name for name in COMPONENTS if name != "no-admission-policies")
     command = "kubectl apply -f"
 
-    def render(self, base, option=None, root="dist"):
+    def render(self, option=None, root="dist"):
         components = [f"{root}/manifests/components/{option}"] if option else []
         if self.site.minor_version < 30:
             components.append("dist/manifests/components/no-admission-policies")
-        kustomization = {"resources": [f"{root}/manifests/{base}"], "components": components}
+        kustomization = {"resources": [f"{root}/manifests/base"], "components": components}
         self.site.write("kustomization.yaml", kustomization)
         self.site.run("kubectl kustomize > rendered.yaml")
 
     def install(self):
-        self.render("recommended")
+        file = "crier.yaml" if self.site.minor_version >= 30 else "crier-before-1.30.yaml"
+        shutil.copyfile(self.site.directory / "dist" / file, self.site.directory / "rendered.yaml")
         self.site.run(f"{self.command} rendered.yaml")
-        self.add_pool()
+        self.site.run(f"{self.command} - <<'EOF'{README_POOL}EOF")
 
     def apply(self, option=None, root="dist"):
-        self.render("base", option, root)
+        self.render(option, root)
         self.site.run(f"{self.command} rendered.yaml")
 
     def uninstall(self):
         self.site.run(UNINSTALL.replace("dist/crier.yaml", "rendered.yaml"))
 
-    def install_metallb(self, source):
-        """Choose the manifests with sidecars, which the migration must remove."""
-        shutil.copyfile(source / "config/manifests/metallb-frr.yaml", self.site.directory / "rendered.yaml")
+    def install_metallb(self, metallb):
+        shutil.copyfile(metallb.manifests, self.site.directory / "rendered.yaml")
         self.site.run(f"{self.command} rendered.yaml")
 
-    def migrate(self):
-        self.render("base")
+    def migrate(self, frr_k8s=False):
+        self.render("frr-k8s" if frr_k8s else None)
         self.site.run(find_block(MIGRATING, self.command).replace("dist/crier-base.yaml", "rendered.yaml"))
-
-    def add_pool(self):
-        self.site.run(f"{self.command} - <<'EOF'{README_POOL}EOF")
 
 
 class ServerSide(ClientSide):
@@ -215,16 +245,13 @@ class Template(FileTool):
         script = script.replace("app=", "app.kubernetes.io/name=")
         self.site.run(script.replace("dist/crier.yaml", "rendered.yaml"))
 
-    def install_metallb(self, source):
+    def install_metallb(self, metallb):
         self.site.run("kubectl apply -f dist/manifests/base/namespace.yaml; mkdir -p metallb/manifests")
-        self.site.run(f"cp -rT --no-preserve=mode {source}/charts/metallb metallb/manifests/chart")
-        self.render_and_apply("metallb", METALLB_VALUES)
+        self.site.run(f"cp -rT --no-preserve=mode {metallb.chart} metallb/manifests/chart")
+        self.render_and_apply("metallb", {})
 
-    def migrate(self):
-        self.render_and_apply("dist", METALLB_VALUES)
-
-    def add_pool(self):
-        self.apply()
+    def migrate(self, frr_k8s=False):
+        self.render_and_apply("dist", migration_values(frr_k8s))
 
 
 class HelmCharts(Template):
