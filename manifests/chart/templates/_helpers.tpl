@@ -16,6 +16,9 @@ Every template includes this first.
 {{- range list .Values.controller .Values.speaker }}
 {{- include "crier.textSelectors" .affinity }}
 {{- include "crier.textSelectors" .tolerations }}
+{{- /* Helm 4 keeps a null that has no default, and the API server would read `cpu: null` as a limit of 0. */}}
+{{- $limits := dig "limits" (dict) (default dict .resources) }}
+{{- range $name, $amount := $limits }}{{ if kindIs "invalid" $amount }}{{ $_ := unset $limits $name }}{{ end }}{{ end }}
 {{- end }}
 {{- end }}
 
