@@ -173,9 +173,10 @@ class Transport:
     ) -> urllib3.response.BaseHTTPResponse:
         url = self.host + path + (f"?{urlencode(query)}" if query else "")
         try:
-            headers = urllib3.HTTPHeaderDict({"Accept": "application/json", "User-Agent": "crier"})
+            headers = urllib3.HTTPHeaderDict({"User-Agent": "crier"})
             headers.extend(self._access.credentials())
             headers.extend(extra or {})
+            headers.setdefault("Accept", "application/json")
             if body is not None:
                 headers["Content-Type"] = content_type
             _check(headers)
