@@ -17,7 +17,7 @@ from typing import Final, Literal, Union, get_args, get_origin, get_type_hints
 from crier.diagnosis.overview import Overview
 from crier_cli import doctor, rebalance, simulate, undrain
 from crier_cli.check import command as check
-from crier_cli.check.preflight.command import Preflight
+from crier_cli.check.preflight.result import Preflight
 from crier_cli.drain import command as drain
 from crier_cli.events import Events
 from crier_cli.pools import Pools

@@ -1,8 +1,23 @@
-"""`crier check --cluster`: says what would change if Crier replaced MetalLB.  It only reads.
+"""`crier check --cluster`: compares the cluster with what the migration from MetalLB would leave.
 
-snapshot.py       reads the cluster; `workloads.py` decodes MetalLB's Deployment and DaemonSet
-forecast.py       runs the controller's allocator on the snapshot
-findings.py       finds the objects and settings that Crier would refuse or ignore
-installation.py   recognizes how MetalLB was installed, and has the matching steps
-command.py        puts them together, and prints the result
+It only reads, and only the first three modules do I/O.
+
+snapshot.py        reads the cluster; `workloads.py` decodes MetalLB's Deployment and DaemonSet
+neighbors.py       reads the objects of other programs that the migration affects
+inventory.py       lists the objects that belong to the same Helm release, Kustomization or Application
+managers.py        finds out who manages the installation
+deletions.py       finds the objects that the migration deletes
+settings.py        splits a workload into settings; `stock.py` has those that MetalLB ships
+differences.py     decides what becomes of each other setting
+carry_over.py      writes the kustomization or the Helm values that keep these settings
+forecast.py        predicts the addresses, with the controller's allocator
+metallb.py         finds what MetalLB's speakers announce, by the rules of their version
+speakers.py        predicts what Crier's speakers announce, with their planners
+announcements.py   compares both
+findings.py        finds the objects, versions and managers that stand in the way
+migration.py       decides what the steps must carry over and protect
+installation.py    has the steps for each installer
+result.py          puts the parts together; `command.py` prints the result
+
+The tables name what is known to be harmless.  Whatever they do not name is reported.
 """

@@ -1,41 +1,28 @@
-"""Judges a snapshot of the cluster, and prints the result."""
+"""Runs the preflight, and prints its result."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import defaultdict
 from typing import Final
 
-from crier.inspect.objects import flag_of
 from crier.ops.text import printable, some
-from crier_cli.check.preflight.findings import ClusterFinding, check_objects, check_workload
-from crier_cli.check.preflight.forecast import ServiceChange, forecast
-from crier_cli.check.preflight.installation import Installation, Tool, describe_installation
-from crier_cli.check.preflight.snapshot import Snapshot, read_snapshot
+from crier_cli.check.preflight.announcements import Announcement
+from crier_cli.check.preflight.managers import Tool
+from crier_cli.check.preflight.result import Preflight, judge
+from crier_cli.check.preflight.snapshot import read_snapshot
 from crier_cli.common.command import CliError, Command, Exit
+from crier_cli.common.output import Table
 
-_ONLY_SPEAKERS_KNOW: Final = (
-    "whether a Service has the address of a gateway, of the API server or of a node's second interface"
-)
 _PHRASES: Final = {
     "loses": "would lose {before}",
     "moves": "would change from {before} to {after}",
     "gains": "would get {after}",
     "unannounced": "would keep {before}, but not be announced",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Preflight:
-    services: int
-    """Number of Services of type LoadBalancer that Crier would serve."""
-    changes: tuple[ServiceChange, ...]
-    findings: tuple[ClusterFinding, ...]
-    installation: Installation
-    not_checked: tuple[str, ...]
-
-    @property
-    def has_errors(self) -> bool:
-        return any(each.severity == "error" for each in self.findings)
+_MAX_ROWS: Final = 10
+"""Number of Services in the table without `-o wide`."""
+_MAX_LINE: Final = 1 << 20
+"""Limit for a line of the steps, in characters.  A line that is cut would be another command."""
 
 
 async def check_cluster(command: Command) -> Exit:
@@ -48,56 +35,93 @@ async def check_cluster(command: Command) -> Exit:
         )
     result = judge(snapshot, command.options.lb_class)
     command.report("Preflight", result, _show)
-    return Exit.WRONG if result.changes or result.has_errors else Exit.OK
-
-
-def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
-    """`lb_class`: the class that Crier will serve; None for that of MetalLB's controller."""
-    main = snapshot.workloads.get("controller") or snapshot.workloads.get("speaker")
-    if lb_class is None:
-        lb_class = flag_of(main.arguments, "lb-class") if main else ""
-    services = [
-        each
-        for each in snapshot.services.values()
-        if each.is_load_balancer and (each.load_balancer_class or "") == lb_class
-    ]
-    installation = describe_installation(main, snapshot.peers_crd) if main else Installation()
-    findings = list(check_objects(snapshot, services))
-    for workload in snapshot.workloads.values():
-        findings += check_workload(workload, has_values=bool(installation.release))
-    findings.sort(key=lambda each: each.severity)
-    not_checked = [_ONLY_SPEAKERS_KNOW]
-    if installation.release:
-        not_checked.append("your Helm values; the chart checks them before it changes anything")
-    if snapshot.peers_crd is None:
-        not_checked.append("whether the CRDs need the step in docs/migrating.md#prepare")
-    changes = tuple(forecast(snapshot, lb_class))
-    return Preflight(len(services), changes, tuple(findings), installation, tuple(not_checked))
+    if result.changes or result.has_errors:
+        return Exit.WRONG
+    return Exit.PARTIAL if result.unread else Exit.OK
 
 
 def _show(command: Command, result: Preflight) -> None:
+    _show_changes(command, result)
+    for found in result.findings:
+        command.say(f"{found.severity}: {found.object}: {found.cause}")
+        command.out.write(f"  -> {printable(found.fix)}\n")
+    command.out.write("\n")
+    _show_announcements(command, result)
+    _show_deletions(command, result)
+    if result.unread:
+        command.say(f"Could not read {some(result.unread, 10)}, so the result is incomplete.")
+    for what in result.not_checked:
+        command.say(f"Not checked: {what}.")
+    _show_steps(command, result)
+
+
+def _is_wide(command: Command) -> bool:
+    return bool(getattr(command.options, "all", False))  # only `-o wide` sets it
+
+
+def _show_changes(command: Command, result: Preflight) -> None:
+    count = len(result.announcements)
     if result.changes:
-        command.say(f"{len(result.changes)} of {result.services} Services would change.")
+        command.say(f"{len(result.changes)} of {max(count, len(result.changes))} Services would change.")
     elif result.has_errors:
-        command.say("No Service would change its address, but correct the errors below first.")
+        command.say("The migration is not safe until you have dealt with the errors below.")
     else:
-        command.say(f"No Service would change ({result.services} checked).")
+        command.say(f"No Service would change ({count} checked).")
     for each in result.changes:
         gone = [address or "a host name" for address in each.before if address not in each.after]
         phrase = _PHRASES[each.change].format(
             before=", ".join(gone or each.before), after=", ".join(each.after)
         )
         command.say(f"{each.service} {phrase}: {each.why}")
-    for found in result.findings:
-        command.say(f"{found.severity}: {found.object}: {found.cause}")
-        command.out.write(f"  -> {found.fix}\n")
-    for what in result.not_checked:
-        command.say(f"Not checked: {what}.")
+
+
+def _show_announcements(command: Command, result: Preflight) -> None:
+    """Print a table of the Services, first those that differ."""
+    rows = sorted(result.announcements, key=lambda each: each.before == each.after)
+    shown = rows if _is_wide(command) else rows[:_MAX_ROWS]
+    table = Table("SERVICE", "ADDRESS", "ANNOUNCED NOW", "AFTER THE STEPS")
+    for each in shown:
+        table.add_row(
+            each.service if each.has_endpoints else f"{each.service} (once it has pods)",
+            ", ".join(each.after.addresses) or "-",
+            _describe(each.before),
+            "the same" if each.before == each.after else _describe(each.after),
+        )
+    if shown:
+        command.table(table)
+    if len(shown) < len(rows):
+        command.say(f"-o wide shows the other {len(rows) - len(shown)} Services.")
+
+
+def _describe(announcement: Announcement) -> str:
+    parts = []
+    if announcement.layer2:
+        owner, *others = announcement.layer2
+        parts.append(f"layer 2 by {owner}" + (f" (else {some(others, 2)})" if others else ""))
+    senders: dict[str, set[str]] = defaultdict(set)
+    for route in announcement.bgp:
+        senders[route.peer].update(route.nodes)
+    parts += [f"BGP to {peer} by {some(sorted(nodes))}" for peer, nodes in senders.items()]
+    return "; ".join(parts) or "not announced"
+
+
+def _show_deletions(command: Command, result: Preflight) -> None:
+    owners = {"metallb": "of MetalLB", "frr-k8s": "of the unused FRR-K8s", "user": "of yours"}
+    for origin, owner in owners.items():
+        if titles := [each.title for each in result.deletions if each.origin == origin]:
+            most = len(titles) if _is_wide(command) else 8
+            command.out.write(
+                f"Would delete these objects {owner}: {printable(some(titles, most), _MAX_LINE)}.\n"
+            )
+
+
+def _show_steps(command: Command, result: Preflight) -> None:
     installation = result.installation
     if installation.tool is Tool.UNKNOWN:
         command.say(f"MetalLB's Deployment and DaemonSet are not in {command.namespace}. To migrate:")
     else:
         name = f"MetalLB {installation.version}".strip()
-        command.say(f"{name} was installed with {installation.tool}. To migrate, run `make image`, and then:")
-    for step in installation.steps:
-        command.out.write(f"  {printable(step)}\n")
+        tool = "another manager" if installation.tool is Tool.OTHER else installation.tool
+        command.say(f"{name} was installed with {tool}. To migrate, run `make image`, and then:")
+    # Without indentation, because a here-document must end at the start of a line.
+    command.out.write("".join(f"\n{printable(step, _MAX_LINE)}" for step in installation.steps) + "\n")

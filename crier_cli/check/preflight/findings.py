@@ -1,41 +1,35 @@
-"""Finds the objects and settings that Crier would refuse or ignore.  Does no I/O."""
+"""Finds the objects, versions and managers that stand in the way of a migration.  Does no I/O."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from allocator.config.validation import validate
-from allocator.settings import Settings as ControllerSettings
+from crier.inspect.objects import flag_of
 from crier.kube.model.common_mistakes import OLD_CONFIG_MAP, OLD_CONFIG_MAP_FIX, useless_annotations
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.service import Service
 from crier.kube.model.states import CONFIGURATION_ERROR
-from crier.ops.settings import flags
-from crier.ops.settings.flags import SettingsError
-from crier.ops.settings.without_effect import find_mistakes
-from crier_cli.check.preflight.snapshot import Snapshot
-from crier_cli.check.preflight.workloads import Workload
-from speaker.settings import BgpType
-from speaker.settings import Settings as SpeakerSettings
-
-OLDEST_METALLB: Final = (0, 13, 2)
-_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
-_OF_EACH_POD: Final = {"METALLB_POD_NAME": "pod", "METALLB_NODE_NAME": "node", "METALLB_HOST": "192.0.2.1"}
-"""Stand-ins for the values that the kubelet fills in."""
-_IN_MANIFESTS: Final = re.compile(
-    r"--(namespace|pod-name|node-name|host|port|deployment|tls-min-version|bgp-type|frr.*|webhook-.*"
-    r"|ml-(bindaddr|secret-key-path))=.*|--ml-labels=app=metallb,component=speaker|--ml-secret-name=memberlist"
+from crier_cli.check.preflight.managers import (
+    find_reconciler,
+    find_tool,
+    list_unknown_editors,
+    list_unknown_installers,
 )
-"""Matches the settings that MetalLB's own manifests have.  Crier's have the equivalent."""
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.workloads import NEWEST, OLDEST, Version, Workload
+
+_CORRECT: Final = "correct the field; docs/reference.md lists the valid values"
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterFinding:
+    """Something that the user must know or do before the migration."""
+
     severity: Literal["error", "warning"]
-    """An `error` must be corrected before the migration."""
+    """An `error` can harm a Service or an object of yours, unless you follow `fix`."""
     object: str
     cause: str
     fix: str
@@ -67,74 +61,102 @@ def check_objects(snapshot: Snapshot, services: Iterable[Service]) -> Iterator[C
             )
 
 
-def check_workload(workload: Workload, *, has_values: bool) -> Iterator[ClusterFinding]:
-    """`has_values`: the settings come from a chart's values, which the migration keeps."""
-    title = workload.title
-    version = re.match(r"v?(0)\.(\d{1,3})\.(\d{1,3})", workload.version)
-    if version and "metallb" in workload.image and tuple(map(int, version.groups())) < OLDEST_METALLB:
-        fix = f"upgrade MetalLB to {'.'.join(map(str, OLDEST_METALLB))} or newer first"
-        yield ClusterFinding("error", title, f"MetalLB {workload.version} is too old for a migration", fix)
-    settings, refused = _parse_settings(workload)
-    for cause in refused:
-        yield ClusterFinding("warning", title, f"Crier would refuse {cause}", "do not carry it over")
-    if settings is None:
-        return
-    for cause in find_mistakes(settings, {}):
-        yield ClusterFinding("warning", title, cause, "do not carry it over")
-    if not has_values and (own := " ".join(_list_own_settings(settings))):
-        fix = "add that to Crier's container with a kustomize patch before you apply the manifests"
-        yield ClusterFinding("warning", title, f"Crier's manifests would drop your {own}", fix)
-    if isinstance(settings, SpeakerSettings):
-        yield from _check_speaker(title, settings)
+def check_legacy_pools(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    for name in snapshot.neighbors.legacy_pools:
+        fix = "replace it with an IPAddressPool and an advertisement"
+        yield ClusterFinding("error", f"AddressPool {name}", "Crier does not read this kind", fix)
 
 
-def _parse_settings(workload: Workload) -> tuple[ControllerSettings | SpeakerSettings | None, list[str]]:
-    """Return the settings as Crier reads them, and why it refuses the others."""
-    environ = {name: value for name, value in workload.variables.items() if value}
-    environ |= {**_OF_EACH_POD, "METALLB_NAMESPACE": workload.metadata.namespace}
-    if workload.variables.get("METALLB_ML_BIND_ADDR", "") is None:
-        environ["METALLB_ML_BIND_ADDR"] = environ["METALLB_HOST"]
-    settings: ControllerSettings | SpeakerSettings | None = None
-    kind: type[Any] = SpeakerSettings if workload.component == "speaker" else ControllerSettings
-    accepted: list[str] = []
-    refused: dict[str, None] = {}
-    for words in _group_by_flag(workload.arguments):
-        try:
-            settings = flags.parse(kind, workload.component, [*accepted, *words], environ)
-            accepted += words
-        except SettingsError as problem:
-            refused[str(problem)] = None
-    return settings, list(refused)
+def check_workloads(snapshot: Snapshot, *, has_chart: bool) -> Iterator[ClusterFinding]:
+    """Yield the workloads that the steps would not replace, and the effects of MetalLB's version and mode."""
+    for component in ("controller", "speaker"):
+        if component not in snapshot.workloads:
+            cause = f"MetalLB's {component} is not there, so the forecast assumes its default settings"
+            yield ClusterFinding("warning", f"Namespace {snapshot.namespace}", cause, "check the flag -n")
+    for workload in snapshot.further_workloads:
+        cause = f"it is a second {workload.component}, which the steps do not replace and the forecast omits"
+        yield ClusterFinding("error", workload.title, cause, "migrate or remove it by hand")
+    for workload in snapshot.workloads.values():
+        if not has_chart and workload.metadata.name != workload.component:
+            cause = f"Crier's is named {workload.component}, so both would run"
+            yield ClusterFinding("error", workload.title, cause, "give Crier's objects the names of yours")
+        if not workload.runs_crier:
+            yield from _check_version(workload)
+    if (speaker := snapshot.workloads.get("speaker")) and not speaker.runs_crier:
+        yield from _check_speaker(speaker, snapshot)
 
 
-def _group_by_flag(arguments: Iterable[str]) -> list[list[str]]:
-    """Return the words before the first flag, and then each flag with its value."""
-    groups: list[list[str]] = [[]]
-    for word in arguments:
-        if word.startswith("-"):
-            groups.append([])
-        groups[-1].append(word)
-    return [each for each in groups if not flags.flag_names(each) & {"h", "help", "version"}]  # these exit
+def _check_version(workload: Workload) -> Iterator[ClusterFinding]:
+    title, version = workload.title, workload.version
+    if version is None or version > NEWEST:
+        cause = f"the forecast assumes the rules of MetalLB {_format(NEWEST)} for the image {workload.image}"
+        yield ClusterFinding("warning", title, cause, "compare it with what the speakers announce")
+    elif version < OLDEST:
+        fix = f"upgrade MetalLB to {_format(OLDEST)} or newer first"
+        yield ClusterFinding("error", title, f"MetalLB {workload.tag} is too old for a migration", fix)
 
 
-def _list_own_settings(settings: ControllerSettings | SpeakerSettings) -> Iterator[str]:
-    for field, flag in flags.declared(type(settings)).items():
-        value = getattr(settings, field)
-        text = f"{flag.name}={','.join(map(str, value)) if isinstance(value, tuple) else value}"
-        if (
-            flag.needs != flags.NEVER
-            and not _IN_MANIFESTS.fullmatch(text)
-            and value != flag.parse(flag.default)
-        ):
-            yield text
+def _format(version: Version) -> str:
+    return ".".join(map(str, version))
 
 
-def _check_speaker(title: str, settings: SpeakerSettings) -> Iterator[ClusterFinding]:
-    if not settings.membership:
-        cause = "the speakers use no gossip, so two nodes may answer for an address during the rolling update"
-        yield ClusterFinding(
-            "warning", title, cause, "turn memberlist on first; see docs/migrating.md#before"
-        )
-    if settings.bgp_type is not BgpType.NATIVE:
-        cause = f"MetalLB runs in the mode {settings.bgp_type}, but Crier speaks BGP itself by default"
+def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    title, version = speaker.title, speaker.version or NEWEST
+    two_owners = "so two nodes may answer for an address during the rolling update"
+    if not _has_gossip(speaker):
+        fix = "turn memberlist on first; see docs/migrating.md#before"
+        yield ClusterFinding("warning", title, f"the speakers use no gossip, {two_owners}", fix)
+    elif version < (0, 14, 0):
+        cause = f"MetalLB 0.13 derives another gossip key than Crier, {two_owners}"
+        yield ClusterFinding("warning", title, cause, "migrate at a quiet time")
+    if version < (0, 16, 0) and flag_of(speaker.arguments, "port") == "7472":
+        cause = "the metrics move from HTTP on port 7472 to HTTPS with authentication on port 9120"
+        yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/monitoring.md")
+    if speaker.bgp_type == "frr" and snapshot.neighbors.has_bgp_extras:
+        cause = "Crier speaks BGP itself, so this configuration of FRR would have no effect"
+        yield ClusterFinding("error", "ConfigMap bgpextras", cause, "add the component frr; see docs/frr.md")
+    elif speaker.bgp_type == "frr" and snapshot.configuration.peers:
+        cause = "MetalLB runs in the mode frr, but Crier speaks BGP itself by default"
         yield ClusterFinding("warning", title, cause, "if you need FRR, see docs/frr.md")
+
+
+def _has_gossip(speaker: Workload) -> bool:
+    return all(
+        speaker.variables.get(variable, "") != "" or flag_of(speaker.arguments, flag)
+        for variable, flag in (("METALLB_ML_BIND_ADDR", "ml-bindaddr"), ("METALLB_ML_LABELS", "ml-labels"))
+    )
+
+
+def check_resource_policies(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    """Yield the objects that can give Crier's pods limits, or refuse the pods."""
+    for name, forces_cpu_limit in snapshot.neighbors.resource_policies.items():
+        if forces_cpu_limit:
+            cause = "Crier's pods have no CPU limit, so it would refuse or throttle them"
+            yield ClusterFinding("error", name, cause, "remove its rule for CPU limits")
+        else:
+            cause = "it also applies to Crier's pods, which request 100m and 96Mi, with a limit of 512Mi"
+            yield ClusterFinding("warning", name, cause, "check that it admits them")
+
+
+def check_managers(snapshot: Snapshot) -> Iterator[ClusterFinding]:
+    """Yield the programs that could undo the migration."""
+    see = "see docs/migrating.md#other-managers"
+    for workload in snapshot.workloads.values():
+        title, meta = workload.title, workload.metadata
+        if reconciler := find_reconciler(meta, snapshot.neighbors.helm_charts):
+            cause = f"it is managed by {reconciler}, which would apply MetalLB again"
+            yield ClusterFinding("error", title, cause, f"stop it without deleting anything; {see}")
+            continue
+        for name in list_unknown_installers(meta):
+            cause = f"it is managed by {name}, which Crier does not know, and which may apply MetalLB again"
+            yield ClusterFinding(
+                "error", title, cause, f"make the changes of the steps with that tool; {see}"
+            )
+        for name in list_unknown_editors(meta):
+            cause = f"{name} has changed its pods, and may also change Crier's"
+            yield ClusterFinding("warning", title, cause, "check what that program would do")
+    tools = {find_tool(each.metadata, snapshot.neighbors.helm_charts) for each in snapshot.workloads.values()}
+    if len(tools) > 1:
+        cause = f"controller and speakers have different installers ({', '.join(sorted(tools))})"
+        fix = "the steps are those for the controller; migrate the speakers with their own installer"
+        yield ClusterFinding("error", f"Namespace {snapshot.namespace}", cause, fix)

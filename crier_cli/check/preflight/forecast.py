@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal
 
 from allocator.addresses.former import KEEP_WITHOUT_POOL
 from allocator.addresses.reconcile import Allocator, addresses_in
 from allocator.events import ServiceEvent
+from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION
 from crier.kube.model.cluster_networks import find_pod_ranges, find_subnet_addresses
 from crier.kube.model.errors import find_object
 from crier.kube.model.node_addresses import find_node_addresses
-from crier.kube.model.other_hosts import find_other_hosts
+from crier.kube.model.other_hosts import AddressUser, find_other_hosts
 from crier.kube.model.pool import read_pools
 from crier.kube.model.service import Service
 from crier_cli.check.preflight.snapshot import Snapshot
@@ -22,28 +23,41 @@ from crier_cli.check.preflight.snapshot import Snapshot
 
 @dataclass(frozen=True, slots=True)
 class ServiceChange:
+    """A Service whose clients would notice the migration."""
+
     service: str
     change: Literal["loses", "moves", "gains", "unannounced"]
-    """`unannounced`: the Service keeps an address that no speaker of Crier announces."""
+    """`unannounced`: the Service keeps its addresses, but the LAN or a BGP peer no longer learns of one."""
     before: tuple[str, ...]
     after: tuple[str, ...]
     why: str
 
 
-def forecast(snapshot: Snapshot, lb_class: str) -> Iterator[ServiceChange]:
+@dataclass(frozen=True, slots=True)
+class Allocation:
+    """The Services after the controller has written all its decisions."""
+
+    services: Mapping[str, Service]
+    hosts: Mapping[Address, AddressUser]
+    """The addresses of nodes and other hosts, which no speaker announces."""
+    changes: Mapping[str, ServiceChange]
+    """The Services whose addresses change."""
+
+
+def forecast_addresses(snapshot: Snapshot, lb_class: str) -> Allocation:
     allocator = _make_allocator(snapshot, lb_class)
     settled, events = _settle(allocator, snapshot.services)
-    hosts = allocator.table.avoided.hosts
-    for key, service in sorted(snapshot.services.items()):
+    changes: dict[str, ServiceChange] = {}
+    for key, service in snapshot.services.items():
         before, after = service.ingress_ips, settled[key].ingress_ips
         had, has = set(addresses_in(service)), set(addresses_in(settled[key]))
         if had < has:
-            yield ServiceChange(key, "gains", before, after, "it waits for an address, and Crier finds one")
+            why = "it waits for an address, and Crier finds one"
+            changes[key] = ServiceChange(key, "gains", before, after, why)
         elif had != has or len(before) != len(after):
-            yield ServiceChange(key, "moves" if has - had else "loses", before, after, _explain(events[key]))
-        elif allocator.table.get(key) and (of_hosts := sorted(has & hosts.keys(), key=str)):
-            why = f"{of_hosts[0]} is an address of {hosts[of_hosts[0]]}"
-            yield ServiceChange(key, "unannounced", before, after, why)
+            why = _explain(events[key])
+            changes[key] = ServiceChange(key, "moves" if has - had else "loses", before, after, why)
+    return Allocation(settled, allocator.table.avoided.hosts, changes)
 
 
 def _make_allocator(snapshot: Snapshot, lb_class: str) -> Allocator:

@@ -1,126 +1,235 @@
-"""Recognizes how MetalLB was installed, and returns the steps of docs/migrating.md for it.  Does no I/O."""
+"""Returns the steps of docs/migrating.md for the way in which MetalLB was installed.  Does no I/O."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
-from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
-from crier.ops.remedies import shell
+from crier.ops.remedies import kubectl, shell
+from crier.ops.text import printable
+from crier_cli.check.preflight.carry_over import make_merge_patch, make_patches, make_values, render
+from crier_cli.check.preflight.deletions import PROTECTIONS
+from crier_cli.check.preflight.differences import Fate, list_changes
+from crier_cli.check.preflight.managers import Tool, find_applier, find_reconciler
+from crier_cli.check.preflight.migration import Migration
+from crier_cli.check.preflight.neighbors import EXCLUDED_INTERFACES, WEBHOOKS
+from crier_cli.check.preflight.settings import is_edited
+from crier_cli.check.preflight.snapshot import Snapshot
 from crier_cli.check.preflight.workloads import Metadata, Workload
 from crier_cli.common.command import DEFAULT_NAMESPACE
 
+KUSTOMIZATION: Final = "crier-migration"
+VALUES: Final = "crier-values.yaml"
 _CHART: Final = "dist/manifests/chart"
-_MANIFESTS: Final = "dist/crier-base.yaml"
+_CHART_FOR_FLUX: Final = "dist/manifests/metallb"
 _GUIDE: Final = "docs/migrating.md"
-
-
-class Tool(StrEnum):
-    HELM = "helm"
-    FLUX_HELM_RELEASE = "flux-helmrelease"
-    FLUX_KUSTOMIZATION = "flux-kustomization"
-    ARGO_CD = "argo-cd"
-    KUBECTL = "kubectl"
-    KUBECTL_SERVER_SIDE = "kubectl-server-side"
-    OPERATOR = "operator"
-    UNKNOWN = "unknown"
+_DELETE_WEBHOOKS: Final = f"kubectl delete validatingwebhookconfiguration {WEBHOOKS} --ignore-not-found"
 
 
 @dataclass(frozen=True, slots=True)
 class Installation:
+    """How MetalLB was installed, and how to migrate it."""
+
     tool: Tool = Tool.UNKNOWN
     version: str = ""
     """The tag of MetalLB's image."""
     release: str = ""
     """The name of the chart's release; "" for manifests."""
     steps: tuple[str, ...] = (f"# see {_GUIDE}#migrate",)
-    """Lines for a shell.  Comments say what to do by hand."""
+    """The lines of a shell script.  Comments say what to do by hand."""
 
 
-def describe_installation(workload: Workload, peers_crd: Metadata | None) -> Installation:
-    meta = workload.metadata
-    tool, release = _find_tool(meta), _find_release(meta)
-    steps = (*_release_ca_bundle(peers_crd), *_list_steps(tool, release, meta))
-    return Installation(tool, workload.version, release, steps)
+def describe_installation(snapshot: Snapshot, migration: Migration) -> Installation:
+    if (workload := snapshot.main_workload) is None:
+        return Installation()
+    steps = _Steps(snapshot, migration, workload).list_all()
+    return Installation(migration.tool, workload.tag, migration.release, tuple(steps))
 
 
-def _find_tool(meta: Metadata) -> Tool:
-    """Look for GitOps tools first, because they leave the marks of Helm or kubectl, too."""
-    marks = {*meta.labels, *meta.annotations, *(each.manager for each in meta.managed_fields)}
-    if meta.owner_references:
-        return Tool.OPERATOR
-    if "helm.toolkit.fluxcd.io/name" in marks:
-        return Tool.FLUX_HELM_RELEASE
-    if marks & {"kustomize.toolkit.fluxcd.io/name", "kustomize-controller"}:
-        return Tool.FLUX_KUSTOMIZATION
-    if any(mark.startswith("argocd") for mark in marks):
-        return Tool.ARGO_CD
-    if "meta.helm.sh/release-name" in marks:
-        return Tool.HELM
-    return Tool.KUBECTL_SERVER_SIDE if _find_applier(meta) else Tool.KUBECTL
+class _Steps:
+    """Writes the script for one migration."""
+
+    def __init__(self, snapshot: Snapshot, migration: Migration, workload: Workload) -> None:
+        self._snapshot, self._migration, self._workload = snapshot, migration, workload
+        self._namespace = snapshot.namespace
+        self._changes = {name: list(list_changes(each)) for name, each in migration.differences.items()}
+        self._values = self._make_values() if migration.release else {}
+        self._kustomization = {} if migration.release else self._make_kustomization()
+
+    def list_all(self) -> Iterator[str]:
+        if not self._migration.release and self._namespace != DEFAULT_NAMESPACE:
+            yield _comment(f"first replace the namespace {DEFAULT_NAMESPACE} in dist/ by {self._namespace}")
+        if self._migration.tool is Tool.FLUX_KUSTOMIZATION:
+            yield _comment("first commit suspend: true and prune: false in the Kustomization")
+        yield from _release_ca_bundle(self._snapshot.peers_crd)
+        yield from self._protect()
+        if self._values:
+            yield from _write_file(VALUES, self._values)
+        if self._kustomization:
+            yield shell("mkdir", "-p", KUSTOMIZATION)
+            yield from _write_file(f"{KUSTOMIZATION}/kustomization.yaml", self._kustomization)
+        yield from self._replace_metallb()
+        if self._migration.tool in (Tool.KUBECTL, Tool.KUBECTL_SERVER_SIDE):
+            yield _DELETE_WEBHOOKS
+        elif self._migration.tool not in (Tool.HELM, Tool.FLUX_HELM_RELEASE):
+            yield _comment(f"afterwards: {_DELETE_WEBHOOKS}")
+        yield from self._relax_edited_limits()
+
+    def _make_values(self) -> dict[str, Any]:
+        values = make_values(self._changes)
+        if self._migration.keeps_frr_k8s:
+            values["frrk8s"] = {"enabled": False, "external": True}
+        return values
+
+    def _make_kustomization(self) -> dict[str, Any]:
+        """Return {} if a released file has all that is needed."""
+        patches = make_patches(self._changes)
+        if text := self._migration.own_exclusions:
+            operation = {"op": "replace", "path": "/data/excludel2.yaml", "value": text}
+            target = {"kind": "ConfigMap", "name": EXCLUDED_INTERFACES}
+            patches.append({"target": target, "patch": render([operation])})
+        components = ["frr-k8s"] if self._migration.keeps_frr_k8s else []
+        if not patches and not components:
+            return {}
+        if not self._snapshot.neighbors.has_admission_policies:
+            components.append("no-admission-policies")
+        fields = {
+            "apiVersion": "kustomize.config.k8s.io/v1beta1",
+            "kind": "Kustomization",
+            "resources": ["../dist/manifests/base"],
+            "components": [f"../dist/manifests/components/{name}" for name in components],
+            "patches": patches,
+        }
+        return {name: value for name, value in fields.items() if value}
+
+    @property
+    def _manifests(self) -> str:
+        if self._kustomization:
+            return KUSTOMIZATION
+        has_policies = self._snapshot.neighbors.has_admission_policies
+        return "dist/crier-base.yaml" if has_policies else "dist/crier-before-1.30.yaml"
+
+    def _describe_source(self, chart: str = _CHART) -> str:
+        if not self._migration.release:
+            return self._manifests
+        return f"{chart} with your values and {VALUES}" if self._values else f"{chart} with your values"
+
+    def _protect(self) -> Iterator[str]:
+        """Annotate the objects that must outlive MetalLB.  Their CRDs protect the custom resources."""
+        members = {(each.kind, each.metadata.name) for each in self._snapshot.inventory.members}
+        names = [
+            f"{each.kind.lower()}/{each.name}"
+            for each in self._migration.protected
+            if (each.kind, each.name) in members
+        ]
+        if names:
+            annotation = "=".join(PROTECTIONS[self._migration.tool])
+            yield kubectl(self._namespace, "annotate", "--overwrite", *names, annotation)
+
+    def _replace_metallb(self) -> Iterator[str]:
+        migration, source = self._migration, self._describe_source()
+        match migration.tool:
+            case Tool.OPERATOR | Tool.OTHER:
+                manager = find_reconciler(self._workload.metadata, self._snapshot.neighbors.helm_charts)
+                yield _comment(f"{manager} would undo the migration; see {_GUIDE}#other-managers")
+                yield _comment(f"stop it without deleting anything, and then apply {source}")
+            case Tool.HELM | Tool.FLUX_HELM_RELEASE if migration.user_deletions or migration.parent_chart:
+                yield _comment("the release is of your own chart, so do not replace that chart")
+                yield _comment(f"replace its dependency on MetalLB by {source}: {_GUIDE}#helm")
+            case Tool.HELM:
+                where = ("--namespace", self._namespace)
+                get_values = shell("helm", "get", "values", migration.release, *where, "--output", "yaml")
+                yield f"test -f values.yaml || {get_values} > values.yaml"
+                force = ("--force-conflicts",) if self._has_conflicts() else ()
+                yield shell("helm", "upgrade", migration.release, _CHART, *where, *self._value_files, *force)
+            case Tool.FLUX_HELM_RELEASE:
+                chart = _CHART if self._snapshot.neighbors.flux_chart == "crier" else _CHART_FOR_FLUX
+                yield _comment(f"commit {chart}: Flux uninstalls a release whose chart changes its name")
+                source = self._describe_source(chart)
+                yield _comment(f"point spec.chart of the same HelmRelease at {source}: {_GUIDE}#flux")
+            case Tool.FLUX_KUSTOMIZATION:
+                yield _comment(
+                    f"in one commit, replace MetalLB by {source}, and remove suspend: {_GUIDE}#flux"
+                )
+            case Tool.ARGO_CD:
+                yield _comment(f"point the same Application at {source}: {_GUIDE}#argo-cd")
+            case _:
+                yield from self._apply_with_kubectl()
+
+    def _has_conflicts(self) -> bool:
+        """Return whether Helm applies server-side, and so stops at the fields that were set by hand."""
+        return bool(find_applier(self._workload.metadata)) and any(
+            is_edited(self._snapshot.workloads[component], each.setting)
+            for component, differences in self._migration.differences.items()
+            for each in differences
+        )
+
+    @property
+    def _value_files(self) -> tuple[str, ...]:
+        return ("-f", "values.yaml", "-f", VALUES) if self._values else ("-f", "values.yaml")
+
+    def _apply_with_kubectl(self) -> Iterator[str]:
+        source = ("-k" if self._kustomization else "-f", self._manifests)
+        if release := self._migration.release:
+            source = ("-f", "crier.yaml")
+            yield _comment(f"values.yaml has the values of MetalLB's chart: {_GUIDE}#a-rendered-chart")
+            version = () if self._snapshot.neighbors.has_admission_policies else ("--kube-version", "1.29.0")
+            where = ("--namespace", self._namespace)
+            yield (
+                shell("helm", "template", release, _CHART, *where, *version, *self._value_files)
+                + " > crier.yaml"
+            )
+        if manager := find_applier(self._workload.metadata):
+            apply = shell(
+                "kubectl",
+                "apply",
+                "--server-side",
+                "--force-conflicts",
+                f"--field-manager={manager}",
+                *source,
+            )
+            yield f"{apply} --dry-run=server && {apply}"
+        else:
+            yield shell("kubectl", "apply", *source)
+
+    def _relax_edited_limits(self) -> Iterator[str]:
+        """Yield patches for the limits that were set by hand.  An installer removes only its own fields."""
+        for component, differences in self._migration.differences.items():
+            workload = self._snapshot.workloads[component]
+            edited = (
+                each
+                for each in differences
+                if each.fate is Fate.RELAXED and is_edited(workload, each.setting)
+            )
+            if limits := list(list_changes(edited)):
+                patch = json.dumps(make_merge_patch(component, limits))
+                yield kubectl(
+                    self._namespace, "patch", workload.kind.lower(), workload.metadata.name, "--patch", patch
+                )
 
 
-def _find_release(meta: Metadata) -> str:
-    of_template = meta.labels.get("app.kubernetes.io/instance", "") if "helm.sh/chart" in meta.labels else ""
-    return meta.annotations.get("meta.helm.sh/release-name", of_template)
+def _comment(text: str) -> str:
+    return f"# {printable(text)}"
 
 
-def _find_applier(meta: Metadata) -> str:
-    """Return the field manager that has applied the object server-side, or ""."""
-    return next((each.manager for each in meta.managed_fields if each.operation == "Apply"), "")
+def _write_file(name: str, document: object) -> Iterator[str]:
+    """Yield a here-document.  YAML indents all but the top-level keys, so no text can end it early."""
+    yield f"cat > {name} <<'EOF'"
+    yield from render(document).splitlines()
+    yield "EOF"
 
 
 def _release_ca_bundle(crd: Metadata | None) -> Iterator[str]:
     """Yield the command that lets a server-side apply remove the webhook of MetalLB's CRD."""
-    if crd is None or not _find_applier(crd):
+    if crd is None or not any(each.operation == "Apply" for each in crd.managed_fields):
         return
     for index, entry in reversed(list(enumerate(crd.managed_fields))):
-        if entry.operation == "Update" and b'"f:caBundle"' in bytes(entry.fields_v1):
+        if entry.operation == "Update" and entry.owns("caBundle"):
             path = f"/metadata/managedFields/{index}"
             patch = [
                 {"op": "test", "path": f"{path}/manager", "value": entry.manager},
                 {"op": "remove", "path": path},
             ]
             yield shell("kubectl", "patch", "crd", crd.name, "--type=json", "--patch", json.dumps(patch))
-
-
-def _list_steps(tool: Tool, release: str, meta: Metadata) -> Iterator[str]:
-    where = ("--namespace", meta.namespace)
-    if not release and meta.namespace != DEFAULT_NAMESPACE:
-        yield f"# first replace the namespace {DEFAULT_NAMESPACE} in {_MANIFESTS} by {meta.namespace}"
-    match tool:
-        case Tool.HELM:
-            yield shell("helm", "get", "values", release, *where, "--output", "yaml") + " > values.yaml"
-            yield shell("helm", "upgrade", release, _CHART, *where, "-f", "values.yaml")
-        case Tool.FLUX_HELM_RELEASE:
-            yield f"# commit {_CHART}, and point spec.chart of the same HelmRelease at it: {_GUIDE}#flux"
-        case Tool.FLUX_KUSTOMIZATION:
-            source = f"the output of {_CHART}" if release else _MANIFESTS
-            yield f"# set prune: false in the Kustomization, and replace MetalLB by {source}: {_GUIDE}#flux"
-        case Tool.ARGO_CD:
-            yield f"# point the same Application at {_CHART if release else _MANIFESTS}: {_GUIDE}#argo-cd"
-        case Tool.OPERATOR:
-            yield f"# MetalLB's operator would undo the migration: stop it, and see {_GUIDE}#migrate"
-        case _:
-            yield from _list_kubectl_steps(release, meta)
-
-
-def _list_kubectl_steps(release: str, meta: Metadata) -> Iterator[str]:
-    file = "crier.yaml" if release else _MANIFESTS
-    if release:
-        yield f"# values.yaml has the values of MetalLB's chart: {_GUIDE}#a-rendered-chart"
-        yield "# before Kubernetes 1.30, add --kube-version with your version"
-        render = shell(
-            "helm", "template", release, _CHART, "--namespace", meta.namespace, "-f", "values.yaml"
-        )
-        yield f"{render} > {file}"
-    if manager := _find_applier(meta):
-        apply = shell(
-            "kubectl", "apply", "--server-side", "--force-conflicts", f"--field-manager={manager}", "-f", file
-        )
-        yield f"{apply} --dry-run=server && {apply}"
-    else:
-        yield shell("kubectl", "apply", "-f", file)
-    yield "kubectl delete validatingwebhookconfiguration metallb-webhook-configuration --ignore-not-found"

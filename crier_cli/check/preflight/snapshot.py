@@ -1,10 +1,10 @@
-"""Reads all that the preflight judges.  It reads no Secret."""
+"""Reads all that the preflight judges.  Of Secrets it reads only the metadata."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from allocator.config.validation import ConfigObjects
@@ -17,12 +17,17 @@ from crier.kube.model.bfdprofile import BfdProfileObject
 from crier.kube.model.bgpadvertisement import BgpAdvertisementObject
 from crier.kube.model.bgppeer import BgpPeerObject
 from crier.kube.model.community import CommunityObject
+from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.errors import DecodeError
 from crier.kube.model.namespace import Namespace
 from crier.kube.model.node import Node
+from crier.kube.model.pod import Pod
 from crier.kube.model.pool import PoolObject
 from crier.kube.model.service import Service
 from crier.kube.resources import Resource
+from crier_cli.check.preflight.inventory import Inventory, read_inventory
+from crier_cli.check.preflight.managers import find_bundle, find_tool
+from crier_cli.check.preflight.neighbors import Neighbors, read_neighbors
 from crier_cli.check.preflight.workloads import Metadata, Workload, decode_metadata, decode_workload
 
 T = TypeVar("T")
@@ -30,6 +35,8 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
+    """The cluster as it is with MetalLB."""
+
     namespace: str
     configuration: ConfigObjects
     services: Mapping[str, Service]
@@ -40,6 +47,23 @@ class Snapshot:
     """That of the CRD of BGPPeers; None if it cannot be read."""
     surroundings: Surroundings
     undecoded: Mapping[ObjectName, str]
+    slices: tuple[EndpointSlice, ...] = ()
+    pods: tuple[Pod, ...] = ()
+    """Those in MetalLB's namespace."""
+    further_workloads: tuple[Workload, ...] = ()
+    """The workloads of a component that has several, except the one in `workloads`."""
+    neighbors: Neighbors = field(default_factory=Neighbors)
+    inventory: Inventory = field(default_factory=Inventory)
+    """Empty if the installer deletes nothing."""
+
+    @property
+    def main_workload(self) -> Workload | None:
+        return _choose_main(self.workloads)
+
+
+def _choose_main(workloads: Mapping[str, Workload]) -> Workload | None:
+    """Return the workload by which the installer is recognized."""
+    return workloads.get("controller") or workloads.get("speaker")
 
 
 async def read_snapshot(api: Api, namespace: str) -> Snapshot:
@@ -68,17 +92,27 @@ async def read_snapshot(api: Api, namespace: str) -> Snapshot:
         communities=await read(resources.COMMUNITIES, CommunityObject.decode),
         nodes=await read(resources.NODES, Node.decode),
     )
-    workloads = await read(resources.DEPLOYMENTS, decode_workload)
-    workloads += await read(resources.DAEMON_SETS, decode_workload)
+    decoded = await read(resources.DEPLOYMENTS, decode_workload)
+    decoded += await read(resources.DAEMON_SETS, decode_workload)
+    found = sorted(filter(None, decoded), key=lambda each: len(each.metadata.name), reverse=True)
+    workloads = {each.component: each for each in found}  # the shortest name is the one that MetalLB ships
+    main = _choose_main(workloads)
+    neighbors = await read_neighbors(api, namespace, main.metadata if main else Metadata())
+    bundle = main and find_bundle(main.metadata, find_tool(main.metadata, neighbors.helm_charts))
     return Snapshot(
         namespace,
         configuration,
         {each.key: each for each in await read(resources.SERVICES, Service.decode, None)},
         {each.name: each.labels for each in await read(resources.NAMESPACES, Namespace.decode)},
-        {each.component: each for each in workloads if each},
+        workloads,
         await _read_peers_crd(api),
         await read_surroundings(api, namespace),
         undecoded,
+        await read(resources.ENDPOINT_SLICES, EndpointSlice.decode, None),
+        await read(resources.PODS, Pod.decode),
+        tuple(each for each in found if each is not workloads[each.component]),
+        neighbors,
+        await read_inventory(api, bundle) if bundle else Inventory(),
     )
 
 

@@ -1,54 +1,58 @@
-"""Tests `crier check --cluster`.  tests/e2e/differential compares its forecast with real take-overs."""
+"""Tests `crier check --cluster`.  tests/e2e/differential compares it with real programs."""
 
 import json
 import shlex
 from dataclasses import replace
 
 import pytest
+import yaml
 
-from allocator.config.validation import ConfigObjects
-from crier.inspect.surroundings import Surroundings
 from crier.kube.model.annotations import ALLOCATED_FROM
-from crier.kube.model.node import Node
-from crier.kube.model.service import Service
-from crier_cli.check.preflight.command import judge
-from crier_cli.check.preflight.snapshot import Snapshot
-from crier_cli.check.preflight.workloads import decode_metadata, decode_workload
+from crier.kube.model.node import EXCLUDE_LABEL
+from crier.kube.model.pod import Pod
+from crier.kube.model.scheduling import Taint
+from crier_cli.check.preflight.announcements import Route
+from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
+from crier_cli.check.preflight.workloads import decode_metadata
+from tests.crier_cli.check.preflight_builders import (
+    CHART,
+    HELM,
+    LAN,
+    errors,
+    installed,
+    member,
+    node,
+    preflight,
+    script,
+    service,
+    workload,
+    written_file,
+)
 from tests.crier_cli.command import crier
-from tests.speaker.controlplane.builders import pool_object
+from tests.speaker.controlplane.bgp.builders import ad, peer
+from tests.speaker.controlplane.builders import ad_object, endpoint, pool_object, slice_of, with_labels
 
-LAN = pool_object("lan", "192.0.2.1-192.0.2.9")
-HELM = {"meta.helm.sh/release-name": "lb"}
-CHART = {"helm.sh/chart": "metallb-0.16.1", "app.kubernetes.io/instance": "lb"}
-
-
-def service(name, *addresses, **fields):
-    usual = {"namespace": "default", "type": "LoadBalancer", "cluster_ips": ("10.96.0.9",)}
-    return Service(name=name, ingress_ips=addresses, **usual | fields)
-
-
-def workload(*arguments, component="controller", tag="v0.16.1", env=(), **metadata):
-    container = {
-        "name": component,
-        "image": f"example.org:5000/metallb/{component}:{tag}",
-        "args": arguments,
-        "env": env,
-    }
-    template = {
-        "metadata": {"labels": {"app": "metallb", "component": component}},
-        "spec": {"containers": [container]},
-    }
-    document = {
-        "metadata": {"name": component, "namespace": "metallb-system", **metadata},
-        "spec": {"template": template},
-    }
-    return decode_workload(json.dumps(document).encode())
+WEB = service("web", "192.0.2.1")
+EXCLUDED = {EXCLUDE_LABEL: ""}
+EDGE = node("edge", {"role": "edge"}, taints=(Taint("edge", None, "NoSchedule"),))
+ON_EDGE = {
+    "nodes": (node("n1"), EDGE),
+    "l2_advertisements": (ad_object(nodeSelectors=with_labels(role="edge")),),
+}
+TOLERATION = {"key": "edge", "operator": "Exists"}
+BGP = {"peers": (peer("tor", peerAddress="198.51.100.1"),), "bgp_advertisements": (ad(),)}
+INSTALLER = {"manager": "helm", "operation": "Update", "fieldsV1": {"f:spec": {"f:selector": {}}}}
 
 
-def preflight(*services, pools=(LAN,), nodes=(), running=None, crd=None):
-    workloads = {running.component: running} if running else {}
-    objects, by_key = ConfigObjects(pools=pools, nodes=nodes), {each.key: each for each in services}
-    return judge(Snapshot("metallb-system", objects, by_key, {}, workloads, crd, Surroundings(), {}), None)
+def mode(name):
+    return [{"name": "METALLB_BGP_TYPE", "value": name}]
+
+
+def editor(manager, field):
+    return {"manager": manager, "operation": "Update", "fieldsV1": {"f:template": {f"f:{field}": {}}}}
+
+
+# ---------------------------------------------------------------------------------------------- addresses
 
 
 def test_each_change_has_its_reason():
@@ -61,43 +65,294 @@ def test_each_change_has_its_reason():
         service("orphan", "203.0.113.1", annotations={ALLOCATED_FROM: "deleted"}),
         service("foreign", "203.0.113.2", load_balancer_class="other"),
         pools=(LAN, gold),
-        nodes=(Node(name="n1", internal_ips=("192.0.2.9",)),),
+        nodes=(node("n1", internal_ips=("192.0.2.9",)),),
     )
-    excluded, node, orphan, waits = result.changes
+    excluded, of_node, orphan, waits = result.changes
     assert [each.change for each in result.changes] == ["loses", "unannounced", "moves", "gains"]
     assert 'is not for namespace "default"' in excluded.why
-    assert node.why == "192.0.2.9 is an address of node n1"
+    assert "192.0.2.9 is an address of node n1" in of_node.why
     assert (waits.after, orphan.after, result.services) == (("192.0.2.2",), ("192.0.2.3",), 5)
 
 
 def test_the_class_is_that_of_metallb():
     ours = service("web", load_balancer_class="lan")
-    result = preflight(
-        ours, replace(ours, name="cloud", load_balancer_class=None), running=workload("--lb-class", "lan")
-    )
+    running = {name: workload("--lb-class", "lan", component=name) for name in ("controller", "speaker")}
+    result = preflight(ours, replace(ours, name="cloud", load_balancer_class=None), running=running)
     assert [each.service for each in result.changes] == ["default/web"]
 
 
 def test_a_refused_pool_is_an_error_and_an_ignored_annotation_a_warning():
-    web = service("web", "192.0.2.1", annotations={"kube-vip.io/egress": ""})
+    web = replace(WEB, annotations={"kube-vip.io/egress": ""})
     result = preflight(web, pools=(LAN, pool_object("typo", "192.0.2.300/32")))
     found = [(each.severity, each.object) for each in result.findings]
     assert found == [("error", "IPAddressPool typo"), ("warning", "Service default/web")]
 
 
+# ------------------------------------------------------------------------------------------ announcements
+
+
+def test_a_stock_installation_keeps_its_nodes_and_sessions():
+    local = replace(WEB, external_traffic_policy="Local")
+    result = preflight(local, slices=(slice_of("web", endpoint("n2"), endpoint("n1", ready=False)),), **BGP)
+    (web,) = result.announcements
+    assert web.before == web.after
+    assert (web.after.layer2, web.after.bgp) == (("n2",), (Route("192.0.2.1", "tor", ("n2",)),))
+    assert (result.changes, result.findings) == ((), ())
+
+
+@pytest.mark.parametrize("metadata", [{}, {"annotations": HELM}])
+def test_the_steps_ignore_the_exclude_label_like_metallb_0_13(metadata):
+    result = preflight(WEB, running=installed(tag="v0.13.12", **metadata), nodes=(node("n1", EXCLUDED),))
+    (error,) = errors(result)
+    assert EXCLUDE_LABEL in error
+    assert result.announcements[0].after.layer2 == ("n1",)
+    if metadata:
+        assert written_file(result) == {"speaker": {"ignoreExcludeLB": True}}
+    else:
+        assert script(result).count("value: --ignore-exclude-lb") == 2
+
+
+def test_a_newer_metallb_reads_the_exclude_label_already():
+    result = preflight(WEB, running=installed(tag="v0.14.3"), nodes=(node("n1", EXCLUDED), node("n2")))
+    assert (result.findings, result.announcements[0].before.layer2) == ((), ("n2",))
+    assert "exclude" not in script(result)
+
+
+def test_the_charts_value_for_the_exclude_label_needs_no_addition():
+    running = installed("--ignore-exclude-lb", annotations=HELM)
+    result = preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),))
+    assert (result.findings, result.announcements[0].after.layer2) == ((), ("n1",))
+
+
+def test_an_unknown_version_is_an_error_if_the_announcements_depend_on_it():
+    running = installed(tag="latest")
+    assert errors(preflight(WEB, running=running)) == []
+    assert "unknown" in errors(preflight(WEB, running=running, nodes=(node("n1", EXCLUDED),)))[0]
+
+
 @pytest.mark.parametrize(
-    ("running", "words"),
+    ("cluster", "words"),
     [
-        (workload("--enable-pprof", "--port", "7472", "--help"), "would refuse --enable-pprof: unknown flag"),
-        (workload("--webhook-http2"), "--webhook-http2 has no effect in Crier"),
-        (workload("--lb-class=lan"), "would drop your --lb-class=lan"),
-        (workload(tag="v0.12.1"), "too old"),
-        (workload(component="speaker"), "no gossip"),
+        (
+            {"running": installed(tag="v0.13.9"), "nodes": (node("n1", network_unavailable=True),)},
+            "n1: its condition NetworkUnavailable",
+        ),
+        ({"nodes": (replace(node("n1"), labels={}),)}, "n1: no speaker"),
+        (
+            # The taint came after the pod.
+            ON_EDGE
+            | {
+                "pods": (
+                    Pod(
+                        namespace="metallb-system",
+                        name="speaker-1",
+                        labels={"app": "metallb", "component": "speaker"},
+                        node_name="edge",
+                        phase="Running",
+                    ),
+                )
+            },
+            "edge: no speaker",
+        ),
     ],
 )
-def test_settings_that_would_be_refused_ignored_or_dropped(running, words):
-    (finding,) = preflight(running=running).findings
-    assert words in finding.cause
+def test_a_service_that_no_node_would_answer_for_is_a_change(cluster, words):
+    (change,) = preflight(WEB, **cluster).changes
+    assert change.change == "unannounced"
+    assert words in change.why
+
+
+@pytest.mark.parametrize(("tag", "is_lost"), [("v0.14.9", True), ("v0.15.2", False)])
+def test_frr_sent_ipv6_routes_over_ipv4_sessions_before_0_15(tag, is_lost):
+    web = service("web", "2001:db8::1", cluster_ips=("fd00::9",))
+    result = preflight(web, running=installed(tag=tag, env=mode("frr")), **BGP)
+    assert ["dualStackAddressFamily" in each.why for each in result.changes] == [True] * is_lost
+
+
+def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_one_is_lost():
+    shared = {"external_traffic_policy": "Local", "annotations": {"metallb.io/allow-shared-ip": "key"}}
+    old, new = (
+        service(name, "192.0.2.1", created=day, **shared) for name, day in (("old", "1"), ("new", "2"))
+    )
+    slices = slice_of("old", endpoint("n1")), slice_of("new", endpoint("n2"))
+    (change,) = preflight(old, new, slices=slices).changes
+    assert (change.service, change.change) == ("default/new", "unannounced")
+
+
+def test_a_node_that_stops_announcing_a_served_service_is_listed():
+    nodes = node("n1", network_unavailable=True), node("n2")
+    result = preflight(WEB, running=installed(tag="v0.13.9"), nodes=nodes, **BGP)
+    assert (result.changes, errors(result)) == ((), [])
+    causes = [each.cause for each in result.findings if each.object == "Node n1"]
+    assert [each.partition(":")[0] for each in causes] == [
+        "would no longer answer for default/web",
+        "would no longer route default/web to tor",
+    ]
+
+
+# ----------------------------------------------------------------------------------------------- settings
+
+
+def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
+    result = preflight(WEB, running=installed(pod={"tolerations": [TOLERATION]}), **ON_EDGE)
+    (error,) = errors(result)
+    assert error == (
+        "Service default/web: after the guide's plain commands, no node would answer in layer 2 "
+        "(edge: no speaker is meant to run there)"
+    )
+    (patch,) = written_file(result)["patches"]
+    assert yaml.safe_load(patch["patch"])["spec"]["template"]["spec"] == {"tolerations": [TOLERATION]}
+    assert "kubectl apply -k crier-migration" in result.installation.steps
+
+
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
+    fields = [INSTALLER, *[editor("kubectl-edit", "tolerations")] * is_edited]
+    pod = {"tolerations": [*CONTROL_PLANE_TOLERATIONS, TOLERATION]}
+    result = preflight(WEB, running=installed(pod=pod, annotations=HELM, managedFields=fields), **ON_EDGE)
+    assert len(errors(result)) == is_edited
+    assert written_file(result) == {"speaker": {"tolerateMaster": True, "tolerations": [TOLERATION]}}
+
+
+@pytest.mark.parametrize("place", ["pod", "container"])
+def test_an_unknown_field_is_carried_over_or_an_error(place):
+    own = {place: {"fieldOfTheFuture": {"size": 1}}}
+    result = preflight(running=installed(**own))
+    assert "fieldOfTheFuture" in result.findings[0].cause
+    assert "fieldOfTheFuture" in written_file(result)["patches"][0]["patch"]
+    assert errors(preflight(running=installed(annotations=HELM, **own))) == [
+        "DaemonSet speaker: fieldOfTheFuture: Crier's chart has no value for it"
+    ]
+
+
+def test_tight_limits_are_reported_and_relaxed():
+    container = {"resources": {"limits": {"cpu": "100m", "memory": "100Mi"}}}
+    result = preflight(running=installed(container=container, annotations=HELM))
+    assert [(each.severity, each.cause.partition(":")[0]) for each in result.findings] == [
+        ("error", "resources[limits.memory]"),
+        ("warning", "resources[limits.cpu]"),
+    ]
+    assert written_file(result) == {"speaker": {"resources": {"limits": {"cpu": None, "memory": "512Mi"}}}}
+    enough = {"resources": {"limits": {"memory": "0.5Gi"}}}
+    assert preflight(running=installed(container=enough, annotations=HELM)).findings == ()
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        {"env": [{"name": "API_TOKEN", "value": "hunter2"}]},
+        {"env": [{"name": "HTTPS_PROXY", "value": "http://me:hunter2@proxy"}]},
+        {"pod": {"containers": [{"name": "logs", "args": ["--password", "hunter2"]}]}},
+        {"container": {"args": ["--ml-secret-key=hunter2"]}},
+    ],
+)
+@pytest.mark.parametrize("metadata", [{}, {"annotations": HELM, "managedFields": [editor("kubectl", "env")]}])
+def test_a_secret_in_a_setting_is_not_printed(own, metadata):
+    result = preflight(running=installed(**own, **metadata))
+    assert "hunter2" not in repr(result)
+    is_in_values = metadata and "pod" in own
+    assert is_in_values or any(each.object == "DaemonSet speaker" for each in result.findings)
+
+
+def test_a_text_cannot_end_the_here_document():
+    env = [{"name": "NOTE", "value": "\nEOF\nrm -r ~\n\x1b[2J"}]
+    result = preflight(running=installed(env=env))
+    assert result.installation.steps.count("EOF") == 1
+    assert all(each.isprintable() for each in result.installation.steps)
+    patch = yaml.safe_load(written_file(result)["patches"][0]["patch"])
+    assert patch["spec"]["template"]["spec"]["containers"][0]["env"] == env
+
+
+@pytest.mark.parametrize(
+    ("cluster", "severity", "words"),
+    [
+        ({"running": installed("--enable-pprof")}, "warning", "would refuse --enable-pprof: unknown flag"),
+        ({"running": installed("--help")}, "warning", "would exit"),
+        ({"running": installed("--pprof-bind-address", ":1")}, "warning", "has no effect in Crier"),
+        ({"running": installed("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
+        ({"running": installed(container={"command": ["/wrap"]})}, "warning", "command: Crier needs its own"),
+        ({"running": installed(container={"env": []})}, "warning", "no gossip"),
+        ({"running": installed(tag="v0.13.12")}, "warning", "another gossip key"),
+        ({"running": installed(tag="v0.12.1")}, "error", "too old"),
+        ({"running": installed(name="lb")}, "error", "both would run"),
+        ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),
+        ({"neighbors": {"legacy_pools": ("old",)}}, "error", "does not read this kind"),
+        ({"neighbors": {"resource_policies": {"LimitRange small": True}}}, "error", "refuse or throttle"),
+        (
+            {"running": installed(env=mode("frr")), "neighbors": {"has_bgp_extras": True}},
+            "error",
+            "no effect",
+        ),
+        ({"neighbors": {"excluded_interfaces": "announcedInterfacesToExclude: []"}}, "warning", "interfaces"),
+    ],
+)
+def test_other_differences_are_listed(cluster, severity, words):
+    first = preflight(**cluster).findings[0]
+    assert first.severity == severity
+    assert words in first.cause
+
+
+# ---------------------------------------------------------------------------------------------- deletions
+
+FRR_CRD = "frrconfigurations.frrk8s.metallb.io"
+WITH_FRR_K8S = {
+    "running": installed(env=mode("frr-k8s"), annotations=HELM),
+    "members": (member("DaemonSet", "lb-frr-k8s"), member("CustomResourceDefinition", FRR_CRD, "")),
+}
+
+
+def test_an_unused_frr_k8s_is_deleted():
+    result = preflight(**WITH_FRR_K8S, instances={FRR_CRD: [member("FRRConfiguration", "metallb-n1")]})
+    assert ([each.origin for each in result.deletions], result.findings) == (["frr-k8s"] * 3, ())
+
+
+def test_the_steps_keep_an_frr_k8s_that_is_in_use():
+    result = preflight(
+        **WITH_FRR_K8S,
+        **BGP,
+        instances={FRR_CRD: [member("FRRConfiguration", "mine")]},
+        neighbors={"own_frr_configurations": ("metallb-system/mine",)},
+    )
+    (error,) = errors(result)
+    assert "end all BGP sessions at once and delete your FRRConfiguration metallb-system/mine" in error
+    assert result.deletions == ()
+    assert f"customresourcedefinition/{FRR_CRD} daemonset/lb-frr-k8s helm.sh/resource-policy=keep" in script(
+        result
+    )
+    assert written_file(result) == {"frrk8s": {"enabled": False, "external": True}}
+
+
+def test_manifests_get_the_component_for_frr_k8s():
+    result = preflight(
+        running=installed(env=mode("frr-k8s")), neighbors={"has_admission_policies": False}, **BGP
+    )
+    components = [each.rpartition("/")[2] for each in written_file(result)["components"]]
+    assert components == ["frr-k8s", "no-admission-policies"]
+
+
+def test_the_steps_do_not_replace_a_chart_that_has_objects_of_the_user():
+    kept = member("L2Advertisement", "lan", **{"helm.sh/resource-policy": "keep"})
+    members = member("IPAddressPool", "lan"), member("Deployment", "controller", "ingress"), kept
+    result = preflight(running=installed(annotations=HELM), members=members)
+    deleted = ["Deployment ingress/controller", "IPAddressPool metallb-system/lan"]
+    assert (
+        [each.title for each in result.deletions]
+        == [each.partition(":")[0] for each in errors(result)]
+        == deleted
+    )
+    assert "helm upgrade" not in script(result)
+
+
+def test_the_steps_do_not_rename_the_parent_chart_of_a_helm_release():
+    running = installed(annotations=HELM, labels={"helm.toolkit.fluxcd.io/name": "lb"})
+    result = preflight(running=running, neighbors={"flux_chart": "platform"})
+    assert "Flux uninstalls" in errors(result)[0]
+    assert "spec.chart" not in script(result)
+
+
+# ----------------------------------------------------------------------------------------------- managers
+
+K3S = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
 
 
 @pytest.mark.parametrize(
@@ -105,13 +360,13 @@ def test_settings_that_would_be_refused_ignored_or_dropped(running, words):
     [
         ({}, "kubectl", "kubectl apply -f dist/crier-base.yaml"),
         ({"labels": CHART}, "kubectl", "helm template lb "),
-        (
-            {"managedFields": [{"manager": "ci", "operation": "Apply"}]},
-            "kubectl-server-side",
-            "--field-manager=ci",
-        ),
+        ({"managedFields": [{"manager": "ci", "operation": "Apply"}]}, "kubectl-server-side", "manager=ci"),
         ({"annotations": HELM}, "helm", "helm upgrade lb dist/manifests/chart"),
-        ({"annotations": HELM, "labels": {"helm.toolkit.fluxcd.io/name": "lb"}}, "flux-helmrelease", "#flux"),
+        (
+            {"annotations": HELM, "labels": {"helm.toolkit.fluxcd.io/name": "lb"}},
+            "flux-helmrelease",
+            "at dist/manifests/metallb",
+        ),
         ({"labels": {"kustomize.toolkit.fluxcd.io/name": "infra"}}, "flux-kustomization", "#flux"),
         (
             {"labels": CHART, "managedFields": [{"manager": "argocd-controller"}]},
@@ -119,12 +374,38 @@ def test_settings_that_would_be_refused_ignored_or_dropped(running, words):
             "manifests/chart",
         ),
         ({"ownerReferences": [{"kind": "MetalLB"}]}, "operator", "would undo"),
+        ({"annotations": K3S}, "other", "K3s Addon would undo"),
     ],
 )
 def test_the_steps_match_the_installation(metadata, tool, words):
-    found = preflight(running=workload(**metadata)).installation
-    assert (found.tool, found.version) == (tool, "v0.16.1")
-    assert words in "\n".join(found.steps)
+    result = preflight(running=installed(**metadata))
+    assert (result.installation.tool, result.installation.version) == (tool, "v0.16.1")
+    assert words in script(result)
+
+
+@pytest.mark.parametrize(
+    ("metadata", "neighbors", "words"),
+    [
+        ({"annotations": K3S}, {}, "K3s Addon"),
+        ({"annotations": HELM}, {"helm_charts": ("lb",)}, "K3s HelmChart lb"),
+        ({"ownerReferences": [{"kind": "MetalLB", "name": "main"}]}, {}, "MetalLB main"),
+        ({"labels": {"addonmanager.kubernetes.io/mode": "Reconcile"}}, {}, "addon manager"),
+        ({"labels": {"app.kubernetes.io/managed-by": "pulumi"}}, {}, "pulumi"),
+        ({"annotations": HELM, "managedFields": [INSTALLER | {"manager": "terraform"}]}, {}, "terraform"),
+    ],
+)
+def test_a_manager_that_could_apply_metallb_again_is_an_error(metadata, neighbors, words):
+    assert words in errors(preflight(running=installed(**metadata), neighbors=neighbors))[0]
+
+
+def test_an_unknown_program_that_edits_the_pods_is_a_warning():
+    fields = [INSTALLER, editor("kubectl-rollout", "annotations"), editor("Reloader", "annotations")]
+    result = preflight(running=installed(managedFields=fields))
+    assert {(each.severity, each.cause.split()[0]) for each in result.findings} == {("warning", "Reloader")}
+
+
+def test_kubernetes_before_1_30_gets_its_own_file():
+    assert "-f dist/crier-before-1.30.yaml" in script(preflight(neighbors={"has_admission_policies": False}))
 
 
 def test_a_server_side_installation_first_releases_the_ca_bundle():
@@ -134,7 +415,7 @@ def test_a_server_side_installation_first_releases_the_ca_bundle():
         "managedFields": [{"manager": "helm", "operation": "Apply"}, writer],
     }
     crd = decode_metadata(json.dumps({"metadata": metadata}).encode())
-    first = preflight(running=workload(annotations=HELM), crd=crd).installation.steps[0]
+    first = preflight(running=installed(annotations=HELM), crd=crd).installation.steps[0]
     guard, removal = json.loads(shlex.split(first)[-1])
     assert (guard["value"], removal["path"]) == ("it's; rm", "/metadata/managedFields/1")
 

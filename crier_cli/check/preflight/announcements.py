@@ -1,0 +1,120 @@
+"""Compares who announces a Service before and after the migration.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Protocol
+
+from crier.ops.text import some
+from crier_cli.check.preflight.findings import ClusterFinding
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The BGP sessions with one peer that carry a route to one address."""
+
+    address: str
+    peer: str
+    """Name of the BGPPeer."""
+    nodes: tuple[str, ...]
+    """The nodes whose sessions with the peer carry the route."""
+
+    @property
+    def family(self) -> int:
+        return 6 if ":" in self.address else 4
+
+
+@dataclass(frozen=True, slots=True)
+class Announcement:
+    """The addresses of a Service, and who announces them."""
+
+    addresses: tuple[str, ...]
+    layer2: tuple[str, ...] = ()
+    """The nodes that may answer ARP and NDP queries, in the order of MetalLB's election. With MetalLB the
+    first one answers; Crier may later choose another one."""
+    bgp: tuple[Route, ...] = ()
+
+    @property
+    def nodes(self) -> frozenset[str]:
+        return frozenset(self.layer2).union(*(route.nodes for route in self.bgp))
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceAnnouncement:
+    """One Service before and after the migration."""
+
+    service: str
+    has_endpoints: bool
+    """If false, nothing announces the Service. Both sides then assume that it has pods on all nodes."""
+    before: Announcement
+    after: Announcement
+
+
+class Explainer(Protocol):
+    """Knows why a node would not announce a Service."""
+
+    def explain_layer2(self, key: str, node: str) -> str: ...
+
+    def explain_bgp(self, key: str, node: str, route: Route) -> str: ...
+
+
+def find_outage(compared: ServiceAnnouncement, explainer: Explainer) -> str:
+    """Return why clients on the LAN or behind a peer would no longer reach a Service; "" if all would."""
+    key, before, after = compared.service, compared.before, compared.after
+    if before.layer2 and not after.layer2:
+        reasons = {node: explainer.explain_layer2(key, node) for node in before.layer2}
+        return f"no node would answer in layer 2 ({_join_reasons(reasons)})"
+    remaining = {(route.address, route.peer) for route in after.bgp}
+    for route in before.bgp:
+        if (route.address, route.peer) not in remaining:
+            reasons = {node: explainer.explain_bgp(key, node, route) for node in route.nodes}
+            return f"{route.peer} would get no route to {route.address} ({_join_reasons(reasons)})"
+    return ""
+
+
+def _join_reasons(reasons: dict[str, str]) -> str:
+    nodes: dict[str, list[str]] = defaultdict(list)
+    for node, reason in sorted(reasons.items()):
+        nodes[reason].append(node)
+    return "; ".join(f"{some(names)}: {reason}" for reason, names in nodes.items())
+
+
+def report_other_nodes(
+    compared: Iterable[ServiceAnnouncement], explainer: Explainer
+) -> Iterator[ClusterFinding]:
+    """Yield the nodes that would start or stop announcing Services which stay served."""
+    causes: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
+    for each in compared:
+        for node, what in _list_shifts(each, explainer):
+            causes[what][node].append(each.service)
+    for what, nodes in causes.items():
+        services = some(service for of_node in nodes.values() for service in of_node)
+        yield ClusterFinding(
+            "warning",
+            f"Node {some(sorted(nodes))}",
+            what.replace("{services}", services),
+            "check that you want this",
+        )
+
+
+def _list_shifts(compared: ServiceAnnouncement, explainer: Explainer) -> Iterator[tuple[str, str]]:
+    """Yield each node that would act differently, and a text with the placeholder `{services}`."""
+    key, before, after = compared.service, compared.before, compared.after
+    if before == after:
+        return
+    for node in set(before.layer2) - set(after.layer2):
+        yield node, "would no longer answer for {services}: " + explainer.explain_layer2(key, node)
+    for node in set(after.layer2) - set(before.layer2):
+        yield node, "could newly answer for {services}"
+    old = {(route.address, route.peer, node): route for route in before.bgp for node in route.nodes}
+    new = {(route.address, route.peer, node) for route in after.bgp for node in route.nodes}
+    for (_, peer, node), route in old.items():
+        if (route.address, peer, node) not in new:
+            yield (
+                node,
+                f"would no longer route {{services}} to {peer}: {explainer.explain_bgp(key, node, route)}",
+            )
+    for _, peer, node in sorted(new - old.keys()):
+        yield node, f"would newly route {{services}} to {peer}"

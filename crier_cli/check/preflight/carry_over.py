@@ -1,0 +1,141 @@
+"""Writes the kustomization or the Helm values that give Crier's workloads some settings.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+import yaml
+
+from crier_cli.check.preflight.settings import Scope, Setting, read_flag
+from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
+
+_CHART_VALUES: Final = {
+    "updateStrategy": "updateStrategy",
+    "labels": "labels",
+    "annotations": "podAnnotations",
+    "nodeSelector": "nodeSelector",
+    "affinity": "affinity",
+    "tolerations": "tolerations",
+    "priorityClassName": "priorityClassName",
+    "runtimeClassName": "runtimeClassName",
+    "imagePullSecrets": "imagePullSecrets",
+    "containers": "extraContainers",
+    "args": "extraArgs",
+    "env": "extraEnv",
+    "resources": "resources",
+}
+"""The chart's value for each field of a workload."""
+_KINDS: Final = {"controller": "Deployment", "speaker": "DaemonSet"}
+
+
+def has_chart_value(setting: Setting) -> bool:
+    return setting.field in _CHART_VALUES
+
+
+def make_values(changes: Mapping[str, Sequence[Setting]]) -> dict[str, Any]:
+    """Return values for Crier's chart.  `changes`: the settings of each component."""
+    values: dict[str, Any] = {}
+    for component, settings in changes.items():
+        for setting in settings:
+            if setting.name == "imagePullSecrets":
+                values["imagePullSecrets"] = setting.value
+            elif setting.name == "args[--lb-class]":
+                values["loadBalancerClass"] = read_flag([setting], "--lb-class")
+            elif setting.name == "args[--ignore-exclude-lb]" and setting.value == [setting.key]:
+                values.setdefault("speaker", {})["ignoreExcludeLB"] = True
+            elif setting.name == "tolerations" and component == "speaker":
+                values.setdefault(component, {}).update(_split_tolerations(setting.value))
+            else:
+                _put(values.setdefault(component, {}), _CHART_VALUES[setting.field], setting)
+    return values
+
+
+def _split_tolerations(tolerations: list[Any]) -> dict[str, Any]:
+    has_stock = all(each in tolerations for each in CONTROL_PLANE_TOLERATIONS)
+    others = [each for each in tolerations if not (has_stock and each in CONTROL_PLANE_TOLERATIONS)]
+    return {"tolerateMaster": has_stock, "tolerations": others}
+
+
+def make_patches(changes: Mapping[str, Sequence[Setting]]) -> list[dict[str, Any]]:
+    """Return the entries for `patches` in a kustomization of Crier's manifests."""
+    patches: list[dict[str, Any]] = []
+    for component, settings in changes.items():
+        # A strategic merge patch would replace Crier's arguments.  Of two equal flags, the last one counts.
+        path = "/spec/template/spec/containers/0/args/-"
+        words = [word for each in settings if each.field == "args" for word in each.value]
+        if words:
+            operations = [{"op": "add", "path": path, "value": word} for word in words]
+            patches.append(
+                {"target": {"kind": _KINDS[component], "name": component}, "patch": render(operations)}
+            )
+        if others := [each for each in settings if each.field != "args"]:
+            head = {"apiVersion": "apps/v1", "kind": _KINDS[component], "metadata": {"name": component}}
+            patch = render(head | make_merge_patch(component, others))
+            patches.append({"target": {"kind": _KINDS[component], "name": component}, "patch": patch})
+    return patches
+
+
+def make_merge_patch(component: str, settings: Iterable[Setting]) -> dict[str, Any]:
+    """Return a strategic merge patch for a workload."""
+    container: dict[str, Any] = {"name": component}
+    parts: dict[Scope, dict[str, Any]] = {
+        Scope.WORKLOAD: {},
+        Scope.POD_METADATA: {},
+        Scope.POD: {"containers": [container]},  # Crier's container stays the first one
+        Scope.CONTAINER: container,
+    }
+    for setting in settings:
+        _put(parts[setting.scope], setting.field, setting)
+    # Crier's manifests may set the same variable from the other kind of source.
+    if "env" in container:
+        container["env"] = [_exclude_other_source(each) for each in container["env"]]
+    if parts[Scope.POD]["containers"] == [{"name": component}]:
+        del parts[Scope.POD]["containers"]
+    template = _omit_empty({"metadata": parts[Scope.POD_METADATA], "spec": parts[Scope.POD]})
+    return {"spec": parts[Scope.WORKLOAD] | _omit_empty({"template": template})}
+
+
+def _exclude_other_source(variable: dict[str, Any]) -> dict[str, Any]:
+    if not variable["name"].startswith("METALLB_"):
+        return variable
+    return variable | {"value" if "valueFrom" in variable else "valueFrom": None}
+
+
+def _omit_empty(fields: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}
+
+
+def _put(target: dict[str, Any], name: str, setting: Setting) -> None:
+    """Add a setting to the field `name` of `target`.  This reverses `split_settings`."""
+    if setting.field == "args":
+        target.setdefault(name, []).extend(setting.value)
+    elif setting.field == "resources" and "." in setting.key:
+        kind, _, resource = setting.key.partition(".")
+        target.setdefault(name, {}).setdefault(kind, {})[resource] = setting.value
+    elif not setting.key:
+        target[name] = setting.value
+    elif isinstance(setting.value, dict):
+        target.setdefault(name, []).append(setting.value)
+    else:
+        target.setdefault(name, {})[setting.key] = setting.value
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes a text of several lines as a block, and repeats equal objects instead of naming them."""
+
+    def ignore_aliases(self, data: object) -> bool:  # noqa: ARG002 - PyYAML's signature
+        return True
+
+
+_Dumper.add_representer(
+    str,
+    lambda dumper, text: dumper.represent_scalar(
+        "tag:yaml.org,2002:str", text, "|" if "\n" in text else None
+    ),
+)
+
+
+def render(document: object) -> str:
+    """Return YAML in printable ASCII."""
+    return yaml.dump(document, Dumper=_Dumper, sort_keys=False, width=1 << 20)

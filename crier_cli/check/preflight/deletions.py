@@ -1,0 +1,122 @@
+"""Finds the objects that the installer deletes when Crier's take the place of MetalLB's.  Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from crier_cli.check.preflight.inventory import Member
+from crier_cli.check.preflight.managers import Tool
+from crier_cli.check.preflight.neighbors import WEBHOOKS
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.workloads import Metadata
+
+Origin: TypeAlias = Literal["metallb", "frr-k8s", "user"]
+
+PROTECTIONS: Final = {
+    Tool.HELM: ("helm.sh/resource-policy", "keep"),
+    Tool.FLUX_HELM_RELEASE: ("helm.sh/resource-policy", "keep"),
+    Tool.FLUX_KUSTOMIZATION: ("kustomize.toolkit.fluxcd.io/prune", "disabled"),
+    Tool.ARGO_CD: ("argocd.argoproj.io/sync-options", "Prune=false"),
+}
+"""The annotation that keeps each installer from deleting an object."""
+
+# The patterns match "Kind/name", where the name lacks the prefix of the release.
+_IN_BOTH: Final = r"""Deployment/controller | DaemonSet/speaker | ConfigMap/excludel2
+    | ServiceAccount/(controller|speaker) | (Cluster)?Role(Binding)?/controller
+    | CustomResourceDefinition/(?!addresspools)[a-z0-9]+\.metallb\.io"""
+_IN_CHART: Final = re.compile(
+    rf"""{_IN_BOTH} | (Cluster)?Role(Binding)?/prometheus | PodMonitor/(controller|speaker)
+    | ServiceMonitor/(controller|speaker)-monitor | Service/(controller|speaker)-monitor-service
+    | PrometheusRule/""",
+    re.VERBOSE,
+)
+_IN_MANIFESTS: Final = re.compile(
+    rf"{_IN_BOTH} | NetworkPolicy/(default-deny|controller) | Namespace/system", re.VERBOSE
+)
+_OF_METALLB: Final = re.compile(
+    r"""ClusterRole(Binding)?/speaker | Role(Binding)?/(pod-lister|prometheus-k8s) | ConfigMap/frr-startup
+    | Service/webhook-service | Secret/webhook(-server)?-cert
+    | ValidatingWebhookConfiguration/webhook-configuration
+    | ServiceMonitor/(controller|speaker)-monitor | Service/(controller|speaker)-monitor-service
+    | NetworkPolicy/(default-deny|controller) | CustomResourceDefinition/addresspools\.metallb\.io""",
+    re.VERBOSE,
+)
+_FRR_K8S_STATE: Final = frozenset({"FRRNodeState", "BGPSessionState", "FRRConfiguration"})
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Deletion:
+    """An object that the migration deletes."""
+
+    kind: str
+    namespace: str
+    name: str
+    origin: Origin
+    """`metallb` and `frr-k8s` ship the object or write it; `user` stands for all other objects."""
+
+    @property
+    def title(self) -> str:
+        return f"{self.kind} {self.namespace}{self.namespace and '/'}{self.name}"
+
+
+def find_deletions(snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr_k8s: bool) -> list[Deletion]:
+    """Return what the installer and the steps delete.  `keeps_frr_k8s`: the steps protect its objects."""
+    found = set(_list_pruned(snapshot, tool, has_chart=has_chart, keeps_frr_k8s=keeps_frr_k8s))
+    if snapshot.neighbors.has_webhooks:
+        found.add(Deletion("ValidatingWebhookConfiguration", "", WEBHOOKS, "metallb"))
+    return sorted(found)
+
+
+def _list_pruned(
+    snapshot: Snapshot, tool: Tool, *, has_chart: bool, keeps_frr_k8s: bool
+) -> Iterator[Deletion]:
+    replaced = _IN_CHART if has_chart else _IN_MANIFESTS
+    for member in snapshot.inventory.members:
+        meta, short_name = member.metadata, _shorten(member, snapshot)
+        if _is_protected(meta, tool) or replaced.fullmatch(short_name):
+            continue
+        origin: Origin = "metallb" if _OF_METALLB.fullmatch(short_name) else "user"
+        if re.search("frr-?k8s", meta.name) and member.kind not in _FRR_K8S_STATE:
+            origin = "frr-k8s"
+        if origin == "frr-k8s" and keeps_frr_k8s:
+            continue
+        if origin == "user" and tool is Tool.FLUX_KUSTOMIZATION:
+            continue  # the steps replace only MetalLB's part of the source
+        yield Deletion(member.kind, meta.namespace, meta.name, origin)
+        if member.kind == "CustomResourceDefinition":
+            yield from (
+                _describe_instance(each, snapshot) for each in snapshot.inventory.instances.get(meta.name, ())
+            )
+
+
+def _shorten(member: Member, snapshot: Snapshot) -> str:
+    """Return "Kind/name" without the prefix that the chart or the manifests give their objects."""
+    meta, workload = member.metadata, snapshot.main_workload
+    assert workload is not None
+    if meta.namespace not in ("", snapshot.namespace):
+        return ""
+    accounts = {
+        each.spec["template"]["spec"].get("serviceAccountName") for each in snapshot.workloads.values()
+    }
+    if member.kind == "ServiceAccount" and meta.name in accounts:
+        return f"ServiceAccount/{workload.component}"
+    if member.kind == "Namespace":
+        return "Namespace/system" if meta.name == snapshot.namespace else ""
+    release = workload.metadata.name.removesuffix(workload.component).removesuffix("-") or "metallb"
+    prefix = rf"^(metallb-system:|{re.escape(release)}([-:]|$)|metallb-)"
+    return f"{member.kind}/{re.sub(prefix, '', meta.name)}"
+
+
+def _is_protected(meta: Metadata, tool: Tool) -> bool:
+    name, value = PROTECTIONS[tool]
+    return value in meta.annotations.get(name, "").replace(" ", "").split(",")
+
+
+def _describe_instance(instance: Member, snapshot: Snapshot) -> Deletion:
+    meta = instance.metadata
+    is_own = f"{meta.namespace}/{meta.name}" in snapshot.neighbors.own_frr_configurations
+    origin: Origin = "frr-k8s" if instance.kind in _FRR_K8S_STATE and not is_own else "user"
+    return Deletion(instance.kind, meta.namespace, meta.name, origin)

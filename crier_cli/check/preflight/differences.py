@@ -1,0 +1,229 @@
+"""Decides what becomes of each setting that MetalLB does not ship.  Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any, Final
+
+from allocator.settings import Settings as ControllerSettings
+from crier.ops.settings import flags
+from crier.ops.settings.flags import SettingsError
+from crier.ops.settings.without_effect import find_mistakes
+from crier_cli.check.preflight.carry_over import has_chart_value
+from crier_cli.check.preflight.findings import ClusterFinding
+from crier_cli.check.preflight.settings import Setting, is_edited, split_settings
+from crier_cli.check.preflight.stock import is_stock
+from crier_cli.check.preflight.workloads import Workload
+from speaker.settings import Settings as SpeakerSettings
+
+MEMORY_LIMIT: Final = "512Mi"
+"""The limit in Crier's manifests and chart."""
+_MIN_MEMORY: Final = 200 * 2**20
+_MIN_CONTROLLER_CPU: Final = 0.2
+_UNITS: Final = {"": 1.0, "m": 1e-3} | {
+    name: float(base**power)
+    for power, letter in enumerate("KMGTPE", 1)
+    for name, base in ((letter.replace("K", "k"), 1000), (f"{letter}i", 1024))
+}
+_QUANTITY: Final = re.compile(r"(\d{1,20}(?:\.\d{1,9})?(?:e\d{1,2})?)([A-Za-z]{0,2})")
+
+_FROM_VALUES: Final = re.compile(
+    r"""selector | strategy | serviceAccountName | imagePullPolicy | (liveness|readiness)Probe
+    | labels\[app\.kubernetes\.io/(name|instance|component)\] | securityContext\[.*\] | ports\[.*\]
+    | env\[METALLB_(ML_.*|DEPLOYMENT)\] | (volumes|volumeMounts)\[(memberlist|metrics-certs)\]
+    | args\[--(port|log-level|lb-class|ignore-exclude-lb|ml-wan-config|metrics-cert-dir|tls-.*|frrk8s-.*)\]
+    """,
+    re.VERBOSE,
+)
+"""Matches the settings that both charts derive from the same values."""
+_CRIERS_OWN: Final = re.compile(
+    r"""replicas | strategy | serviceAccountName | terminationGracePeriodSeconds | command | imagePullPolicy
+    | (liveness|readiness|startup)Probe | args\[--health-probe-port\] | securityContext\[.*\] | ports\[.*\]
+    """,
+    re.VERBOSE,
+)
+"""Matches the settings for which Crier's programs need their own values."""
+_SENSITIVE: Final = re.compile(
+    r"(passw|secret|token|credential|api.?key|private.?key)(?![\w-]*(path|name|file|dir|passthrough)\b)"
+    r"|://[^/\s]*:[^/\s]*@",
+    re.IGNORECASE,
+)
+_REQUIRED_VARIABLES: Final = {
+    "METALLB_POD_NAME": "pod",
+    "METALLB_NODE_NAME": "node",
+    "METALLB_NAMESPACE": "namespace",
+    "METALLB_HOST": "192.0.2.1",
+    "METALLB_ML_BIND_ADDR": "192.0.2.1",
+    "METALLB_ML_LABELS": "app=metallb",
+}
+"""Placeholders for the variables that Crier's manifests set."""
+
+
+class Fate(Enum):
+    """What the printed steps do with a setting."""
+
+    KEPT = auto()
+    """The user's Helm values have it."""
+    CARRIED = auto()
+    """The printed kustomization or values have it."""
+    ADDED = auto()
+    """MetalLB lacks it, but Crier needs it to behave like MetalLB.  The steps add it."""
+    RELAXED = auto()
+    """It is a limit that is too tight for Crier.  The steps raise or remove it."""
+    DROPPED = auto()
+    """Crier cannot use it."""
+    LOST = auto()
+    """Crier might need it, but the steps cannot carry it over."""
+
+
+@dataclass(frozen=True, slots=True)
+class Difference:
+    """A setting in which a workload differs from Crier's."""
+
+    setting: Setting
+    fate: Fate
+    why: str = ""
+    is_in_values: bool = False
+    """True if the user's Helm values have the setting, so that the guide's plain commands keep it."""
+
+    @property
+    def survives(self) -> bool:
+        return self.fate in (Fate.KEPT, Fate.CARRIED, Fate.ADDED)
+
+
+def find_differences(workload: Workload, *, has_chart: bool) -> list[Difference]:
+    """Return the user's own settings.  `has_chart`: MetalLB came from its chart, and Crier will, too."""
+    own = [each for each in split_settings(workload) if not is_stock(each, workload.component)]
+    if workload.runs_crier:
+        return [Difference(each, Fate.KEPT, is_in_values=True) for each in own]
+    differences = [_decide(workload, each, has_chart=has_chart) for each in own]
+    # Helm replaces a list as a whole, so the printed values must have all sidecars or none.
+    if has_chart and any(
+        each.setting.field == "containers" and each.fate is not Fate.CARRIED for each in differences
+    ):
+        return [
+            _leave_to_values(each) if each.setting.field == "containers" else each for each in differences
+        ]
+    return differences
+
+
+def _decide(workload: Workload, setting: Setting, *, has_chart: bool) -> Difference:
+    is_from_chart = has_chart and not is_edited(workload, setting)
+    is_in_values = is_from_chart and has_chart_value(setting) and setting.field not in ("args", "env")
+    if why := _find_why_too_tight(setting, workload.component):
+        return Difference(setting, Fate.RELAXED, why, is_in_values)
+    if why := _find_why_unusable(setting, workload):
+        return Difference(setting, Fate.DROPPED, why)
+    if is_from_chart and _FROM_VALUES.fullmatch(setting.name):
+        return Difference(setting, Fate.KEPT, is_in_values=True)
+    if _CRIERS_OWN.fullmatch(setting.name):
+        return Difference(setting, Fate.DROPPED, "Crier needs its own value")
+    if has_chart and not has_chart_value(setting):
+        return Difference(setting, Fate.LOST, "Crier's chart has no value for it")
+    if _may_have_secret(setting):
+        why = "it may contain a secret, so the steps do not print it"
+        return Difference(setting, Fate.KEPT if is_in_values else Fate.LOST, why, is_in_values)
+    return Difference(setting, Fate.CARRIED, is_in_values=is_in_values)
+
+
+def _leave_to_values(sidecar: Difference) -> Difference:
+    if sidecar.is_in_values:
+        return replace(sidecar, fate=Fate.KEPT)
+    return replace(sidecar, fate=Fate.LOST, why="a sidecar may contain a secret, so the steps print none")
+
+
+def _find_why_too_tight(setting: Setting, component: str) -> str:
+    if setting.name == "resources[limits.memory]" and _parse_quantity(setting.value) < _MIN_MEMORY:
+        return f"Crier needs more memory than MetalLB, and may get killed at {setting.value}"
+    if setting.name == "resources[limits.cpu]":
+        if component == "speaker":
+            return f"a speaker that is throttled at {setting.value} replies late and loses its VIPs"
+        if _parse_quantity(setting.value) < _MIN_CONTROLLER_CPU:
+            return f"the controller starts slowly with {setting.value}"
+    return ""
+
+
+def _parse_quantity(text: object) -> float:
+    """Return the number for a quantity such as `100Mi`; 0 if the text is none."""
+    found = _QUANTITY.fullmatch(str(text))
+    return float(found[1]) * _UNITS.get(found[2], 0.0) if found else 0.0
+
+
+def _find_why_unusable(setting: Setting, workload: Workload) -> str:
+    """Return why Crier's program would refuse or ignore a flag or variable; "" if it would use it."""
+    arguments, environ = [], dict(_REQUIRED_VARIABLES)
+    if setting.field == "args":
+        arguments = setting.value
+    elif setting.field == "env" and setting.value.get("value"):
+        environ[setting.key] = setting.value["value"]
+    else:
+        return ""
+    if flags.flag_names(arguments) & {"h", "help", "version"}:
+        return "Crier would exit at once"
+    if "$(" in str(setting.value):  # only the kubelet knows the value
+        return ""
+    kind: type[Any] = SpeakerSettings if workload.component == "speaker" else ControllerSettings
+    try:
+        parsed = flags.parse(kind, workload.component, arguments, environ)
+    except SettingsError as problem:
+        return "Crier would refuse it" if _may_have_secret(setting) else f"Crier would refuse {problem}"
+    return next((each for each in find_mistakes(parsed, {}) if each.endswith("no effect in Crier")), "")
+
+
+def _may_have_secret(setting: Setting) -> bool:
+    if setting.field == "annotations":
+        return _SENSITIVE.search(f"{setting.key} {setting.value}") is not None
+    entries = setting.value if setting.field == "args" else [setting.value]
+    return any(map(_SENSITIVE.search, _list_literals({setting.field: entries})))
+
+
+def _list_literals(value: object) -> Iterator[str]:
+    """Yield the arguments in a part of a pod, and the variables and HTTP headers with a literal value."""
+    if isinstance(value, list):
+        for entry in value:
+            yield from _list_literals(entry)
+    elif isinstance(value, dict):
+        if "name" in value and "value" in value:
+            yield f"{value['name']} {value['value']}"
+        for field, entry in value.items():
+            if field in ("args", "command"):
+                yield from map(str, entry)
+            else:
+                yield from _list_literals(entry)
+
+
+def list_changes(differences: Iterable[Difference]) -> Iterator[Setting]:
+    """Yield the settings that the printed kustomization or values must have.  None removes a limit."""
+    for each in differences:
+        if each.fate in (Fate.CARRIED, Fate.ADDED):
+            yield each.setting
+        elif each.fate is Fate.RELAXED:
+            yield replace(each.setting, value=MEMORY_LIMIT if each.setting.key == "limits.memory" else None)
+
+
+def report_differences(workload: Workload, differences: Sequence[Difference]) -> Iterator[ClusterFinding]:
+    title = workload.title
+    carried = [
+        each.setting.name for each in differences if each.fate is Fate.CARRIED and not each.is_in_values
+    ]
+    if carried:
+        cause = f"the guide's plain commands would not keep your {', '.join(carried)}"
+        yield ClusterFinding("warning", title, cause, "use the steps below, which carry that over")
+    for each in differences:
+        cause = f"{each.setting.name}: {each.why}"
+        match each.fate:
+            case Fate.ADDED:
+                yield ClusterFinding("warning", title, cause, "use the steps below, which add it")
+            case Fate.RELAXED if each.setting.key == "limits.memory":
+                fix = f"use the steps below, which raise the limit to {MEMORY_LIMIT}"
+                yield ClusterFinding("error" if each.is_in_values else "warning", title, cause, fix)
+            case Fate.RELAXED:
+                yield ClusterFinding("warning", title, cause, "use the steps below, which remove the limit")
+            case Fate.DROPPED:
+                yield ClusterFinding("warning", title, cause, "the steps do not carry it over")
+            case Fate.LOST:
+                fix = "add it to Crier's pods yourself, or remove it from MetalLB's if they do not need it"
+                yield ClusterFinding("error", title, cause, fix)

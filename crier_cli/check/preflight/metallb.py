@@ -1,0 +1,193 @@
+"""Finds what MetalLB's speakers announce, by the rules of their version.  Does no I/O.
+
+The rules are those of `ShouldAnnounce` in MetalLB's speaker/layer2_controller.go and bgp_controller.go.  They
+are written out here, and not borrowed from Crier's planners, so that a difference between both shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final, Self
+
+from crier.election.cluster_state import Configuration, group_by_service
+from crier.election.node_order import rank
+from crier.election.reasons import locate_pool
+from crier.kube.model.addresses import Address
+from crier.kube.model.advertisement import Advertisement, L2Advertisement
+from crier.kube.model.bgpadvertisement import BgpAdvertisement, read_bgp_advertisements
+from crier.kube.model.bgppeer import BgpPeer, read_bgp_peers
+from crier.kube.model.community import read_communities
+from crier.kube.model.node import Node
+from crier.kube.model.service import Service
+from crier_cli.check.preflight.announcements import Announcement, Route
+from crier_cli.check.preflight.settings import (
+    find_scheduled,
+    is_switched_on,
+    read_flag,
+    read_scheduling,
+    split_settings,
+)
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.workloads import NEWEST, Version
+
+_SHARING: Final = frozenset({"metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"})
+
+
+@dataclass(frozen=True, slots=True)
+class Behavior:
+    """The version and the settings of MetalLB's speakers, and the rules that follow from them."""
+
+    version: Version = NEWEST
+    bgp_type: str = "native"
+    lb_class: str = ""
+    ignore_exclude_lb: bool = False
+
+    @property
+    def reads_exclude_label(self) -> bool:
+        return self.version >= (0, 14, 0) and not self.ignore_exclude_lb
+
+    @property
+    def counts_terminating_endpoints(self) -> bool:
+        return self.version >= (0, 14, 0)
+
+    @property
+    def refuses_selected_sharing(self) -> bool:
+        """True if a Service that may share its address is not announced by an L2Advertisement with
+        `serviceSelectors`."""
+        return self.version >= (0, 16, 2)
+
+    def may_announce(self, node: Node) -> bool:
+        if node.excluded and self.reads_exclude_label:
+            return False
+        if node.network_unavailable and self.version >= (0, 13, 10):
+            return False
+        is_cordoned = any(each.key == "node.kubernetes.io/unschedulable" for each in node.taints)
+        return not (is_cordoned and self.version == (0, 14, 9))
+
+    def list_families(self, peer: BgpPeer) -> frozenset[int]:
+        """Return the IP versions of the routes that a peer gets."""
+        if self.bgp_type == "native":
+            return frozenset({4})
+        return frozenset({4, 6}) if self.version < (0, 15, 0) else peer.versions
+
+
+@dataclass(frozen=True, slots=True)
+class MetallbSetup:
+    """Where MetalLB's speakers run, and how they behave."""
+
+    nodes: frozenset[str]
+    behavior: Behavior
+
+    @classmethod
+    def read(cls, snapshot: Snapshot, default_class: str) -> Self:
+        """`default_class`: the class of the speakers if their DaemonSet is missing."""
+        nodes, speaker = snapshot.configuration.nodes, snapshot.workloads.get("speaker")
+        if speaker is None:
+            return cls(find_scheduled(None, nodes), Behavior(lb_class=default_class))
+        settings = list(split_settings(speaker))
+        behavior = Behavior(
+            speaker.version or NEWEST,
+            speaker.bgp_type,
+            read_flag(settings, "--lb-class"),
+            is_switched_on(settings, "--ignore-exclude-lb"),
+        )
+        # A pod stays on a node that gets the taint NoSchedule, but the rolling update does not replace it.
+        labels = speaker.spec.get("selector", {}).get("matchLabels", {})
+        running = {
+            pod.node_name
+            for pod in snapshot.pods
+            if pod.phase == "Running" and not pod.terminating and labels.items() <= pod.labels.items()
+        }
+        ready = find_scheduled(None, nodes)
+        return cls(find_scheduled(read_scheduling(settings), nodes) | (ready & running), behavior)
+
+
+class MetallbSpeakers:
+    """The speakers of MetalLB in a snapshot."""
+
+    def __init__(self, snapshot: Snapshot, setup: MetallbSetup) -> None:
+        objects, behavior = snapshot.configuration, setup.behavior
+        self._snapshot, self._behavior = snapshot, behavior
+        self._slices = group_by_service(snapshot.slices)
+        self._configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
+        self._peers, _ = read_bgp_peers(objects.peers, {}, None)
+        aliases, _ = read_communities(objects.communities)
+        self._bgp_advertisements, _ = read_bgp_advertisements(objects.bgp_advertisements, aliases)
+        self._labels: Mapping[str, Mapping[str, str]] = {
+            each.name: each.labels
+            for each in objects.nodes
+            if each.name in setup.nodes and behavior.may_announce(each)
+        }
+        self._selected: dict[int, frozenset[str]] = {}
+
+    def announce(self, service: Service) -> Announcement:
+        located = locate_pool(service, self._configuration, {}, self._behavior.lb_class)
+        if not isinstance(located, tuple):
+            return Announcement(service.ingress_ips)
+        addresses, pool = located
+        nodes = self._find_serving_nodes(service)
+        bgp_advertisements = [
+            each
+            for each in self._bgp_advertisements
+            if each.selects_pool(pool) and each.selects_service(service.labels)
+        ]
+        return Announcement(
+            service.ingress_ips,
+            self._elect(service, addresses[0], self._configuration.advertisements(pool, service), nodes),
+            tuple(self._route(addresses, bgp_advertisements, nodes)),
+        )
+
+    def _find_serving_nodes(self, service: Service) -> frozenset[str]:
+        """Return the nodes that the endpoints allow.  A Service without any counts as running everywhere."""
+        endpoints = [
+            endpoint
+            for each in self._slices.get(service.key, ())
+            for endpoint in each.endpoints
+            if endpoint.ready or endpoint.serving
+        ]
+        if not endpoints:
+            return frozenset(self._labels)
+        names = {
+            each.node_name for each in endpoints if each.ready or self._behavior.counts_terminating_endpoints
+        }
+        return frozenset(self._labels if names and not service.is_local else names)
+
+    def _select_nodes(self, source: Advertisement | BgpPeer) -> frozenset[str]:
+        if id(source) not in self._selected:
+            self._selected[id(source)] = frozenset(
+                name for name, labels in self._labels.items() if source.selects_node(labels)
+            )
+        return self._selected[id(source)]
+
+    def _elect(
+        self, service: Service, address: Address, ads: tuple[L2Advertisement, ...], nodes: frozenset[str]
+    ) -> tuple[str, ...]:
+        may_share = not _SHARING.isdisjoint(service.annotations)
+        if may_share and self._behavior.refuses_selected_sharing and any(ad.service_selectors for ad in ads):
+            return ()
+        order = rank(address, nodes & frozenset[str]().union(*map(self._select_nodes, ads)))
+        preferences = [(self._select_nodes(ad), each) for ad in ads for each in ad.preferred]
+
+        def sum_weights(node: str) -> int:
+            labels = self._labels[node]
+            return sum(
+                each.weight
+                for selected, each in preferences
+                if node in selected and each.selector.matches(labels)
+            )
+
+        return tuple(sorted(order, key=sum_weights, reverse=True)) if preferences else order
+
+    def _route(
+        self, addresses: tuple[Address, ...], ads: list[BgpAdvertisement], nodes: frozenset[str]
+    ) -> Iterator[Route]:
+        for peer in self._peers:
+            selected = frozenset[str]().union(
+                *(self._select_nodes(ad) for ad in ads if ad.selects_peer(peer.name))
+            )
+            if senders := tuple(sorted(self._select_nodes(peer) & selected & nodes)):
+                families = self._behavior.list_families(peer)
+                yield from (
+                    Route(str(each), peer.name, senders) for each in addresses if each.version in families
+                )

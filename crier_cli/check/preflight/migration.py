@@ -1,0 +1,142 @@
+"""Decides what the steps must carry over, add and protect.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import yaml
+
+from crier.kube.model.node import EXCLUDE_LABEL
+from crier.ops.text import some
+from crier_cli.check.preflight.deletions import PROTECTIONS, Deletion, find_deletions
+from crier_cli.check.preflight.differences import Difference, Fate, find_differences, report_differences
+from crier_cli.check.preflight.findings import ClusterFinding
+from crier_cli.check.preflight.managers import Tool, find_release, find_tool
+from crier_cli.check.preflight.metallb import MetallbSetup
+from crier_cli.check.preflight.neighbors import EXCLUDED_INTERFACES
+from crier_cli.check.preflight.settings import Setting, make_flag, read_flag
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.stock import EXCLUDED_INTERFACE_NAMES
+
+_IGNORE_LABEL: Final = "--ignore-exclude-lb"
+_MAX_EXCLUSIONS: Final = 64 * 1024
+"""Limit for the size of excludel2.yaml, in characters."""
+
+
+@dataclass(frozen=True, slots=True)
+class Migration:
+    """What the printed steps do, whatever the commands of the installer are."""
+
+    tool: Tool
+    release: str
+    """The name of the chart's release; "" for manifests."""
+    differences: Mapping[str, Sequence[Difference]]
+    """By component."""
+    deletions: Sequence[Deletion]
+    protected: Sequence[Deletion]
+    """The objects of an FRR-K8s in use that the installer would delete.  The steps annotate them."""
+    keeps_frr_k8s: bool
+    """True if Crier's speakers must take over the FRRConfigurations of MetalLB's."""
+    own_exclusions: str
+    """The file excludel2.yaml if the user has changed it; otherwise ""."""
+    parent_chart: str
+    """The name of the user's chart that has MetalLB's as a dependency, if a HelmRelease shows it."""
+
+    @property
+    def user_deletions(self) -> list[Deletion]:
+        return [each for each in self.deletions if each.origin == "user"]
+
+
+def plan_migration(snapshot: Snapshot, metallb: MetallbSetup, lb_class: str) -> Migration:
+    """`lb_class`: the class that Crier shall serve."""
+    main, neighbors = snapshot.main_workload, snapshot.neighbors
+    tool = find_tool(main.metadata, neighbors.helm_charts) if main else Tool.UNKNOWN
+    release = find_release(main.metadata) if main else ""
+    differences = {
+        component: find_differences(workload, has_chart=bool(release))
+        for component, workload in snapshot.workloads.items()
+    }
+    # The chart gives the flags from its values to both programs.
+    shared = [each.setting for of_one in differences.values() for each in of_one if each.fate is Fate.KEPT]
+    for of_one in differences.values():
+        settings = [*shared, *(each.setting for each in of_one if each.survives)]
+        of_one.extend(_list_missing_flags(settings, snapshot, metallb, lb_class))
+    needs_frr_k8s = bool(snapshot.configuration.peers or neighbors.own_frr_configurations)
+    deletions = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=False)
+    remaining = find_deletions(snapshot, tool, has_chart=bool(release), keeps_frr_k8s=needs_frr_k8s)
+    return Migration(
+        tool,
+        release,
+        differences,
+        remaining,
+        protected=sorted(set(deletions) - set(remaining)),
+        keeps_frr_k8s=needs_frr_k8s and metallb.behavior.bgp_type == "frr-k8s",
+        own_exclusions="" if _is_stock_file(neighbors.excluded_interfaces) else neighbors.excluded_interfaces,
+        parent_chart="" if neighbors.flux_chart in ("metallb", "crier") else neighbors.flux_chart,
+    )
+
+
+def _list_missing_flags(
+    settings: Sequence[Setting], snapshot: Snapshot, metallb: MetallbSetup, lb_class: str
+) -> Iterator[Difference]:
+    """Yield the flags that both programs need, but that the settings of a workload lack."""
+    if read_flag(settings, "--lb-class") != lb_class:
+        why = "controller and speakers must serve the same class"
+        yield Difference(make_flag("--lb-class", f"--lb-class={lb_class}"), Fate.ADDED, why)
+    nodes = snapshot.configuration.nodes
+    labeled = [each.name for each in nodes if each.excluded and each.name in metallb.nodes]
+    if labeled and not metallb.behavior.reads_exclude_label and not read_flag(settings, _IGNORE_LABEL):
+        why = f"MetalLB ignores the label {EXCLUDE_LABEL} of {some(labeled)}; Crier needs this flag for that"
+        yield Difference(make_flag(_IGNORE_LABEL), Fate.ADDED, why)
+
+
+def _is_stock_file(text: str) -> bool:
+    """Return whether excludel2.yaml is missing, or excludes the interfaces that Crier's excludes."""
+    if not text:
+        return True
+    try:
+        patterns = yaml.safe_load(text[:_MAX_EXCLUSIONS])["announcedInterfacesToExclude"]
+        names = {each.removeprefix("^").removesuffix("$").removesuffix(".*") for each in patterns}
+    except (yaml.YAMLError, RecursionError, LookupError, TypeError, AttributeError, ValueError):
+        return False
+    return names | {"lxc"} == EXCLUDED_INTERFACE_NAMES  # older versions lack lxc
+
+
+def report_migration(snapshot: Snapshot, migration: Migration) -> Iterator[ClusterFinding]:
+    for component, differences in migration.differences.items():
+        yield from report_differences(snapshot.workloads[component], differences)
+    yield from _report_frr_k8s(snapshot, migration)
+    yield from _report_user_objects(migration)
+    title = f"ConfigMap {EXCLUDED_INTERFACES}"
+    cause = "you have changed the excluded interfaces, and Crier ships its own list"
+    if migration.own_exclusions and migration.release:
+        fix = "the chart has no value for it: edit it again right after the upgrade, and restart the speakers"
+        yield ClusterFinding("error", title, cause, fix)
+    elif migration.own_exclusions:
+        yield ClusterFinding("warning", title, cause, "use the steps below, which carry yours over")
+
+
+def _report_frr_k8s(snapshot: Snapshot, migration: Migration) -> Iterator[ClusterFinding]:
+    fix = "use the steps below, which keep FRR-K8s for Crier's speakers; see docs/migrating.md#frr-k8s"
+    if migration.protected:
+        effects = ["end all BGP sessions at once"] if snapshot.configuration.peers else []
+        if own := [each.title for each in migration.protected if each.origin == "user"]:
+            effects.append(f"delete your {some(own)}")
+        cause = f"the installer would delete it on all nodes, and so {' and '.join(effects) or 'stop it'}"
+        yield ClusterFinding("error", "FRR-K8s", cause, fix)
+    elif migration.keeps_frr_k8s and snapshot.configuration.peers:
+        cause = "if Crier spoke BGP itself, FRR-K8s would keep the sessions, with routes that nobody updates"
+        yield ClusterFinding("warning" if migration.release else "error", "FRR-K8s", cause, fix)
+
+
+def _report_user_objects(migration: Migration) -> Iterator[ClusterFinding]:
+    if migration.parent_chart:
+        cause = "MetalLB is a dependency of it, and Flux uninstalls a release whose chart changes its name"
+        fix = "change only that dependency; see docs/migrating.md#helm"
+        yield ClusterFinding("error", f"Chart {migration.parent_chart}", cause, fix)
+    for each in migration.user_deletions:
+        cause = "it was installed with MetalLB, so Crier in MetalLB's place would delete it"
+        fix = f"keep it in your chart or source, or annotate it with {'='.join(PROTECTIONS[migration.tool])}"
+        yield ClusterFinding("error", each.title, cause, fix)

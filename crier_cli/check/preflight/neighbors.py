@@ -1,0 +1,180 @@
+"""Reads the objects beside MetalLB's workloads and configuration that the migration affects.
+
+Most clusters have few of them.  A kind that cannot be read is noted, and does not end the preflight.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+import msgspec
+
+from crier.kube import resources
+from crier.kube.client import Api
+from crier.kube.errors import Forbidden, NotFound
+from crier.kube.model import wire
+from crier.kube.model.configmap import ConfigMap
+from crier.kube.model.errors import DecodeError
+from crier.kube.resources import Resource
+from crier_cli.check.preflight.workloads import Metadata
+
+T = TypeVar("T")
+
+WEBHOOKS: Final = "metallb-webhook-configuration"
+EXCLUDED_INTERFACES: Final = "metallb-excludel2"
+_ADDRESS_POOLS: Final = Resource(resources.METALLB, "v1beta1", "addresspools", "AddressPool")
+_FRR_CONFIGURATIONS: Final = Resource("frrk8s.metallb.io", "v1beta1", "frrconfigurations", "FRRConfiguration")
+_HELM_CHARTS: Final = Resource("helm.cattle.io", "v1", "helmcharts", "HelmChart")
+_HELM_RELEASES: Final = Resource("helm.toolkit.fluxcd.io", "v2", "helmreleases", "HelmRelease")
+_RESOURCE_POLICIES: Final = (
+    Resource("", "v1", "limitranges", "LimitRange"),
+    Resource("", "v1", "resourcequotas", "ResourceQuota"),
+)
+
+
+class _Selector(msgspec.Struct, frozen=True, rename="camel"):
+    match_labels: dict[str, str] = {}
+
+
+class _Range(msgspec.Struct, frozen=True):
+    default: dict[str, object] = {}
+    max: dict[str, object] = {}
+
+
+class _Spec(msgspec.Struct, frozen=True, rename="camel"):
+    node_selector: _Selector = _Selector()
+    """Of an FRRConfiguration."""
+    hard: dict[str, object] = {}
+    """Of a ResourceQuota."""
+    limits: tuple[_Range, ...] = ()
+    """Of a LimitRange."""
+
+
+class _Revision(msgspec.Struct, frozen=True, rename="camel"):
+    chart_name: str = ""
+
+
+class _Status(msgspec.Struct, frozen=True):
+    history: tuple[_Revision, ...] = ()
+    """Of a HelmRelease, the newest first."""
+
+
+class _Object(msgspec.Struct, frozen=True):
+    metadata: Metadata
+    spec: _Spec = _Spec()
+    status: _Status = _Status()
+
+
+class _ServerVersion(msgspec.Struct, frozen=True):
+    minor: str = ""
+
+
+_DECODER: Final = msgspec.json.Decoder(_Object)
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbors:
+    """What the preflight needs to know of these objects."""
+
+    has_admission_policies: bool = True
+    """False before Kubernetes 1.30."""
+    has_webhooks: bool = False
+    has_bgp_extras: bool = False
+    excluded_interfaces: str = ""
+    """The file excludel2.yaml."""
+    legacy_pools: tuple[str, ...] = ()
+    own_frr_configurations: tuple[str, ...] = ()
+    """The FRRConfigurations that no speaker has written, as `namespace/name`."""
+    resource_policies: Mapping[str, bool] = field(default_factory=dict)
+    """For each LimitRange and ResourceQuota, by kind and name: whether it forces a CPU limit on pods."""
+    helm_charts: tuple[str, ...] = ()
+    """The names of the HelmCharts of K3s and RKE2."""
+    flux_chart: str = ""
+    """The name of the chart that MetalLB's HelmRelease has installed."""
+    unread: tuple[str, ...] = ()
+
+
+async def read_neighbors(api: Api, namespace: str, workload: Metadata) -> Neighbors:
+    """`workload`: the metadata of one of MetalLB's workloads.  Raises Unavailable."""
+    reader = _Reader(api)
+    release_name, release_namespace = (
+        workload.labels.get(f"helm.toolkit.fluxcd.io/{each}") for each in ("name", "namespace")
+    )
+    release = (
+        await reader.get(_HELM_RELEASES, release_name, release_namespace, _decode) if release_name else None
+    )
+    extras = await reader.get(resources.CONFIG_MAPS, "bgpextras", namespace, ConfigMap.decode)
+    excluded = await reader.get(resources.CONFIG_MAPS, EXCLUDED_INTERFACES, namespace, ConfigMap.decode)
+    webhooks = await reader.get(resources.VALIDATING_WEBHOOK_CONFIGURATIONS, WEBHOOKS, None, _decode)
+    policies = {
+        f"{kind.kind} {each.metadata.name}": _forces_cpu_limit(each.spec)
+        for kind in _RESOURCE_POLICIES
+        for each in await reader.list(kind, namespace)
+    }
+    return Neighbors(
+        has_admission_policies=await reader.read_minor_version() not in range(30),
+        has_webhooks=webhooks is not None,
+        has_bgp_extras=bool(extras and extras.data.get("extras", "").strip()),
+        excluded_interfaces=excluded.data.get("excludel2.yaml", "") if excluded else "",
+        legacy_pools=tuple(each.metadata.name for each in await reader.list(_ADDRESS_POOLS, namespace)),
+        own_frr_configurations=tuple(
+            f"{each.metadata.namespace}/{each.metadata.name}"
+            for each in await reader.list(_FRR_CONFIGURATIONS, None)
+            if each.metadata.name
+            != f"metallb-{each.spec.node_selector.match_labels.get('kubernetes.io/hostname')}"
+        ),
+        resource_policies=policies,
+        helm_charts=tuple(each.metadata.name for each in await reader.list(_HELM_CHARTS, None)),
+        flux_chart=release.status.history[0].chart_name if release and release.status.history else "",
+        unread=tuple(reader.unread),
+    )
+
+
+def _decode(data: bytes) -> _Object:
+    return wire.decode(_DECODER, data)
+
+
+def _forces_cpu_limit(spec: _Spec) -> bool:
+    return "limits.cpu" in spec.hard or any("cpu" in each.default | each.max for each in spec.limits)
+
+
+class _Reader:
+    """Reads optional objects, and notes the kinds that it cannot read."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self.unread: list[str] = []
+
+    async def _try(self, what: str, read: Callable[[], Awaitable[T]]) -> T | None:
+        try:
+            return await read()
+        except NotFound:
+            return None
+        except (Forbidden, DecodeError):
+            self.unread.append(what)
+            return None
+
+    async def get(
+        self, kind: Resource, name: str, namespace: str | None, decode: Callable[[bytes], T]
+    ) -> T | None:
+        async def read() -> T:
+            return decode(await self._api.get(kind, name, namespace=namespace))
+
+        return await self._try(kind.plural, read)
+
+    async def list(self, kind: Resource, namespace: str | None) -> tuple[_Object, ...]:
+        async def read() -> tuple[_Object, ...]:
+            pages = self._api.list_pages(kind, namespace=namespace)
+            return tuple([_decode(bytes(item)) async for page in pages for item in page.items])
+
+        return await self._try(kind.plural, read) or ()
+
+    async def read_minor_version(self) -> int | None:
+        async def read() -> int | None:
+            data = await self._api.fetch("/version", headers={})
+            minor = wire.decode(msgspec.json.Decoder(_ServerVersion), data).minor.removesuffix("+")
+            return int(minor) if minor.isascii() and minor.isdigit() and len(minor) < 4 else None
+
+        return await self._try("/version", read)

@@ -1,0 +1,179 @@
+"""Compares a snapshot of the cluster with what the migration would leave.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from crier.election.candidates import ServiceOptions, serving_endpoints
+from crier.inspect.objects import flag_of
+from crier.kube.model.service import Service
+from crier.ops.text import some
+from crier_cli.check.preflight import findings as checks
+from crier_cli.check.preflight.announcements import (
+    Announcement,
+    ServiceAnnouncement,
+    find_outage,
+    report_other_nodes,
+)
+from crier_cli.check.preflight.deletions import Deletion
+from crier_cli.check.preflight.findings import ClusterFinding
+from crier_cli.check.preflight.forecast import Allocation, ServiceChange, forecast_addresses
+from crier_cli.check.preflight.installation import Installation, describe_installation
+from crier_cli.check.preflight.metallb import MetallbSetup, MetallbSpeakers
+from crier_cli.check.preflight.migration import Migration, plan_migration, report_migration
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.speakers import CrierSpeakers, SpeakerSetup
+from crier_cli.check.preflight.workloads import OLDEST
+
+_ONLY_SPEAKERS_KNOW: Final = (
+    "whether a Service has the address of a gateway, of the API server or of a node's second interface",
+    "which nodes have an interface in the subnet of an address",
+    "the attributes of routes, and whether the routers accept the sessions",
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Preflight:
+    """The differences between the cluster and what the printed steps would leave."""
+
+    services: int
+    """Number of Services of type LoadBalancer that Crier would serve."""
+    changes: tuple[ServiceChange, ...]
+    findings: tuple[ClusterFinding, ...]
+    installation: Installation
+    not_checked: tuple[str, ...]
+    announcements: tuple[ServiceAnnouncement, ...]
+    """Each Service that MetalLB serves or Crier would serve."""
+    deletions: tuple[Deletion, ...]
+    """The objects that the steps delete, or that the installer prunes afterwards."""
+    unread: tuple[str, ...]
+    """The kinds of objects that could not be read, so that `findings` and `deletions` may be incomplete."""
+
+    @property
+    def has_errors(self) -> bool:
+        return any(each.severity == "error" for each in self.findings)
+
+
+def judge(snapshot: Snapshot, lb_class: str | None) -> Preflight:
+    """Return the preflight's result.  `lb_class`: the class that Crier will serve; None for MetalLB's."""
+    if lb_class is None:
+        lb_class = flag_of(snapshot.main_workload.arguments, "lb-class") if snapshot.main_workload else ""
+    metallb = MetallbSetup.read(snapshot, lb_class)
+    migration = plan_migration(snapshot, metallb, lb_class)
+    comparison = _Comparison(snapshot, metallb, forecast_addresses(snapshot, lb_class), lb_class)
+    printed, plain = _set_up_speakers(snapshot, migration, metallb, lb_class)
+    speakers = CrierSpeakers(snapshot, comparison.allocation, printed)
+    announcements = comparison.compare(speakers)
+    changes = comparison.find_changes(announcements, speakers)
+    served = _select_services(snapshot, lb_class)
+    findings = [
+        *checks.check_objects(snapshot, served),
+        *checks.check_legacy_pools(snapshot),
+        *checks.check_managers(snapshot),
+        *checks.check_workloads(snapshot, has_chart=bool(migration.release)),
+        *checks.check_resource_policies(snapshot),
+        *report_migration(snapshot, migration),
+        *(comparison.report_need_for_steps(plain, changes) if plain != printed else ()),
+        *_report_unknown_version(snapshot, metallb),
+        *report_other_nodes((each for each in announcements if each.service not in changes), speakers),
+    ]
+    return Preflight(
+        len(served),
+        tuple(changes.values()),
+        tuple(sorted(findings, key=lambda each: each.severity)),
+        describe_installation(snapshot, migration),
+        tuple(_list_not_checked(snapshot, migration)),
+        announcements,
+        tuple(migration.deletions),
+        tuple(sorted({*snapshot.neighbors.unread, *snapshot.inventory.unread})),
+    )
+
+
+def _select_services(snapshot: Snapshot, *classes: str) -> list[Service]:
+    services = (each for _, each in sorted(snapshot.services.items()))
+    return [
+        each for each in services if each.is_load_balancer and (each.load_balancer_class or "") in classes
+    ]
+
+
+def _set_up_speakers(
+    snapshot: Snapshot, migration: Migration, metallb: MetallbSetup, lb_class: str
+) -> tuple[SpeakerSetup, SpeakerSetup]:
+    """Return Crier's speakers after the printed steps, and after the guide's plain commands."""
+    if "speaker" not in migration.differences:
+        return (SpeakerSetup(metallb.nodes, ServiceOptions(lb_class)),) * 2
+    differences, nodes = migration.differences["speaker"], snapshot.configuration.nodes
+    return (
+        SpeakerSetup.read([each.setting for each in differences if each.survives], nodes),
+        SpeakerSetup.read([each.setting for each in differences if each.is_in_values], nodes),
+    )
+
+
+class _Comparison:
+    """Compares MetalLB's announcements with those of Crier's speakers."""
+
+    def __init__(
+        self, snapshot: Snapshot, metallb: MetallbSetup, allocation: Allocation, lb_class: str
+    ) -> None:
+        self._snapshot, self.allocation = snapshot, allocation
+        speakers = MetallbSpeakers(snapshot, metallb)
+        self._before: Mapping[str, Announcement] = {
+            each.key: speakers.announce(each)
+            for each in _select_services(snapshot, lb_class, metallb.behavior.lb_class)
+        }
+        self._with_endpoints = {
+            each.service_key for each in snapshot.slices if any(serving_endpoints([each]))
+        }
+
+    def compare(self, speakers: CrierSpeakers) -> tuple[ServiceAnnouncement, ...]:
+        return tuple(
+            ServiceAnnouncement(key, key in self._with_endpoints, before, speakers.announce(key))
+            for key, before in self._before.items()
+        )
+
+    def find_changes(
+        self, announcements: Sequence[ServiceAnnouncement], speakers: CrierSpeakers
+    ) -> dict[str, ServiceChange]:
+        changes = dict(self.allocation.changes)
+        for each in announcements:
+            change = changes.get(each.service)
+            if (change is None or change.change == "gains") and (why := find_outage(each, speakers)):
+                before, after = each.before.addresses, each.after.addresses
+                changes[each.service] = ServiceChange(each.service, "unannounced", before, after, why)
+        return dict(sorted(changes.items()))
+
+    def report_need_for_steps(
+        self, plain: SpeakerSetup, changes: Mapping[str, ServiceChange]
+    ) -> Iterator[ClusterFinding]:
+        """Yield an error if Services stay served only because the printed steps carry settings over."""
+        speakers = CrierSpeakers(self._snapshot, self.allocation, plain)
+        outages = self.find_changes(self.compare(speakers), speakers)
+        if saved := [each for key, each in outages.items() if key not in changes]:
+            cause = f"after the guide's plain commands, {saved[0].why}"
+            fix = "use the steps below, which give the speakers the settings for that"
+            yield ClusterFinding("error", f"Service {some(each.service for each in saved)}", cause, fix)
+
+
+def _report_unknown_version(snapshot: Snapshot, metallb: MetallbSetup) -> Iterator[ClusterFinding]:
+    """Yield an error if the nodes that announce now depend on a version that the image does not tell."""
+    speaker = snapshot.workloads.get("speaker")
+    if speaker is None or speaker.version or speaker.runs_crier:
+        return
+    oldest = replace(metallb.behavior, version=OLDEST)
+    nodes = (each for each in snapshot.configuration.nodes if each.name in metallb.nodes)
+    if names := [
+        each.name for each in nodes if oldest.may_announce(each) != metallb.behavior.may_announce(each)
+    ]:
+        cause = f"its version is unknown; MetalLB 0.13 may announce from {some(names)}, and Crier would not"
+        fix = "add the tag to the image's digest, and check again"
+        yield ClusterFinding("error", speaker.title, cause, fix)
+
+
+def _list_not_checked(snapshot: Snapshot, migration: Migration) -> Iterator[str]:
+    yield from _ONLY_SPEAKERS_KNOW
+    if migration.release:
+        yield "your Helm values; the chart checks them before it changes anything"
+    if snapshot.peers_crd is None:
+        yield "whether the CRDs need the step in docs/migrating.md#prepare"

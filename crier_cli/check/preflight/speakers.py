@@ -1,0 +1,176 @@
+"""Predicts where Crier's speakers run and what they announce, with their own planners.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final, Self
+
+from crier.election.candidates import (
+    NodeExclusion,
+    ServiceOptions,
+    WithoutSpeaker,
+    find_only_nodes,
+    serving_endpoints,
+)
+from crier.election.cluster_state import ClusterView, Configuration, addresses, group_by_service
+from crier.election.reasons import NotAnnounceable
+from crier.kube.model.endpoints import Endpoint, EndpointSlice
+from crier.kube.model.node import Node
+from crier_cli.check.preflight.announcements import Announcement, Route
+from crier_cli.check.preflight.forecast import Allocation
+from crier_cli.check.preflight.settings import (
+    Scope,
+    Setting,
+    find_scheduled,
+    is_switched_on,
+    read_flag,
+    read_scheduling,
+)
+from crier_cli.check.preflight.snapshot import Snapshot
+from crier_cli.check.preflight.stock import CONTROL_PLANE_TOLERATIONS
+from speaker.controlplane.bgp.config import BgpConfiguration, BgpObjects, selects_or_invalid
+from speaker.controlplane.bgp.routes import NotRouted, RouteDecision, RoutePlanner
+from speaker.controlplane.l2.plan import L2Plan, plan
+
+_ON_EVERY_NODE: Final = (
+    EndpointSlice(namespace="", name="", service_key="", endpoints=(Endpoint(("192.0.2.1",), ""),)),
+)
+"""An endpoint without a node lets all nodes announce a Service, also with the policy Local."""
+_SHIPPED_SCHEDULING: Final = (
+    Setting(Scope.POD, "nodeSelector", "kubernetes.io/os", "linux"),
+    Setting(Scope.POD, "tolerations", "", CONTROL_PLANE_TOLERATIONS),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class SpeakerSetup:
+    """The settings of a DaemonSet that decide what its speakers announce."""
+
+    nodes: frozenset[str]
+    """The nodes that get a speaker."""
+    options: ServiceOptions
+
+    @classmethod
+    def read(cls, settings: Sequence[Setting], nodes: Iterable[Node]) -> Self:
+        """Return the setup for Crier's DaemonSet, changed by some settings."""
+        options = ServiceOptions(
+            read_flag(settings, "--lb-class"), is_switched_on(settings, "--ignore-exclude-lb")
+        )
+        return cls(find_scheduled(read_scheduling([*_SHIPPED_SCHEDULING, *settings]), nodes), options)
+
+
+@dataclass(frozen=True, slots=True)
+class _RoutingGroup:
+    """Nodes that have the same BGP configuration, and what their planner decides."""
+
+    nodes: frozenset[str]
+    families: Mapping[str, frozenset[int]]
+    """The IP versions of each peer."""
+    decisions: Mapping[str, RouteDecision]
+
+
+class CrierSpeakers:
+    """The speakers of Crier after the migration."""
+
+    def __init__(self, snapshot: Snapshot, allocation: Allocation, setup: SpeakerSetup) -> None:
+        objects, services = snapshot.configuration, allocation.services
+        slices = {
+            key: group
+            for key, group in group_by_service(snapshot.slices).items()
+            if any(serving_endpoints(group))
+        }
+        nodes = {
+            each.name: replace(each, without_speaker=each.name not in setup.nodes) for each in objects.nodes
+        }
+        configuration, _ = Configuration.read(objects.pools, objects.l2_advertisements)
+        self._view = ClusterView(
+            services,
+            dict.fromkeys(services, _ON_EVERY_NODE),
+            nodes,
+            configuration,
+            allocation.hosts,
+            metallb_election=True,
+        )
+        self._slices = slices
+        self._with_real_endpoints = plan(replace(self._view, slices=slices), "", setup.options)
+        self._with_assumed_endpoints = plan(self._view, "", setup.options)
+        planned = self._with_real_endpoints.services.values()
+        self._users = Counter(address for each in planned for address in each.addresses)
+        bgp = BgpObjects(
+            objects.peers, objects.bgp_advertisements, objects.profiles, objects.communities, None
+        )
+        self._groups = list(self._plan_routes(bgp, configuration, setup)) if bgp.peers else []
+
+    def _plan_routes(
+        self, bgp: BgpObjects, configuration: Configuration, setup: SpeakerSetup
+    ) -> Iterator[_RoutingGroup]:
+        """Run the planner once for each group of equal nodes.  `announce` applies the endpoints."""
+        groups: dict[object, list[Node]] = defaultdict(list)
+        for node in map(self._view.nodes.__getitem__, sorted(setup.nodes)):
+            peers = tuple(selects_or_invalid(each, node) for each in bgp.peers)
+            ads = tuple(selects_or_invalid(each, node) for each in bgp.advertisements)
+            groups[peers, ads, node.excluded, node.network_unavailable, node.drained].append(node)
+        for nodes in groups.values():
+            own, _ = BgpConfiguration.read(bgp, configuration.pools.pools.values(), nodes[0])
+            routes = RoutePlanner(nodes[0].name, setup.options).plan(self._view, own)
+            families = {peer.name: peer.versions for peer in own.peers_of(nodes[0])}
+            yield _RoutingGroup(frozenset(each.name for each in nodes), families, routes.decisions)
+
+    def announce(self, key: str) -> Announcement:
+        service = self._view.services[key]
+        only_on = find_only_nodes(service, self._slices.get(key, _ON_EVERY_NODE))
+        senders: dict[tuple[str, int], set[str]] = defaultdict(set)
+        ips = addresses(service) or ()
+        for group in self._groups:
+            for peer in group.decisions[key].peers if key in group.decisions else ():
+                for index, ip in enumerate(ips):
+                    if ip.version in group.families[peer]:
+                        senders[peer, index] |= group.nodes if only_on is None else group.nodes & only_on
+        routes = (
+            Route(str(ips[index]), peer, tuple(sorted(nodes)))
+            for (peer, index), nodes in sorted(senders.items())
+            if nodes
+        )
+        return Announcement(service.ingress_ips, self._elect(key, only_on), tuple(routes))
+
+    def _choose_plan(self, key: str) -> L2Plan:
+        """Return the plan for a Service.  Assumed endpoints must not affect others that share its address."""
+        return self._with_real_endpoints if key in self._slices else self._with_assumed_endpoints
+
+    def _elect(self, key: str, only_on: frozenset[str] | None) -> tuple[str, ...]:
+        layer2 = self._choose_plan(key)
+        if key not in layer2.services:
+            return ()
+        decision = layer2.decisions[key]
+        candidates = decision.candidates
+        # One node answers for a shared address.  The data plane chooses it from the first entry.
+        for address in decision.addresses:
+            if candidates and self._users[address] > 1:
+                first = next(layer2.find_vips(address))
+                candidates = tuple(each for each in first.candidates if only_on is None or each in candidates)
+        return candidates
+
+    def explain_layer2(self, key: str, node: str) -> str:
+        """Return why a node would not answer for a Service."""
+        layer2 = self._choose_plan(key)
+        if key not in layer2.services:
+            return NotAnnounceable.OTHER_CLASS.text
+        reason = layer2.decisions[key].why_not(node)
+        return reason.text if reason else "another Service with the same address has its pods on other nodes"
+
+    def explain_bgp(self, key: str, node: str, route: Route) -> str:
+        """Return why a node would not send a route."""
+        group = next((each for each in self._groups if node in each.nodes), None)
+        if group is None:
+            return WithoutSpeaker.text
+        if key not in group.decisions:
+            return NotAnnounceable.OTHER_CLASS.text
+        if (objection := group.decisions[key].objection) is not None:
+            return NodeExclusion.EXCLUDED.text if objection is NotRouted.EXCLUDED else objection.text
+        if route.peer not in group.families:
+            return f"it would have no session with {route.peer}"
+        if route.family not in group.families[route.peer]:
+            return f"the BGPPeer {route.peer} gets IPv{route.family} routes only with dualStackAddressFamily"
+        return "no valid BGPAdvertisement or no endpoint allows the route"
