@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import time
+from contextlib import ExitStack
 
 import pytest
 import trio
@@ -21,6 +23,7 @@ pytestmark = pytest.mark.system
 CLUSTER_IPS = ("10.96.0.1", "fd00:96::1")
 CUT = 2.0
 FIRST_WITH_EGRESS = "4121519"
+HOLD_BACK_TIME = float(os.environ.get("CRIER_HOLD_BACK_TIME", "4"))
 
 
 @pytest.fixture(scope="module")
@@ -269,6 +272,35 @@ def test_a_rolling_upgrade_and_a_rollback_end_no_connection(lab, tmp_path):
                 with Call(pod, SERVER[0], "UDP") as call:
                     call.send()
             answers |= lab.check(lab.open_calls([pod], 3))
+
+
+@pytest.mark.parametrize("release", [FIRST_WITH_EGRESS, pytest.param("a0bf7c2", marks=pytest.mark.long)])
+def test_new_connections_work_while_the_owners_new_speaker_is_held_back(lab, release, tmp_path):
+    new = lab.cluster.programs
+    lab.cleanup.callback(setattr, lab.cluster, "programs", new)
+    lab.cluster.programs = releases.programs(release, tmp_path)
+    for node in NODES:
+        lab.restart_speaker(node)
+    owner = lab.settle()
+    pods = lab.start_pods()
+    lab.check(lab.open_calls(pods))
+
+    lab.cluster.programs = new
+    lab.stop_speaker(owner)
+    upgraded = [pod for pod in pods if pod.node != owner]
+    try:
+        for pod in upgraded:
+            lab.restart_speaker(pod.node)
+            lab.wait_for(pod, "pods")
+        held_until = time.monotonic() + HOLD_BACK_TIME
+        while time.monotonic() < held_until:
+            with ExitStack() as calls:
+                lab.check([calls.enter_context(Call(pod, at, "TCP")) for pod in pods for at in SERVER * 10])
+            time.sleep(0.2)
+    finally:
+        lab.cluster.start_speaker(owner)
+    lab.settle()
+    lab.check(lab.open_calls(pods, 3))
 
 
 def test_nothing_stays_without_the_annotation_or_the_flag(lab):

@@ -12,6 +12,7 @@ These do none:
     planner.py        puts the next four together
     sources.py        finds the Services that ask for egress; `pods.py` finds their pods
     ports.py          gets this node its blocks of source ports; `claims.py` has those of all nodes
+    propagation.py    tracks when the other nodes know the new blocks
     translation.py    plans the SNAT; `rules.py` makes an nftables table of it
     gateway_marks.py  adds the marks with which flows use the gateway of their pool
     steering.py       plans the maps with which the BPF program forwards replies

@@ -6,6 +6,7 @@ import math
 import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -35,6 +36,7 @@ from speaker.controlplane.egress.lease import ClaimsWriter
 from speaker.controlplane.egress.monitor import Monitor
 from speaker.controlplane.egress.networks import Networks, describe_lan_addresses, find_doubts
 from speaker.controlplane.egress.planner import EgressPlanner
+from speaker.controlplane.egress.propagation import RestartingSpeakers
 from speaker.controlplane.egress.rules import Translation
 from speaker.controlplane.egress.scan_schedule import BURST_POLL_INTERVAL, ScanSchedule
 from speaker.controlplane.egress.sources import Sources, find_sources
@@ -102,6 +104,7 @@ class Egress:
         self._of_sources: tuple[object, ...] = (None, None)
         self._nodes: Mapping[str, Node] = {}
         self._networks = Networks()
+        self._restarting = RestartingSpeakers()
         self._lan_addresses: tuple[NodeAddresses | None, str] = None, ""
         self._schedule, self._stale, self._exhausted = ScanSchedule(), StaleFlows(), ExhaustedPorts()
         self._built: tuple[Translation, Table] | None = None
@@ -159,7 +162,8 @@ class Egress:
             planner.set_pods(self._pods.objects.values())
         if planner.knows_pods:
             self._monitor.reset_if_idle()
-            planner.update_ports(self._find_dead(), trio.current_time())
+            now = trio.current_time()
+            planner.update_ports(self._find_dead(), now, self._find_restarting(now))
             lease.publish(planner.describe_claims(), self._lan_addresses[1])
 
     def _steer(self) -> None:
@@ -170,6 +174,12 @@ class Egress:
     def _find_dead(self) -> set[str]:
         working = self._dataplane.availability.working if self._dataplane.knows_members else None
         return self._planner.find_dead(self._nodes, working)
+
+    def _find_restarting(self, now: float) -> AbstractSet[str]:
+        """Return the nodes that cannot learn of a new claim.  Before gossip has joined, that is any node."""
+        if not self._dataplane.knows_members or (members := self._dataplane.members) is None:
+            return self._planner.claims.nodes
+        return self._restarting.update(members.members, now)
 
     async def _read_lan_addresses(self) -> None:
         if (own := self._dataplane.addresses) is not None and own != self._lan_addresses[0]:

@@ -54,15 +54,18 @@ class EgressPlanner:
             name for name in lost if name not in nodes or not nodes[name].ready or nodes[name].without_speaker
         }
 
-    def update_ports(self, dead: AbstractSet[str], now: float) -> None:
-        """`dead`: the nodes whose claims are void."""
+    def update_ports(
+        self, dead: AbstractSet[str], now: float, restarting: AbstractSet[str] = frozenset()
+    ) -> None:
+        """Update the claims and the ports of all addresses.  `OwnPorts.update` explains the arguments."""
         wanted = dict.fromkeys(self.pods.list_wanted())
         for address in wanted:
             if address not in self.own and len(self.own) < MAX_ADDRESSES:
                 self.own[address] = OwnPorts(self._node, Claim(), self._rng)
         before, self.ports = self.ports, {}
         for address, own in tuple(self.own.items()):
-            own.update(self.claims.of_address(address), dead, now, has_pods=address in wanted)
+            published = self.claims.of_address(address)
+            own.update(published, dead, now, has_pods=address in wanted, restarting=restarting)
             if own.for_new_flows:
                 self._add_ports(address, own)
             elif address not in wanted and not own.claim.held and not own.claim.asked:

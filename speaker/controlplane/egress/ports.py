@@ -11,6 +11,8 @@ one asks for the blocks of its flows, and then gives the `REST` up.
 Among several nodes, half of all blocks are divided evenly, and the rest goes to nodes in need.  A block
 with a long flow cannot change its node.  So most of a node's *share* is a *reserve* that only bursts use, and
 that it can usually give up at once when more nodes come.
+
+New flows stay in the blocks that a node already has until all nodes know its new ones (`propagation.py`).
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from operator import or_
 from typing import Final, NamedTuple
 
 from crier.kube.model.egress_ports import MAX_SERIAL, PORTS_IN_BLOCK, REST, Blocks, Claim, list_blocks
+from speaker.controlplane.egress.propagation import NewBlocks
 
 
 def between(first_port: int, end_port: int) -> Blocks:
@@ -45,8 +48,6 @@ PORTS_PER_FLOW: Final = 4
 """The headroom that a node asks for.  The kernel tries only some ports, so it fails before all are in use."""
 COUNTS_AHEAD: Final = 2
 """A node expects its flows to grow for so many more counts as they have since the last one."""
-SPREAD_TIME: Final = 0.5
-"""Seconds for which a busy node leaves new blocks unused, until the other nodes steer their replies to it."""
 REST_TIME: Final = 3.0
 """Seconds for which a node waits until another one gives the `REST` up.  That one's speaker may be away."""
 
@@ -77,7 +78,7 @@ class OwnPorts:
         """`claim`: what an earlier speaker of this node has published."""
         self._node, self._rng = node, rng
         self.claim = claim
-        self.for_new_flows: Blocks = 0
+        self.for_new_flows: Blocks = 0 if claim.held & REST else claim.held & USABLE
         """Either some of the held blocks, or `REST`."""
         self.reserve: Blocks = 0
         """The part of `for_new_flows` that only bursts use."""
@@ -85,9 +86,7 @@ class OwnPorts:
         self._flows_before: int | None = None
         self._demand = 0
         """The number of blocks that the flows need."""
-        self._granted: Blocks = 0
-        self._spread_at = -math.inf
-        """When the other nodes know that the last question has `_granted` these blocks."""
+        self._new = NewBlocks()
         self._may_have_flows: Blocks = claim.held
         self._used_since_count: Blocks = 0
         self._rest_seen_at = math.inf
@@ -117,21 +116,36 @@ class OwnPorts:
     # --------------------------------------------------------------------------------------------- decisions
 
     def next_deadline(self, now: float) -> float:
-        deadlines = self._rest_seen_at + REST_TIME, self._spread_at
+        deadlines = self._rest_seen_at + REST_TIME, self._new.next_deadline(now)
         return min((each for each in deadlines if each > now), default=math.inf)
 
     def update(
-        self, published: Mapping[str, Claim], dead: AbstractSet[str], now: float, *, has_pods: bool
+        self,
+        published: Mapping[str, Claim],
+        dead: AbstractSet[str],
+        now: float,
+        *,
+        has_pods: bool,
+        restarting: AbstractSet[str] = frozenset(),
     ) -> None:
-        """`published`: the claims in the API, by node.  `dead`: the nodes whose claims are void."""
+        """Update this node's claim and the blocks for its new flows.
+
+        `published`: the claims in the API, by node.  `dead`: the nodes whose claims are void.  `restarting`:
+        the nodes that cannot learn of a new claim now.
+        """
         others = self._read_others(published, dead)
         self._rest_seen_at = min(self._rest_seen_at, now) if others.taken & REST else math.inf
         self._settle(published.get(self._node), others, now)
+        self._new.update(restarting, now)
         if not has_pods:
             self._use(0)
             missing = self._release(self._find_unnamed(others))
         elif others.living:
-            missing = self._use_blocks(others, now) | self._release(self._find_unnamed(others))
+            # A reserve can wait.  The holder of the `REST` may have flows in any block, and if this node's
+            # speaker restarts too, its successor cannot tell which blocks the restarting nodes know.
+            may_add_reserve = not restarting and not others.taken & REST
+            missing = self._use_blocks(others, self._count_wanted(others, may_add_reserve), now)
+            missing |= self._release(self._find_unnamed(others))
         else:
             missing = self._use_rest(others)
         if missing and not self.claim.asked:
@@ -154,8 +168,8 @@ class OwnPorts:
         """Take the answer to the last question.  Drop what others have taken while this node seemed dead."""
         serial, held, asked = self.claim
         if asked and own is not None and (own.serial, own.asked) == (serial, asked):
-            if self._demand > FIRST_COUNT and self.for_new_flows & USABLE:
-                self._granted, self._spread_at = asked, now + SPREAD_TIME
+            if self.for_new_flows & USABLE:  # otherwise, new ports are better than none
+                self._new.add(asked, now)
             held, asked = held | asked & ~others.taken, 0
         self.claim = Claim(serial, held & ~others.newer, asked)
 
@@ -168,24 +182,25 @@ class OwnPorts:
         """Choose the ports of a node that is alone.  Return the blocks to ask for."""
         # Answers for a block would go to the dead node that names it.
         missing = (REST | others.of_dead_nodes) & ~self.claim.held
-        self._use(self.for_new_flows & self.claim.held if missing else REST)
+        in_use = self.for_new_flows & self.claim.held
+        must_wait = missing or (in_use and self._new.blocks & REST)
+        self._use(in_use if must_wait else REST)
         return missing
 
-    def _use_blocks(self, others: _Others, now: float) -> Blocks:
-        """Choose the ports of one node among several.  Return the blocks to ask for."""
+    def _use_blocks(self, others: _Others, count: int, now: float) -> Blocks:
+        """Choose `count` blocks for one node among several.  Return the blocks to ask for."""
         held = self.claim.held & USABLE
         in_use = self.for_new_flows & held
-        count = self._count_wanted(others)
         chosen = _take(in_use, count)
         chosen |= _take(held & ~chosen, count - chosen.bit_count())
         self._may_have_flows |= chosen
-        ready = chosen & ~self._granted if now < self._spread_at else chosen
+        ready = chosen & ~self._new.blocks or chosen
         steady = max(FIRST_COUNT, self._demand)
         reserve = ready ^ _take(ready, steady) if ready.bit_count() > 2 * steady else 0
         self._use(ready or self.claim.held & REST, reserve)
         return self._choose_free(count - chosen.bit_count(), others, now)
 
-    def _count_wanted(self, others: _Others) -> int:
+    def _count_wanted(self, others: _Others, may_add_reserve: bool) -> int:
         """Return the number of blocks for new flows.
 
         A node stops taking blocks well before it must return some, so that claims do not oscillate.
@@ -193,8 +208,7 @@ class OwnPorts:
         held, available = (self.claim.held & USABLE).bit_count(), (USABLE & ~others.taken).bit_count()
         share = max(1, USABLE.bit_count() // (2 * (others.living + 1)))
         least = min(FIRST_COUNT, max(1, available // 4))
-        # The holder of the `REST` may have flows in any block.
-        with_reserve = 0 if others.taken & REST else available - FREE_AFTER_RESERVE
+        with_reserve = available - FREE_AFTER_RESERVE if may_add_reserve else 0
         within_share = min(share, max(least, held, with_reserve, self._demand))
         most = min(max(held, available - FREE_AFTER_GROWTH), available - FIRST_COUNT)
         return max(within_share, min(self._demand, most))

@@ -13,7 +13,9 @@ from crier.kube.model.egress_ports import REST, Claim, format_claims, list_block
 from speaker.connections.keys import address_key
 from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.ports import REST_TIME, SPREAD_TIME
+from speaker.controlplane.egress.ports import REST_TIME, between
+from speaker.controlplane.egress.propagation import PROPAGATION_TIME, STARTUP_TIMEOUT, RestartingSpeakers
+from speaker.ipc.messages import MemberStatus
 from tests.speaker.controlplane.egress.builders import VIP, pod, records, service, sources_of
 
 SOURCES = sources_of(service(addresses=[str(VIP)]))
@@ -36,7 +38,7 @@ class Node:
     def decide(self):
         self.planner.claims.update(records(**self.cluster.history[self.seen - 1]))
         self.planner.set_pods([pod("mail", "10.244.0.2")] if self.has_pod else [])
-        self.planner.update_ports(self.dead, self.cluster.now)
+        self.planner.update_ports(self.dead, self.cluster.now, self.cluster.restarting)
 
     def watch(self, count=1 << 30):
         self.seen = min(self.seen + count, len(self.cluster.history))
@@ -75,6 +77,7 @@ class Node:
 class Cluster:
     def __init__(self, count, seed=0):
         self.rng, self.history, self.now = random.Random(seed), [{}], 0.0
+        self.restarting = set()
         self.nodes = [Node(self, f"node-{number}") for number in range(count)]
 
     def rest(self, nodes=None):
@@ -87,6 +90,12 @@ class Cluster:
             if len(self.history) == before:
                 return
         pytest.fail("the speakers do not stop writing")
+
+    def settle(self, nodes=None):
+        """Rest, and let the time pass in which the other nodes learn of new blocks."""
+        self.rest(nodes)
+        self.now += PROPAGATION_TIME
+        self.rest(nodes)
 
     def steer(self):
         """Return a function that says to which node an owner passes the answers for a port."""
@@ -106,7 +115,7 @@ def with_pods(count, seed=0):
     for node in cluster.nodes:
         node.set_pod(True)
         node.write()
-    cluster.rest()
+    cluster.settle()
     return cluster
 
 
@@ -116,6 +125,7 @@ def test_no_flow_loses_its_port_in_any_order_of_events(seed):
     rng = cluster.rng
     for _ in range(400):
         node, chance = rng.choice(cluster.nodes), rng.random()
+        cluster.now += 0.005
         if chance < 0.3:
             node.watch(rng.choice((1, 1, 3)))
         elif chance < 0.55:
@@ -166,7 +176,7 @@ def test_the_flows_of_a_node_that_was_alone_keep_their_ports():
 
     for node in others:
         node.set_pod(False)
-    cluster.rest()
+    cluster.settle()
     assert first.keeps_source_ports
     cluster.check_flows()
 
@@ -204,7 +214,7 @@ def keep_busy(cluster, node, count):
     """Give a node so many flows to one destination, as far as it gets ports for them."""
     for _ in range(8):
         node.flows = set(sorted(node.ports)[:count])
-        cluster.now += SPREAD_TIME
+        cluster.now += PROPAGATION_TIME
         cluster.rest()
 
 
@@ -234,6 +244,75 @@ def test_a_busy_node_uses_new_ports_only_when_the_others_know_them():
     cluster.now = busy.planner.next_deadline(cluster.now)
     busy.decide()
     assert busy.ports > busy.flows
+
+
+def with_small_claims():
+    """Return three nodes whose earlier speakers have claimed eight blocks each, and no reserve."""
+    cluster = Cluster(3)
+    blocks = [between(first, first + 2048) for first in (63488, 51200, 24576)]
+    claims = [format_claims({VIP: Claim(serial, held)}) for serial, held in enumerate(blocks, 1)]
+    cluster.history.append({node.name: claim for node, claim in zip(cluster.nodes, claims, strict=True)})
+    for node in cluster.nodes:
+        node.has_pod = True
+    return cluster
+
+
+@pytest.mark.parametrize("owner_stops", ["before", "meanwhile"])
+@pytest.mark.parametrize("change", ["upgrade", "second restart", "many flows", "other pods leave"])
+def test_new_flows_stay_in_the_ports_that_a_restarting_owner_knows(change, owner_stops):
+    cluster = with_small_claims()
+    node, *others = cluster.nodes
+    find_node_at_owner = cluster.steer()
+    if change == "other pods leave":
+        cluster.history.append(cluster.history[-1] | {each.name: "" for each in others})
+    node.flows = set(range(63488, 65000)) if change == "many flows" else set()
+    cluster.restarting = {"owner"} if owner_stops == "before" or change == "second restart" else set()
+    node.restart()
+    cluster.rest([node])
+    cluster.restarting = {"owner"}
+    node.decide()
+    cluster.now += 60
+    if change == "second restart":
+        node.restart()
+    cluster.rest([node])
+    assert len(node.ports) == 2048
+    assert {find_node_at_owner(port) for port in node.ports} == {node_id(node.name)}
+
+    cluster.restarting = set()
+    cluster.settle([node])
+    assert len(node.ports) > 2048
+
+
+def test_a_speaker_that_stops_after_it_has_read_the_claim_delays_nothing():
+    cluster = with_pods(10)
+    busy = cluster.nodes[0]
+    busy.flows = busy.ports
+    cluster.restarting = {"first"}
+    cluster.settle()
+    assert busy.ports == busy.flows
+    cluster.restarting = {"second"}
+    busy.decide()
+    assert busy.ports > busy.flows
+
+
+@pytest.mark.parametrize(
+    ("afterwards", "delay"),
+    [
+        ({"reachable": True, "keeps": True}, PROPAGATION_TIME),
+        ({"reachable": True, "keeps": False}, STARTUP_TIMEOUT),
+        ({"reachable": False}, 0),
+    ],
+    ids=["it has loaded the BPF program", "it cannot", "its node fails"],
+)
+def test_a_speaker_counts_as_restarting_until_its_maps_follow_the_leases(afterwards, delay):
+    def update(now, **state):
+        return set(speakers.update([MemberStatus("a", "", 0, "alive", **state)], now))
+
+    speakers = RestartingSpeakers()
+    assert not update(0, reachable=True, keeps=False), "it has never been away"
+    assert update(1, reachable=False, away=True) == update(900, reachable=False, away=True) == {"a"}
+    assert bool(update(1000, **afterwards)) == bool(update(1000 + delay * 0.9, **afterwards)) == bool(delay)
+    assert not update(1000 + delay, **afterwards)
 
 
 def test_a_node_asks_ahead_while_its_flows_grow():
@@ -268,7 +347,7 @@ def test_a_dead_node_loses_its_ports_and_gets_others_when_it_returns():
     dead, living = cluster.nodes
     old_port = min(dead.ports)
     living.dead = {dead.name}
-    cluster.rest([living])
+    cluster.settle([living])
     assert living.keeps_source_ports
     living.flows = {old_port}
     cluster.check_flows()
