@@ -5,10 +5,10 @@ BENCH := failover returning_node connection_events connection_cost balance egres
 	api_server_vip migration controller speaker_cost pod_memory scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
 
-.PHONY: help setup demo demo-svg test quick test-system test-all test-kernels test-long test-cluster lint bench image release generate hashes clean
+.PHONY: help setup demo demo-svg test quick test-extended test-system test-all test-bare test-kernels test-long test-cluster lint bench image release generate hashes clean
 
 help:  ## this list
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 setup:  ## install everything the other targets need (Debian packages, .venv)
 	@hack/setup.sh
@@ -24,13 +24,22 @@ test:  ## the tests that need no Go program and no luck, and a short demo; ARGS=
 	@hack/setup.sh test
 	@$(PY) hack/tests.py test $(ARGS)
 
-quick: test  ## another name of test
+quick:  ## only the tests that mirror the changed files
+	@hack/setup.sh test
+	@tests=$$($(PY) hack/mirrored_tests.py) && $(PY) hack/tests.py test $$tests $(ARGS)
+
+test-extended:  ## the further seeds, examples and large sizes of the tests of make test
+	@hack/setup.sh test
+	@$(PY) hack/tests.py extended $(ARGS)
+
+test-bare:  ## the README's make demo and make test on a new, minimal Debian; SUITE=bookworm selects Debian 12
+	@hack/bare.sh $(or $(SUITE),trixie) 'make demo && test -s demo-report/failover.pcap && make test ARGS=--no-skips'
 
 test-system: setup  ## the tests with real programs: API server, Helm, routers, gossip peers, labs, image, updates, kernels
 	@$(PY) hack/tests.py system $(ARGS)
 
-test-all: setup  ## test, and then test-system
-	@$(PY) hack/tests.py test,system $(ARGS)
+test-all: setup  ## test, test-extended and test-system
+	@$(PY) hack/tests.py test,extended,system $(ARGS)
 
 test-kernels:  ## the BPF program on all of Debian's kernels, also for arm64; part of test-system and test-long
 	@hack/setup.sh long

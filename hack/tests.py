@@ -4,7 +4,8 @@
 A part runs its tests in parallel, and then those with the marker `alone`.  A failed system test gets a second
 try.  tests/tools/suite.py is the other half of this program, inside pytest.
 
-Without root, the part `test` runs in a user namespace.  The last line says what the machine did not permit.
+Without root, the parts `test` and `extended` run in a user namespace.  The last line says what the machine
+did not permit.
 """
 
 from __future__ import annotations
@@ -26,11 +27,12 @@ from lab.host.privileges import Privileges, find_privileges, restart_in_user_nam
 
 CORES: Final = min(len(os.sched_getaffinity(0)), 4)
 PARTS: Final = {
-    "test": ("not system", CORES),
-    "system": ("system and not long", CORES + 2),  # these tests wait for much of their time
-    "long": ("long", 0),
+    "test": ("-m", "not system and not extended", "--few-examples", f"-n{CORES}"),
+    "extended": ("-m", "not system and (extended or hypothesis)", f"-n{CORES}"),
+    "system": ("-m", "system and not long", f"-n{CORES + 2}"),  # these tests wait for much of their time
+    "long": ("-m", "long", "-n0"),
 }
-"""The markers and the number of workers of each part."""
+"""The arguments of pytest for each part."""
 MOST_REPEATS: Final = 5
 """If more tests fail, chance is not the cause."""
 INTERRUPTED: Final = 130
@@ -65,8 +67,7 @@ def run_pytest(arguments: Sequence[str]) -> Notes:
 
 def run_part(part: str, given: Sequence[str]) -> Notes:
     """Run one part.  A test that passes its second try moves from "failed" to "unsteady"."""
-    markers, workers = PARTS[part]
-    arguments = ["-q", "-rfE", "-m", markers, "-n", str(workers), *given]
+    arguments = ["-q", "-rfE", *PARTS[part], *given]
 
     def run_alone(*tests: str) -> Notes:
         return run_pytest([*arguments, "-n0", *(f"--only={test}" for test in tests)])
@@ -87,7 +88,7 @@ def run_part(part: str, given: Sequence[str]) -> Notes:
 
 
 def main(parts: Sequence[str], given: Sequence[str]) -> int:
-    if parts == ["test"]:
+    if set(parts) <= {"test", "extended"}:
         restart_in_user_namespace()
     os.environ.setdefault("PYTHONHASHSEED", "0")  # the order of sets must not change what a seed does
     notes: Notes = defaultdict(dict)
@@ -103,7 +104,7 @@ def main(parts: Sequence[str], given: Sequence[str]) -> int:
     counts += [f"{len(notes[what])} {what}" for what in ("unsteady", "failed") if notes[what]]
     counts += [f"{count} left out ({why})" for why, count in Counter(notes["skipped"].values()).most_common()]
     more = (
-        f"; `make test-all` adds {len(notes['system'])} tests with real programs: "
+        f"; `make test-all` adds further seeds, and {len(notes['system'])} tests with real programs: "
         "API server, Helm, routers, gossip peers, labs, image, updates, kernels"
     )
     print(", ".join(counts) + (more if parts == ["test"] and notes["system"] else ""))

@@ -15,6 +15,7 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import SERVICES
 from tests.allocator.clusters import Cluster, open_cluster, open_controller
 from tests.allocator.fakes import Mortal
+from tests.tools.extended import extended
 from tests.tools.virtual import with_seeds
 from tests.tools.waiting import PATIENCE, until
 
@@ -113,7 +114,7 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
         return transport.last
 
 
-@pytest.mark.parametrize("applied", [False, True], ids=["never sent", "never answered"])
+@pytest.mark.parametrize("applied", [extended(False), True], ids=["never sent", "never answered"])
 @with_seeds(1)  # each of the many runs has other delays
 async def test_killed_at_every_call(applied: bool) -> None:
     died_at: set[str] = set()

@@ -10,9 +10,21 @@ import pytest
 from crier.ops.settings.flags import SettingsError
 from speaker.dataplane.main import read_excluded
 from speaker.excluded_interfaces import read_patterns, read_patterns_in_child
+from tests.tools.extended import extended
 
 NAMES = ("docker0", "cbr0", "eth0", "cali123", "lxc1", "tunl0")
 KEY = "announcedInterfacesToExclude"
+OTHER_FORMS = ("BOM and CRLF", "UTF-16")
+
+
+def save(directory, text, form):
+    forms = {
+        "plain": text.encode(),
+        "BOM and CRLF": codecs.BOM_UTF8 + text.replace("\n", "\r\n").encode(),
+        "UTF-16": text.encode("utf-16"),
+    }
+    (file := directory / "excludel2.yaml").write_bytes(forms[form])
+    return file
 
 
 def names_excluded_by(file: Path) -> list[str]:
@@ -40,15 +52,16 @@ def names_excluded_by(file: Path) -> list[str]:
         (f"{KEY}:\n- ^docker\n-\n", list(NAMES)),
     ],
 )
-def test_the_file_means_what_it_means_in_metallb(tmp_path: Path, text: str, excluded: list[str]) -> None:
-    file = tmp_path / "excludel2.yaml"
-    for octets in (
-        text.encode(),
-        codecs.BOM_UTF8 + text.replace("\n", "\r\n").encode(),
-        text.encode("utf-16"),
-    ):
-        file.write_bytes(octets)
-        assert names_excluded_by(file) == excluded
+@pytest.mark.parametrize("form", ["plain", *map(extended, OTHER_FORMS)])
+def test_the_file_means_what_it_means_in_metallb(
+    tmp_path: Path, text: str, excluded: list[str], form: str
+) -> None:
+    assert names_excluded_by(save(tmp_path, text, form)) == excluded
+
+
+@pytest.mark.parametrize("form", OTHER_FORMS)
+def test_the_file_may_be_saved_on_windows(tmp_path, form):
+    assert names_excluded_by(save(tmp_path, f"{KEY}:\n- ^docker\n- ^cbr\n", form)) == ["docker0", "cbr0"]
 
 
 def test_without_a_file_nothing_is_excluded(tmp_path: Path) -> None:

@@ -53,6 +53,8 @@ TOGETHER: Final = {
     "tests/e2e/image/": "image",
 }
 """Files that share a lab or a server, by the start of their paths.  One worker runs each group."""
+GC_THRESHOLD: Final = 50_000
+"""Allocations between two garbage collections.  The simulations allocate much, and make few cycles."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -63,6 +65,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.args = config.option.only or config.args
+    gc.set_threshold(GC_THRESHOLD)
     config.pluginmanager.register(Guard())
     if config.option.notes:
         config.pluginmanager.register(Notes(config))
@@ -170,8 +173,10 @@ def pytest_runtest_teardown(item: pytest.Item) -> Generator[None]:
     try:
         return (yield)
     finally:
-        if any(map(item.get_closest_marker, ("system", *NEEDS))):
+        if item.get_closest_marker("system"):
             gc.collect()
+        elif any(map(item.get_closest_marker, NEEDS)):
+            gc.collect(1)  # its objects are young, and a full collection takes longer than the test
 
 
 def pytest_collection_finish() -> None:

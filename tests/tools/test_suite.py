@@ -29,9 +29,10 @@ def test_it(request):
 
 def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, str]:
     """Run hack/tests.py on a suite of one file, and return its exit status and output."""
-    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n netns\n")
+    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n netns\n extended\n")
     (directory / "test_one.py").write_text(f"import pytest, subprocess\n{source}")
-    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": "xdist.plugin,tests.tools.suite"}
+    names = "xdist.plugin,_hypothesis_pytestplugin,tests.tools.suite,tests.tools.extended"
+    plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": names}
     done = subprocess.run(
         [sys.executable, ROOT / "hack" / "tests.py", part, "-n0", *arguments],
         cwd=directory,
@@ -70,7 +71,34 @@ def test_system(): assert False
 """
     status, output = run(tmp_path, "test", source)
     assert status == 0, output
-    assert output.splitlines()[-1].startswith("2 passed; `make test-all` adds 1 tests")
+    assert output.splitlines()[-1].startswith("2 passed; `make test-all` adds further seeds, and 1 tests")
+
+
+def test_each_test_runs_briefly_and_the_extended_part_runs_the_rest(tmp_path):
+    source = """
+from hypothesis import given, settings, stateful, strategies as st
+def log(text):
+    with open("log", "a") as file: print(text, file=file)
+@pytest.mark.parametrize("size", [1, 9])
+@pytest.mark.parametrize("seed", [5, 6])
+def test_story(seed, size): log(f"story-{seed}-{size}")
+@settings(max_examples=100, database=None, deadline=None)
+@given(st.integers())
+def test_property(number): log("example")
+class Machine(stateful.RuleBasedStateMachine):
+    @stateful.rule(number=st.integers())
+    def step(self, number): log(f"steps-{TestMachine.settings.max_examples}")
+TestMachine = Machine.TestCase
+TestMachine.settings = settings(max_examples=12, stateful_step_count=1, database=None, deadline=None)
+"""
+    for part, examples, others in (
+        ("test", 15, {"story-5-1", "steps-10"}),
+        ("extended", 100, {"story-6-1", "story-5-9", "story-6-9", "steps-12"}),
+    ):
+        (tmp_path / "log").write_text("")
+        status, output = run(tmp_path, part, source)
+        log = (tmp_path / "log").read_text().split()
+        assert (status, log.count("example"), set(log) - {"example"}) == (0, examples, others), output
 
 
 @pytest.mark.parametrize(

@@ -49,6 +49,7 @@ from tests.speaker.controlplane.builders import (
     slice_of,
     view,
 )
+from tests.tools.extended import extended
 from tests.tools.waiting import until
 
 pytestmark = pytest.mark.root
@@ -188,7 +189,7 @@ def on_node_a(test):
     return pytest.mark.usefixtures("hook")(run)
 
 
-@pytest.fixture(params=["auto", "tc"])
+@pytest.fixture(params=["auto", extended("tc")])
 def hook(request):
     return request.param
 

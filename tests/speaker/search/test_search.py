@@ -14,6 +14,7 @@ from speaker.ipc.connectivity import Connectivity
 from tests.speaker.search.cluster import Bounds
 from tests.speaker.search.explorer import explore
 from tests.speaker.search.promises import BrokenPromise
+from tests.tools.extended import extended
 
 CUTS = frozenset({"cut"})
 LAST_TWO = Bounds(3, 2, kinds=CUTS, dead=1)
@@ -23,6 +24,8 @@ SMALL = {
     "3 speakers, one is dead, a cut": LAST_TWO,
     "the last two with a second LAN": Bounds(3, 2, kinds=CUTS, dead=1, has_second_lan=True),
     "3 speakers, 2 events": Bounds(3, 2),
+}
+MEDIUM = {
     "the same with a second LAN": Bounds(3, 2, has_second_lan=True),
     "3 speakers, 1 event, 1 delay": Bounds(3, 1, delays=1),
     "4 speakers, 1 event": Bounds(4, 1),
@@ -41,7 +44,7 @@ LARGE = {
 }
 
 
-@pytest.mark.parametrize("bounds", SMALL.values(), ids=SMALL)
+@pytest.mark.parametrize("bounds", [*SMALL.values(), *map(extended, MEDIUM.values())], ids=[*SMALL, *MEDIUM])
 def test_no_short_story_breaks_a_promise(bounds: Bounds) -> None:
     print(explore(bounds), "states")
 
@@ -66,9 +69,14 @@ MISTAKES = {
     "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Actions.decide_later, "no node answers"),
 }
 """The phase and the result of a row, the action that it loses, and words of the broken promise."""
+FOUND_EARLY = ("an owner does not answer", "an owner writes no record", "a stand-in does not answer")
 
 
-@pytest.mark.parametrize(("phase", "result", "action", "words"), MISTAKES.values(), ids=MISTAKES)
+@pytest.mark.parametrize(
+    ("phase", "result", "action", "words"),
+    [case if name in FOUND_EARLY else extended(*case) for name, case in MISTAKES.items()],
+    ids=MISTAKES,
+)
 def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, action, words) -> None:
     row = ROWS[phase, result]
     rest = tuple(each for each in row.actions if each is not action)

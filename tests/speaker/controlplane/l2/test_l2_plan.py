@@ -8,6 +8,7 @@ from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from typing import TypeVar
 
+import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
@@ -308,6 +309,7 @@ def test_a_vip_in_a_subnet_belongs_to_the_nodes_there(world: ClusterView) -> Non
             assert set(vip.candidates) <= inside | (world.nodes.keys() - world.subnets.keys())
 
 
+@pytest.mark.extended
 def test_the_random_clusters_cover_all_decisions() -> None:
     """Otherwise the properties above could hold only because no Service is ever announced.
 

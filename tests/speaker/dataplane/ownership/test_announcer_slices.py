@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -21,16 +22,25 @@ from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import apply, member, sees, take
+from tests.tools.extended import extended
 
-MANY = 10_000
+MANY = 0
+"""The number of VIPs.  The fixture below sets it for each test."""
+
+
+@pytest.fixture(autouse=True, params=[1000, extended(10_000)])
+def _with_many_vips(request, monkeypatch):
+    monkeypatch.setitem(globals(), "MANY", request.param)
 
 
 def address(number: int) -> str:
     return f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}"
 
 
-def plan(*candidates: str, generation: int = 1, count: int = MANY) -> DesiredState:
-    return DesiredState(generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count)))
+def plan(*candidates: str, generation: int = 1, count: int | None = None) -> DesiredState:
+    return DesiredState(
+        generation, tuple(Vip(address(n), (f"n/{n}",), candidates) for n in range(count or MANY))
+    )
 
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
@@ -56,7 +66,7 @@ def drain(announcer: Ownership, now: float) -> list[Effect]:
     return found
 
 
-def test_a_take_over_of_ten_thousand_vips_is_done_in_slices_the_first_at_once() -> None:
+def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
     announcer = cluster_of_two("b", "a", "a", "b")
     assert not announcer.answering
     first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartAnswering)]
@@ -74,7 +84,7 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
     assert sum(isinstance(e, StartAnswering) for e in sees(announcer, set(), 2.0)) == SLICE
 
 
-def test_ten_thousand_new_vips_are_applied_in_slices() -> None:
+def test_many_new_vips_are_applied_in_slices() -> None:
     announcer = Ownership("a", membership=False)
     assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartAnswering)]) == SLICE
     assert announcer.busy
@@ -95,7 +105,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     assert announcer.vip("192.0.2.1") is None
 
 
-def test_ten_thousand_unconfirmed_hand_overs_end_in_slices() -> None:
+def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
     announcer = cluster_of_two("a", "b", "a", "b")
     effects = [*announcer.leave(1.0), *drain(announcer, 1.0)]
     assert sum(isinstance(e, StopAnnouncing) for e in effects) == MANY

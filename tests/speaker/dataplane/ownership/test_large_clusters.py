@@ -27,6 +27,7 @@ from speaker.dataplane.reports.members import MemberReport
 from speaker.ipc.connectivity import Connectivity
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, desired, member, sees, take, told
+from tests.tools.extended import extended
 
 
 @cache
@@ -40,7 +41,7 @@ def happen(nodes, event):
     return packets, cluster.announced - own
 
 
-@pytest.mark.parametrize("event", ["update", "power-off"])
+@pytest.mark.parametrize("event", [extended("update"), "power-off"])
 def test_packets_grow_with_the_nodes_and_no_faster_and_no_other_vip_is_announced(event):
     (few, announced), (many, more) = happen(12, event), happen(48, event)
     assert many < 1.5 * 4 * few
