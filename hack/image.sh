@@ -21,8 +21,7 @@ image() { buildah --storage-driver vfs --root "$scratch/images" --runroot "$scra
 
 echo "image: a base image"
 base=$scratch/base
-mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Codename: bookworm' | head -n 1)
-debootstrap --variant=minbase bookworm "$base" ${mirror:+"$mirror"} >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
+debootstrap --variant=minbase bookworm "$base" "$(hack/debian-mirror.sh)" >"$scratch/log" 2>&1 || { tail -n 5 "$scratch/log" >&2; die "debootstrap failed"; }
 # Let the base image reach Debian's packages and PyPI like this machine, with its proxies and certificate authorities.
 : >"$base/etc/apt/sources.list"
 cp -r /etc/apt/sources.list* /etc/apt/apt.conf.d "$base/etc/apt/"

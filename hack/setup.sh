@@ -16,7 +16,8 @@ PROGRAMS='
     nft                             1.0.6   nftables         demo,test,system           --version
     unshare                         2.36    util-linux       demo,test,system,bare      --version
     setpriv                         2.36    util-linux       demo,test,system           --version
-    git                             2.30    git              test,system,release,bare   --version
+    git                             2.30    git              test,system,release        --version
+    git                             2.35    git              bare                       --version
     git                             2.30    -                image                      --version
     sysctl                          -       procps           test,system
     ping                            -       iputils-ping     test,system

@@ -1,4 +1,4 @@
-# Runs lint and all tests for each pull request. The release workflow calls it, too.
+# Runs lint, the tests and the system tests for each pull request, as separate jobs. The release workflow calls it, too.
 name: ci
 on:
   pull_request:
@@ -6,13 +6,18 @@ on:
     branches: [main]
   workflow_call:
     inputs:
-      command:
+      commands:
+        description: a JSON list of commands, each of which gets a job
         type: string
-        default: .ci/run
 permissions:
   contents: read
 jobs:
-  test:
+  check:
+    name: ${{ matrix.command }}
+    strategy:
+      fail-fast: false
+      matrix:
+        command: ${{ fromJSON(inputs.commands || '[".ci/run lint", ".ci/run test", ".ci/run system"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
@@ -29,4 +34,4 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: ${{ inputs.command || '.ci/run' }}
+      - run: ${{ matrix.command }}

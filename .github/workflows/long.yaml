@@ -10,4 +10,4 @@ jobs:
   test-long:
     uses: ./.github/workflows/ci.yaml
     with:
-      command: make test-long
+      commands: '["make test-long"]'
