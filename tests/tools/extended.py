@@ -55,7 +55,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
-    """With `--few-examples`, lower `max_examples` of each property test and each state machine."""
+    """Lower `max_examples` of each property test and each state machine, with `--few-examples`."""
     if not session.config.option.few_examples:
         return
     functions = [item.function for item in session.items if isinstance(item, pytest.Function)]

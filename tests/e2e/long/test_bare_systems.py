@@ -10,11 +10,11 @@ from tests.docs.blocks import CHECKOUT
 pytestmark = [pytest.mark.long, pytest.mark.root, pytest.mark.timeout(3600)]
 
 
-def test_the_demo_and_the_tests_pass_on_debian_12():
+def test_the_demo_and_the_tests_pass_on_debian_12() -> None:
     assert subprocess.run(["make", "test-bare", "SUITE=bookworm"], cwd=CHECKOUT, check=False).returncode == 0
 
 
-def test_the_release_needs_only_what_its_workflow_installs():
+def test_the_release_needs_only_what_its_workflow_installs() -> None:
     job = yaml.safe_load((CHECKOUT / ".github/workflows/release.yaml").read_text())["jobs"]["build"]
     (installation,) = [step["run"] for step in job["steps"] if "apt-get install" in step.get("run", "")]
     packages = installation.partition("--no-install-recommends")[2].split()
