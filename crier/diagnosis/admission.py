@@ -53,13 +53,13 @@ class Admission:
     def find_blocking_policy(self, sources: Sequence[str], target: str) -> str:
         """Return the setting that may keep a host away from the address `target`; "" if there is none.
 
-        `sources`: the addresses of the host.  With the policy Cluster, the node replaces the source address,
-        so NetworkPolicies treat all hosts alike.
+        `sources`: the addresses of the host.  They matter with the policy Cluster, too: Calico filters
+        the packets for a node's own pods before SNAT.
         """
         sources = [source for source in sources if (":" in source) == (":" in target)]
         if self.service.has_source_ranges and not _all_within(sources, self.service.source_ranges):
             return "loadBalancerSourceRanges"
-        if not self.service.is_local or self.is_closed:
+        if self.is_closed:
             return ""
         applying = self.policies or self.other_policies
         for policy in applying:

@@ -43,6 +43,8 @@ class Symptom(Flag):
     """Speakers do not agree who is there, or who has an address."""
     SILENCE = auto()
     """A node does not answer other nodes, the API server or a router."""
+    DOWN = auto()
+    """A node answers nobody at all."""
     SECOND_NODE = auto()
     """A node answers for an address although its speaker does not."""
     OTHER_HOST = auto()
@@ -87,6 +89,8 @@ class Finding:
     """Where the cause of the symptom can be, besides the subjects."""
     explains: Symptom = Symptom.NONE
     """The symptoms that this fault causes at its subjects."""
+    scope: frozenset[str] | None = None
+    """The only addresses that a fault of nodes concerns, such as those of one pool; None for all."""
     is_effect: bool = False
     """True if another finding has the cause."""
     remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
@@ -134,6 +138,11 @@ class Finding:
         """Return the finding with the remedy for one of these subjects."""
         own = (remedy for subject, remedy in self.remedies.items() if subject in subjects)
         return replace(self, remedy=next(own, self.remedy))
+
+    def focus(self, subjects: Container[Subject]) -> Finding:
+        """Return the finding as if `join` had got only these subjects."""
+        own = some(subject.name for subject in self.remedies if subject in subjects)
+        return replace(self.narrow(subjects), about=own or self.about)
 
     def names(self, kind: Kind) -> tuple[str, ...]:
         return tuple(subject.name for subject in self.subjects if subject.kind == kind)

@@ -340,7 +340,8 @@ def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
     if isolated := sorted(node for node, report in seen.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
         return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
-    others = (node for node in seen.responding if node not in expected)
+    off_lan = {node for node, report in seen.reports.items() if not report.has_interface}
+    others = (node for node in seen.responding if node not in expected and node not in off_lan)
     if not any(node in seen.reports[answering].candidates for node in others):
         return Verdict("ok", note, seen=f"{answering} answers; no other node can probe it on the LAN")
     text = f"{answering} should answer, but no other node has seen a recent reply"

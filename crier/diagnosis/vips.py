@@ -90,6 +90,12 @@ class VipLine:
     def is_only_routed(self) -> bool:
         return bool(self.bgp_nodes) and not self.answering
 
+    @property
+    def serving(self) -> set[str]:
+        """The nodes that serve new connections."""
+        in_layer2 = [node for node, share in self.shares.items() if share] or [self.owner]
+        return {*in_layer2, *self.bgp_nodes} - {""}
+
 
 def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
     """Return a line for each address of a Service, sorted."""
@@ -225,6 +231,14 @@ def find_skip_reason(cluster: ClusterState, limits: Sequence[Admission], node: s
 
 def find_addresses(cluster: ClusterState, node: str) -> Sequence[str]:
     return cluster.nodes[node].internal_ips if node in cluster.nodes else ()
+
+
+def is_off_subnet(cluster: ClusterState, address: str) -> bool:
+    """Return whether a node answers for an address in layer 2, although it is in no subnet of any node."""
+    direct = {each.network for host in cluster.hosts.values() for each in host.routes if not each.gateway}
+    subnets = {each for each in direct if not each.endswith(("/0", "/32", "/128"))}
+    vips = {vip.address for each in cluster.documents.values() for vip in each.vips if vip.answering}
+    return address in vips and bool(subnets) and not is_within(address, subnets | cluster.gateway_subnets)
 
 
 def _gossips_beside(host: HostDocument, address: str) -> bool:

@@ -164,6 +164,12 @@ class ClusterState:
         return (of_nodes & self.routers.keys()) - self.macs - {""}
 
     @property
+    def gateway_subnets(self) -> set[str]:
+        """The subnets that `crier.dev/gateways` gives to interfaces of nodes, which need no address there."""
+        gateways = (each for document in self.documents.values() for each in document.gateways)
+        return {each.gateway for each in gateways if each.interface}
+
+    @property
     def has_kube_proxy(self) -> bool:
         """True if kube-proxy itself has answered a speaker.  Its replacements may use its health port."""
         return any(host.kube_proxy for host in self.hosts.values())

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ReadOptions
 from crier.kube.errors import Forbidden
 from crier.ops.lifecycle import stop_on_signal
@@ -20,7 +20,7 @@ from crier_cli.verify import failover, findings, objects
 from crier_cli.verify.findings import CheckedVip
 from crier_cli.verify.stage import Stage
 from crier_cli.why.command import explain
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 SUMMARY = "create a Service for each pool, and check from every node that it works"
 EPILOG: Final = """\

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from crier.diagnosis.address_groups import AddressGroup
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ReadOptions, Speaker
 from crier.kube.resources import PODS
 from crier.ops.remedies import Remedy, kubectl, shell
@@ -18,7 +18,7 @@ from crier_cli.verify.backend import GREETING
 from crier_cli.verify.client import PORT
 from crier_cli.verify.findings import CheckedVip, longest_gap
 from crier_cli.verify.stage import Stage
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 RESTART_TIMEOUT: Final = 30.0
 POLL_INTERVAL: Final = 0.5

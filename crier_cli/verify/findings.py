@@ -8,7 +8,7 @@ from typing import Final
 
 from crier.diagnosis.checks.gossip import members
 from crier.diagnosis.checks.programs import balancing, speakers
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, step
 from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
@@ -19,7 +19,7 @@ from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
 from crier_cli.verify.reports import Report, VipReport
 from crier_cli.why.command import Explanation
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 GUIDE: Final = "docs/operating.md"
 CLUSTER_POLICY: Final = "a policy of the network plugin for the whole cluster"

@@ -8,14 +8,14 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, step
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.annotations import ADDRESS_POOL, PREFIX
 from crier.kube.model.pool import read_pools
 from crier.kube.model.timestamps import parse_time
 from crier.ops.remedies import Remedy
 from crier_cli.verify.client import PORT
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 MANAGED_BY: Final = "app.kubernetes.io/managed-by"
 LABELS: Final = {MANAGED_BY: "crier-verify"}

@@ -5,6 +5,6 @@ service_path.py     derives the steps from the state of the cluster
 speaker_probes.py   lets speakers connect to the Service
 local_probes.py     connects from this machine; `client_location.py` says what that proves
 client_path.py      turns the results of both into steps
-conclusion.py       draws the conclusion from all steps
+verdict.py          has the rule for the verdict; `conclusion.py` applies it to the steps, and words it
 command.py          puts them together and prints the result; `egress.py` prints the SNAT of the pods
 """

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from ipaddress import ip_address
 
-from crier.diagnosis.vips import try_parse
+from crier.diagnosis.vips import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import KernelRoute
 from crier.kube.model.network_policy import is_within
@@ -57,9 +57,11 @@ def find_location(cluster: ClusterState, machine: Machine, address: str, source:
         )
     route = machine.find_route(address)
     if route is None or route.gateway or route.network.endswith("/0"):
-        return ClientLocation(
-            source, doubt="it may have no way there", gateway=route.gateway if route else ""
-        )
+        # A host on the nodes' LAN is a client of what they announce there, whatever its routes say.
+        lan = next(filter(None, map(machine.find_route, nodes)), None)
+        is_beside = lan is not None and not lan.gateway and _is_beside_nodes(cluster, machine, lan.network)
+        doubt = "" if is_beside and is_off_subnet(cluster, address) else "it may have no route there"
+        return ClientLocation(source, doubt=doubt, gateway=route.gateway if route else "")
     if _is_beside_nodes(cluster, machine, route.network):
         return ClientLocation(source, route.interface)
     return ClientLocation(

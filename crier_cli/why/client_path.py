@@ -10,18 +10,19 @@ from typing import Final, TypeAlias
 import msgspec
 
 from crier.diagnosis.admission import Admissions
-from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.health import other_host
+from crier.diagnosis.checks.return_path import find_asymmetry, find_interfaces
+from crier.diagnosis.finding import Finding, Symptom, named, step
+from crier.diagnosis.health import other_host, since
 from crier.diagnosis.vips import VipLine, find_addresses
 from crier.inspect.cluster import ClusterState
-from crier.inspect.lan_document import LanConnection
+from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
 from crier.ops.text import some
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 HERE: Final = "this machine"
 SOURCE_GUARD: Final = "the switch or hypervisor drops packets from this address (anti-spoofing)"
@@ -60,22 +61,11 @@ class LocalProbe:
         return {each.port for each in self.connections if each.sent and not each.accepted}
 
     @property
-    def is_open(self) -> bool:
-        """True if none of its connections has failed."""
-        return all(each.sent == each.accepted for each in self.connections)
-
-    @property
     def other_hosts(self) -> list[str]:
         """The MAC addresses that have answered its queries, but are those of no node."""
         if self.answer is None:
             return []
         return [mac for mac, node in zip(self.answer.macs, self.answer.nodes, strict=True) if not node]
-
-
-def find_serving(vip: VipLine) -> set[str]:
-    """Return the nodes that serve new connections to an address."""
-    in_layer2 = [node for node, share in vip.shares.items() if share] or [vip.owner]
-    return {*in_layer2, *vip.bgp_nodes} - {""}
 
 
 def drop_disproved(
@@ -124,7 +114,7 @@ class ClientPath:
         self._admission = Admissions(cluster).of(service)
 
     def judge(self, tests: Tests, own: LocalProbe | None = None) -> Iterator[Finding]:
-        """Yield the results.  Nodes without a test are `skipped`."""
+        """Yield the results of the nodes' tests, and then those of this machine."""
         tried: dict[tuple[str, int], dict[str, LanConnection]] = {}
         for sender, connections in tests.items():
             for each in connections:
@@ -136,9 +126,20 @@ class ClientPath:
         for (node, port), results in sorted(tried.items()):
             if (node, port) not in good:
                 yield self._judge_failed(node, port, results, own)
-        yield from self._find_untested({node for node, _ in tried})
+        if tried and (untested := some(sorted(self._vip.serving - {node for node, _ in tried}))):
+            text = f"{self._vip.address}: no connection went to {untested} over the LAN"
+            yield step(StepName.CLIENT, "skipped", text)
         if own is not None:
             yield from self._judge_own(own, nodes_connect=bool(good))
+
+    def find_replies(self, clients: Mapping[str, Sequence[ClientFlows]]) -> Iterator[ClientFlows]:
+        """Yield the flows that prove a path.  Over UDP, nothing shows whether a reply has passed a router."""
+        for node in sorted(self._vip.serving & clients.keys()):
+            is_asymmetric = find_asymmetry(self._cluster, node, self._vip) is not None
+            for each in clients[node]:
+                may_be_lost = each.protocol == "UDP" and each.is_routed and is_asymmetric
+                if each.address == self._vip.address and each.replied > each.unreplied and not may_be_lost:
+                    yield each
 
     def _describe_good(self, good: Mapping[tuple[str, int], Results]) -> Finding:
         nodes, ports = some(node for node, _ in good), some(str(port) for _, port in good)
@@ -156,7 +157,7 @@ class ClientPath:
             sender: self._admission.find_blocking_policy(find_addresses(self._cluster, sender), address)
             for sender in results
         }
-        proofs = {sender: each for sender, each in results.items() if each.accepted or not policies[sender]}
+        proofs = {sender: each for sender, each in results.items() if not policies[sender]}
         if not proofs:
             why = f"{some(policies.values())} may block the nodes"
             return step(
@@ -165,8 +166,8 @@ class ClientPath:
         text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
         fault = self._fault(port, [node], proofs.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
-            return replace(fault, suspects=named("Node", *proofs))
-        if own and port in own.open_ports and not own.location.doubt and find_serving(self._vip) == {node}:
+            return replace(fault, suspects=named("Node", *proofs), symptom=fault.symptom | Symptom.CLIENTS)
+        if own and port in own.open_ports and not own.location.doubt and self._vip.serving == {node}:
             return step(
                 StepName.CLIENT, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client"
             )
@@ -175,30 +176,16 @@ class ClientPath:
             barrier = "a firewall or policy"  # it keeps this machine out, too
         return replace(fault, causes=("the node does not forward them", barrier, SOURCE_GUARD))
 
-    def _find_untested(self, tried: set[str]) -> Iterator[Finding]:
-        if untested := sorted(find_serving(self._vip) - tried):
-            why = "only some nodes are tried" if tried else "no other speaker on its LAN has tried"
-            if not any(port.protocol == "TCP" for port in self._service.ports):
-                why = "only TCP ports must answer"
-            text = f"no connection went to {some(untested)} over the LAN: {why}"
-            yield step(StepName.CLIENT, "skipped", f"{self._vip.address}: {text}")
-
     def _judge_own(self, own: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
-        address = self._vip.address
         if own.location.obstacle:
-            yield step(
-                StepName.HERE, "skipped", f"{address}: not tested from {HERE}: {own.location.obstacle}"
-            )
+            yield _skip(own.address, f"not tested from {HERE}: {own.location.obstacle}")
         if self._had_old_mac(own):
             yield self._explain_old_mac(own)
         if own.answer is not None:
             yield self._judge_answer(own.answer, own.other_hosts, own.location)
         if own.open_ports:
-            yield step(
-                StepName.CLIENT,
-                "ok",
-                f"{address}: port {some(map(str, sorted(own.open_ports)))} answers {HERE}",
-            )
+            ports = some(map(str, sorted(own.open_ports)))
+            yield step(StepName.CLIENT, "ok", f"{own.address}: port {ports} answers {HERE}")
         for each in own.connections:
             if each.accepted < each.sent:
                 yield self._judge_own_failure(each, own, nodes_connect=nodes_connect)
@@ -234,11 +221,12 @@ class ClientPath:
 
     def _explain_stall(self, result: LanConnection, location: ClientLocation) -> Finding:
         """Return the finding about connections that get no answer after their handshake."""
-        serving = sorted(find_serving(self._vip))
+        serving = sorted(self._vip.serving)
         count = f"{result.sent - result.accepted} of {result.sent} connections"
         text = f"it answers the handshake of {HERE}, but no packet after it ({count})"
         fault = replace(self._fault(result.port, serving, [result], text), symptom=Symptom.NONE)
-        beside = [node for node in serving if self._is_attached(node, location.source)]
+        hosts = self._cluster.hosts
+        beside = [n for n in serving if n in hosts and find_interfaces(hosts[n].routes, [location.source])]
         if not (location.gateway and beside):
             return replace(fault, causes=("a stateful firewall that sees only one direction",))
         return replace(
@@ -248,11 +236,6 @@ class ClientPath:
             causes=("the router is a stateful firewall, and drops what it sees in only one direction",),
         )
 
-    def _is_attached(self, node: str, client: str) -> bool:
-        """Return whether a node sends to a client without a router."""
-        routes = self._cluster.hosts[node].routes if node in self._cluster.hosts else ()
-        return is_within(client, [route.network for route in routes if not route.gateway])
-
     def _judge_own_failure(self, result: LanConnection, own: LocalProbe, *, nodes_connect: bool) -> Finding:
         location = own.location
         if result.port in own.stalled_ports:
@@ -260,7 +243,7 @@ class ClientPath:
         if result.accepted:  # so this machine has a path there
             location = replace(location, doubt="")
         text = f"it {_describe([result])} from {HERE}"
-        fault = self._fault(result.port, sorted(find_serving(self._vip)), [result], text)
+        fault = self._fault(result.port, sorted(self._vip.serving), [result], text)
         policy = (
             "" if result.accepted else self._admission.find_blocking_policy([location.source], result.address)
         )
@@ -268,7 +251,8 @@ class ClientPath:
         if is_far and (nodes := self._find_without_route(location.source)):
             return self._explain_no_route_back(fault, nodes, location.source)
         if doubt := f"{policy} may block it" if policy else location.doubt:
-            return step(StepName.HERE, "skipped", f"{fault.about}: {text}, but {doubt}")
+            return _skip(result.address, f"{HERE} gets no connection to port {result.port}; {doubt}")
+        fault = replace(fault, symptom=Symptom.CLIENTS if nodes_connect else Symptom.CLIENTS | fault.symptom)
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
             f"the node's route back to {HERE}",
@@ -288,7 +272,7 @@ class ClientPath:
         tables = {node: host.routes for node, host in self._cluster.hosts.items() if host.routes}
         return [
             node
-            for node in sorted(find_serving(self._vip) & tables.keys())
+            for node in sorted(self._vip.serving & tables.keys())
             if client and not is_within(client, [route.network for route in tables[node]])
         ]
 
@@ -332,7 +316,7 @@ class ClientPath:
     def _judge_other_hosts(self, macs: Sequence[str], location: ClientLocation) -> Finding:
         vip = self._vip
         text = f"{vip.address}: {some(macs)} answers {HERE}"
-        if vip.is_only_routed or vip.owner not in self._cluster.hosts:  # a router, or a node that is silent
+        if vip.is_only_routed or vip.owner not in {"", *self._cluster.hosts}:  # a router, or a silent node
             return step(StepName.LAN, "ok", text)
         causes = ["another host has the address", "a router or access point does proxy ARP"]
         return Finding(
@@ -342,13 +326,13 @@ class ClientPath:
             grade="possible",
             causes=("this machine is on another LAN", *causes) if location.doubt else tuple(causes),
             check=StepName.LAN,
-            explains=Symptom.CLIENTS,
+            symptom=Symptom.OTHER_HOST,
         )
 
     def _judge_silence(self, location: ClientLocation) -> Finding:
-        text = f"{self._vip.address}: no host answers {HERE}"
+        text = f"no host answers {HERE}"
         if location.doubt:
-            return step(StepName.HERE, "skipped", f"{text}, but {location.doubt}")
+            return _skip(self._vip.address, f"{text}; {location.doubt}")
         causes = ("a VLAN or filter between this machine and the nodes",) if self._vip.seen else ()
         look = self._watch_queries()
         return Finding(
@@ -356,6 +340,7 @@ class ClientPath:
             text,
             look,
             grade="possible",
+            about=self._vip.address,
             causes=causes,
             check=StepName.LAN,
             symptom=Symptom.NO_ANSWER,
@@ -380,6 +365,16 @@ class ClientPath:
             check=StepName.CLIENT,
             symptom=Symptom.NO_PORT,
         )
+
+
+def describe_replies(flows: ClientFlows) -> Finding:
+    count = f"{flows.replied} of {flows.replied + flows.unreplied} flows"
+    text = f"{flows.protocol} port {flows.port} replied to clients {since(flows.age)} ({count})"
+    return step(StepName.REPLIES, "ok", f"{flows.address}: {text}")
+
+
+def _skip(address: str, text: str) -> Finding:
+    return Finding("skipped", text, about=address, check=StepName.HERE)
 
 
 def _works(results: Results) -> bool:

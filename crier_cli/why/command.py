@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from crier.diagnosis.finding import Finding, Grade, State
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState, ReadOptions
+from crier.inspect.lan_document import ClientFlows
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell
 from crier_cli.common import tables
@@ -17,13 +18,14 @@ from crier_cli.common.address_query import Answer
 from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Styled, Table
-from crier_cli.why.client_path import ClientPath, LocalProbe, Tests, drop_disproved
-from crier_cli.why.conclusion import add_cause, conclude
+from crier_cli.why.client_path import ClientPath, LocalProbe, Tests, describe_replies, drop_disproved
+from crier_cli.why.conclusion import Results, conclude
 from crier_cli.why.egress import Sender, describe_senders, find_senders, make_senders_table
 from crier_cli.why.local_probes import try_from_here
 from crier_cli.why.service_path import NodeRole, ServicePath
 from crier_cli.why.speaker_probes import check_service, connect_as_client
 from crier_cli.why.steps import StepName
+from crier_cli.why.verdict import Verdict, find_cause
 
 SUMMARY = "test a Service, and say why it works or not, and what to do"
 MAX_EVENTS: Final = 5
@@ -35,6 +37,7 @@ MAIN_STEPS: Final = (
     StepName.ANSWER,
     StepName.BGP,
     StepName.CLIENT,
+    StepName.REPLIES,
     StepName.LAN,
     StepName.PORT,
     StepName.HERE,
@@ -58,9 +61,10 @@ class Step:
     """The command with which the remedy ends."""
 
     @classmethod
-    def of(cls, finding: Finding) -> Step:
-        fix = finding.remedy
-        return cls(finding.check, finding.state, str(finding), str(fix), finding.shown_grade, fix.command)
+    def of(cls, finding: Finding, cause: Finding) -> Step:
+        """Return the step with the remedy and grade of its cause, which may be the finding itself."""
+        text, fix = str(finding if cause is finding else replace(finding, causes=())), cause.remedy
+        return cls(finding.check, finding.state, text, str(fix), cause.shown_grade, fix.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,8 +81,10 @@ class Explanation:
     answers: tuple[Answer, ...]
     """The hosts that answered this machine's queries."""
     events: tuple[str, ...]
+    verdict: Verdict = "unconfirmed"
+    """`works` only with proof from where a client is.  `partial` and `broken` are faults."""
     conclusion: str = ""
-    """One sentence that says whether clients can use the Service, and whether its egress fails."""
+    """The verdict in words, with its cause or its proof."""
     remedy: str = ""
     """The next step: it ends the fault or, if there is none, tests from elsewhere."""
     command: str = ""
@@ -86,7 +92,7 @@ class Explanation:
     grade: Grade | Literal[""] = ""
     """How well the cause in the conclusion is known; "" if it names no fault."""
     untested: tuple[str, ...] = ()
-    """The parts of a client's path that no test has covered, if all tests have succeeded."""
+    """The parts of a client's path that no test has covered, if there is no fault."""
     egress: tuple[Sender, ...] = ()
     """With `crier.dev/egress`: the nodes that have pods of the Service."""
 
@@ -96,11 +102,7 @@ class Explanation:
 
     @property
     def healthy(self) -> bool:
-        """False if clients or egress fail, even if only some of their connections do."""
-        return not any(
-            step.state == "fail" or (step.step, step.state) == (StepName.CLIENT, "warn")
-            for step in self.steps
-        )
+        return self.verdict in ("works", "unconfirmed")
 
     @property
     def has_moved(self) -> bool:
@@ -144,8 +146,10 @@ async def _test_service(command: Command) -> tuple[ClusterState, Explanation]:
         raise CliError(Exit.FORBIDDEN, f"cannot read Services: {reason}")
     service = find_service(cluster, command.options.service)
     cluster = await check_service(command, cluster, service)
-    tests = await connect_as_client(command, cluster, service)
-    return cluster, explain(cluster, service, tests, await try_from_here(command, cluster, service))
+    documents = await connect_as_client(command, cluster, service)
+    tests = {node: each.over_lan for node, each in documents.items()}
+    clients = {node: each.clients for node, each in documents.items()}
+    return cluster, explain(cluster, service, tests, await try_from_here(command, cluster, service), clients)
 
 
 def find_service(cluster: ClusterState, name: str) -> Service:
@@ -163,29 +167,38 @@ def find_service(cluster: ClusterState, name: str) -> Service:
 
 
 def explain(
-    cluster: ClusterState, service: Service, tests: Tests | None = None, own: Sequence[LocalProbe] = ()
+    cluster: ClusterState,
+    service: Service,
+    tests: Tests | None = None,
+    own: Sequence[LocalProbe] = (),
+    clients: Mapping[str, Sequence[ClientFlows]] | None = None,
 ) -> Explanation:
-    """Explain the state of a Service, with the `tests` of nodes and this machine's `own`.  Does no I/O."""
+    """Explain a Service, with the nodes' `tests` and `clients`, and this machine's `own`.  Does no I/O."""
     cluster, disproved = drop_disproved(cluster, tests or {}, own)
     path = ServicePath(cluster, service)
     steps = [*path.steps(), *disproved]
     local_probes = {each.address: each for each in own}
+    replies: list[ClientFlows] = []
     if tests is not None and not path.is_idle:
         for vip in path.vips:
-            steps += ClientPath(cluster, service, vip).judge(tests, local_probes.get(vip.address))
+            client_path = ClientPath(cluster, service, vip)
+            steps += client_path.judge(tests, local_probes.get(vip.address))
+            replies += client_path.find_replies(clients or {})
+    steps += map(describe_replies, replies)
     senders = find_senders(cluster, service)
     steps += describe_senders(cluster, service, senders)
-    conclusion = conclude(path, steps, own)
+    conclusion = conclude(Results(path, steps, own, replies))
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(
         service=service.key,
         addresses=path.addresses,
         owner=path.owner,
-        steps=tuple(Step.of(add_cause(path, each)) for each in steps),
+        steps=tuple(Step.of(each, find_cause(each, path.findings)) for each in steps),
         nodes=path.roles,
         vips=path.vips,
         answers=tuple(each.answer for each in own if each.answer),
         events=tuple(f"{event.last} {event.reason}: {event.message}" for event in events[-MAX_EVENTS:]),
+        verdict=conclusion.verdict,
         conclusion=conclusion.text,
         remedy=str(conclusion.remedy),
         command=conclusion.remedy.command,
@@ -198,7 +211,7 @@ def explain(
 def render(command: Command, explanation: Explanation) -> None:
     """Print the verdict, what to do, and the steps that matter."""
     _render_verdict(command, explanation)
-    steps = [*choose_steps(explanation), *_select_egress(explanation)]
+    steps = choose_steps(explanation)
     state_width = max((len(step.state) for step in steps), default=0)
     name_width = max((len(step.step) for step in steps), default=0)
     for step in steps:
@@ -215,7 +228,7 @@ def render(command: Command, explanation: Explanation) -> None:
 
 
 def choose_steps(explanation: Explanation) -> list[Step]:
-    """Return the steps for the short form, in the order of the path."""
+    """Return the steps for the short form, in the order of the path, and then all about egress."""
     steps = [step for step in explanation.steps if step.step != StepName.EGRESS]
     failed = [step for step in steps if step.state == "fail"]
     warnings = [step for step in steps if step.state == "warn" and not _is_told(step, explanation)]
@@ -223,11 +236,8 @@ def choose_steps(explanation: Explanation) -> list[Step]:
     last = {step.step: step for step in steps if step.state in ("ok", "skipped")}
     main = [last[name] for name in MAIN_STEPS if name in last]
     chosen = [*failed, *warnings, *main][: max(MAX_STEPS, len(failed))]
-    return [step for step in steps if step in chosen]
-
-
-def _select_egress(explanation: Explanation) -> list[Step]:
-    return [step for step in explanation.steps if step.step == StepName.EGRESS]
+    in_order = sorted(explanation.steps, key=lambda step: step.step == StepName.EGRESS)
+    return [step for step in in_order if step in chosen or step.step == StepName.EGRESS]
 
 
 def _is_told(step: Step, explanation: Explanation) -> bool:
@@ -247,8 +257,8 @@ def render_all(command: Command, explanation: Explanation) -> None:
         command.table(_make_nodes_table(explanation.nodes))
     if explanation.egress:
         command.table(make_senders_table(explanation.egress))
-    for step in _select_egress(explanation):
-        if step.remedy:
+    for step in explanation.steps:
+        if step.step == StepName.EGRESS and step.remedy:
             command.out.finding(tables.mark(step.state), step.text, Remedy.read(step.remedy, step.command))
     for event in explanation.events:
         command.say(event)

@@ -1,214 +1,163 @@
-"""Draws the conclusion of `crier why`: what a client sees, and what to do next.  Does no I/O."""
+"""Weighs the results of all tests, and words the verdict of `crier why`.  Does no I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, replace
-from typing import Final, Literal, TypeAlias
+from collections.abc import Iterator, Sequence
+from itertools import product
+from typing import Final, Literal, NamedTuple
 
-from crier.diagnosis.checks.links import loss
-from crier.diagnosis.finding import Finding, Grade, Symptom, named
+from crier.diagnosis.finding import Finding, Grade, Symptom
 from crier.diagnosis.health import DOCTOR
+from crier.inspect.lan_document import ClientFlows
 from crier.ops.remedies import Remedy, shell
 from crier.ops.text import some
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.steps import StepName
+from crier_cli.why.verdict import RULE, Reach, Verdict, find_cause, is_fault, rank
 
-Checks: TypeAlias = AbstractSet[str]
-"""The names of steps."""
 HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
 """Symptoms that clients can have although the tests succeed."""
-TESTS: Final = (StepName.CLIENT, StepName.ANSWER, StepName.LAN, StepName.PORT)
-REQUESTS: Final = "requests (the test only opens connections)"
-CLIENTS: Final = "the path between a client and the node"
 ROUTED_CLIENTS: Final = "clients behind a router"
-
-# The first words of a conclusion that names a fault.
-BROKEN: Final = "It does not work"
-IN_PART: Final = "It works only in part"
-CONNECTS: Final = "This machine connects to it, but a check fails"
-NODES_CONNECT: Final = "Other nodes connect to it, but a check fails"
-NOT_SERVED: Final = "Crier does not serve it"
-NOT_ANNOUNCED: Final = "Crier does not announce it"
-EGRESS_FAILS: Final = "Its egress fails"
-
-# The conclusions of tests that have succeeded.  Each says how far its test went.
-OPENS_AND_CLOSES: Final = "It works from this machine: connections open and close. No request was sent."
-OPENS: Final = "It works from this machine, as far as a handshake shows."
-NODES_OPEN: Final = "It works from other nodes, over the LAN, as far as a handshake shows."
-IDLE: Final = "It is idle: it has no pod now. The next one should send from its address."
+NOT_ABOUT_CLIENTS: Final[dict[str, str]] = {
+    StepName.EGRESS: "Its egress fails",
+    StepName.SERVICE: "Crier does not serve it",
+}
+"""The first words for faults that say nothing about the Service's clients."""
+PROGRESS: Final = {
+    StepName.REPLIES: "some clients get replies",
+    StepName.CLIENT: "other nodes connect to it over the LAN",
+    StepName.PORT: "its node accepts its packets",
+    StepName.BGP: "its routes were sent",
+    StepName.ANSWER: "a node answers for its address",
+}
+"""How far the tests have got, by the step that has succeeded.  The nearest to a client is first."""
 
 
-@dataclass(frozen=True, slots=True)
-class Conclusion:
+class Conclusion(NamedTuple):
+    """The verdict, and the first line and remedy that say it."""
+
+    verdict: Verdict
     text: str
     remedy: Remedy = Remedy()
     grade: Grade | Literal[""] = ""
-    """That of the fault; "" if there is none."""
     untested: tuple[str, ...] = ()
-    """The parts of a client's path that no test has covered."""
 
 
-def conclude(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe] = ()) -> Conclusion:
-    """`own`: the tests from this machine."""
-    inbound = [step for step in steps if step.check != StepName.EGRESS]
-    outbound = next(
-        (step for step in steps if (step.check, step.severity) == (StepName.EGRESS, "error")), None
-    )
-    if failure := _find_failure(path, inbound, own):
-        return replace(failure, text=f"{failure.text}. {EGRESS_FAILS}, too") if outbound else failure
-    if outbound:
-        return Conclusion(f"{EGRESS_FAILS}: {outbound}", outbound.remedy, outbound.grade)
-    if path.is_idle:
-        return Conclusion(IDLE, untested=(StepName.EGRESS, "its ports"))
-    doubt = _find_doubt(path, inbound, from_here=any(each.open_ports for each in own))
-    return _limit_to_own_subnet(path, doubt or _describe_success(path, steps, own), own)
+class Results(NamedTuple):
+    """All that is known of a Service.  `own`: this machine's tests.  `replies`: those to real clients."""
+
+    path: ServicePath
+    steps: Sequence[Finding]
+    own: Sequence[LocalProbe]
+    replies: Sequence[ClientFlows]
 
 
-def _limit_to_own_subnet(path: ServicePath, success: Conclusion, own: Sequence[LocalProbe]) -> Conclusion:
-    """Add that the tests say nothing about routed clients, if their replies take another path."""
-    asymmetry = path.find_asymmetry([each.location.source for each in own if each.open_ports])
-    if not asymmetry:
-        return success
-    text = f"{success.text.removesuffix('.')}. Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
-    return replace(success, text=text, untested=(*success.untested, ROUTED_CLIENTS))
+def conclude(results: Results) -> Conclusion:
+    faults = list(filter(is_fault, results.steps))
+    gap = next(_find_gaps(results), None)
+    verdict, words = RULE[bool(faults), _find_reach(results, is_proven=gap is None)]
+    if faults:
+        cause = min((find_cause(each, results.path.findings) for each in faults), key=rank)
+        words = NOT_ABOUT_CLIENTS.get(cause.check, words)
+        if not cause.remedy.words:
+            return Conclusion(verdict, f"{words}: {cause}", Remedy("run all checks", DOCTOR), "possible")
+        return Conclusion(verdict, f"{words}: {cause}", cause.remedy, cause.grade)
+    doubts = sorted((each for each in results.steps if each.explains & HIDDEN), key=rank)
+    return _describe_gap(results, words, gap, doubts) if gap else _describe_success(results, words, doubts)
 
 
-def _find_failure(
-    path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]
-) -> Conclusion | None:
-    if failed := [step for step in steps if step.severity == "error"]:
-        first = next((step for step in failed if step.remedy.words), failed[0])
-        alike = (
-            [step for step in failed if step.check == StepName.CLIENT]
-            if first.check == StepName.CLIENT
-            else [first]
+def _find_gaps(results: Results) -> Iterator[Finding]:
+    """Yield what lacks proof, with what would decide it."""
+    path, steps, own, replies = results
+    yield from (each for each in steps if each.symptom & Symptom.OTHER_HOST)  # it may be the one that replies
+    yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
+    protocols = sorted({port.protocol for port in path.service.ports}) or ["TCP"]
+    for protocol, address in product(protocols, path.addresses or ["it"]):
+        here = [each for each in own if (each.address, "TCP") == (address, protocol)]
+        passed = {each.port for each in replies if (each.address, each.protocol) == (address, protocol)}
+        passed.update(*(each.open_ports for each in here))
+        if not passed or any(each.closed_ports - passed for each in here):
+            yield _explain_gap(results, address, protocol)
+    yield from (each for each in steps if each.check == StepName.EGRESS and each.symptom)
+
+
+def _explain_gap(results: Results, address: str, protocol: str) -> Finding:
+    again = shell("crier", "why", results.path.service.key)
+    here = (each for each in results.steps if each.check == StepName.HERE and each.about == address)
+    text = next((each.text for each in here), f"no client has tested {address}")
+    remedy = Remedy("test it from a machine where its clients are", again)
+    if protocol != "TCP":
+        text = f"no recent reply to a client of {address} was seen on {protocol}"
+        words = "only the application's own client can test that"
+        remedy = Remedy(f"{words}; if the nodes' conntrack sees its replies, this confirms them", again)
+    elif any(vip.address == address and vip.is_only_routed for vip in results.path.vips):
+        remedy = Remedy(
+            "look for the route on the router, whose import policy can refuse it, and test from a client"
         )
-        return _blame(_name_effect(path, steps, own), path, alike)
-    unsteady = [step for step in steps if (step.check, step.severity) == (StepName.CLIENT, "warning")]
-    return _blame(IN_PART, path, unsteady) if unsteady else None
+    return Finding("skipped", text, remedy)
 
 
-def _name_effect(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]) -> str:
-    """Say what a fault does to clients.  The tests decide that, and the one nearest to a client counts.
-
-    A fault alone does not prove that clients fail.  A static route, another load balancer or a node that has
-    the address itself can bring their packets.
-    """
-    if path.has_other_host or any({*each.other_hosts} - path.cluster.arp_proxies for each in own):
-        return BROKEN  # this host may be the one that has accepted the connections
-    failed = {step.check for step in steps if step.severity == "error"}
-    return (
-        _judge_from_here(own, failed)
-        or _judge_from_nodes(steps, failed)
-        or _judge_without_connection(path, failed)
-    )
-
-
-def _judge_from_here(own: Sequence[LocalProbe], failed: Checks) -> str | None:
-    """Return what the connections of this machine show; None if they prove nothing."""
+def _find_reach(results: Results, *, is_proven: bool) -> Reach:
+    """Return what has got through.  Of the tests with a result, those nearest to a client count."""
+    path, steps, own, replies = results
+    if any(each.symptom & Symptom.OTHER_HOST for each in steps):
+        return Reach.NOTHING
+    failed = {each.check for each in steps if is_fault(each)} & {StepName.CLIENT, StepName.PORT}
+    if is_proven and not failed:
+        return Reach.CLIENTS
     if any(result.accepted for each in own for result in each.connections):
-        return CONNECTS if all(each.is_open for each in own) else IN_PART
-    is_refused = any(each.stalled_ports or (each.closed_ports and not each.location.doubt) for each in own)
-    return BROKEN if is_refused and failed & {StepName.CLIENT, StepName.LAN} else None
+        return Reach.SOME
+    if any(each.closed_ports and (each.stalled_ports or not each.location.doubt) for each in own):
+        return Reach.NOTHING
+    over_lan = {each.severity for each in steps if each.check == StepName.CLIENT} - {"skipped"}
+    if over_lan & {"ok", "warning"}:  # with a warning, some connections have worked
+        return Reach.SOME if failed or replies else Reach.NODES
+    return Reach.SOME if not over_lan and (path.serves_in_part if failed else replies) else Reach.NOTHING
 
 
-def _judge_from_nodes(steps: Sequence[Finding], failed: Checks) -> str | None:
-    """Return what the connections of other nodes show; None if none has worked."""
-    results = {step.severity for step in steps if step.check == StepName.CLIENT}
-    if not results & {"ok", "warning"}:  # with a warning, some connections have worked
-        return None
-    return IN_PART if "warning" in results or failed & {StepName.CLIENT, StepName.PORT} else NODES_CONNECT
+def _describe_gap(results: Results, words: str, gap: Finding, doubts: Sequence[Finding]) -> Conclusion:
+    """Say how far the tests have got.  A finding that can keep clients away comes before the gap."""
+    passed = {each.check for each in results.steps if each.severity == "ok"}
+    progress = next((text for name, text in PROGRESS.items() if name in passed), "it has an address")
+    if any(each.open_ports for each in results.own):
+        progress, doubts = "this machine connects to it", ()
+    unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
+    reason = next(iter((*doubts, *unknown)), gap) if gap.severity == "skipped" else gap
+    grade = reason.shown_grade if not results.path.is_idle else ""
+    untested = (*_list_untested(results), str(gap))
+    return Conclusion("unconfirmed", f"{words}: {progress}, but {reason}", reason.remedy, grade, untested)
 
 
-def _judge_without_connection(path: ServicePath, failed: Checks) -> str:
-    """Return what follows if no connection has worked."""
-    if StepName.SERVICE in failed:
-        return NOT_SERVED
-    is_announced = any(vip.answering or vip.bgp_nodes for vip in path.vips)
-    if path.addresses and not is_announced and not failed & {StepName.ENDPOINTS, StepName.LAN}:
-        return NOT_ANNOUNCED
-    return IN_PART if failed == {StepName.PORT} and path.serves_in_part else BROKEN
+def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -> Conclusion:
+    """Name the proof, and the clients for which it does not hold."""
+    path, _, own, replies = results
+    opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results))
+    if len(opened) < len(path.addresses) or any(port.protocol != "TCP" for port in path.service.ports):
+        text = (
+            f"{words}{' from this machine, and' if opened else ':'} clients got replies in the last minute."
+        )
+    elif all(each.is_past_handshake for each in opened):
+        text = f"{words} from this machine: connections open and close. No request was sent."
+    else:
+        text = f"{words} from this machine, as far as a handshake shows."
+    asymmetry = path.find_asymmetry([each.location.source for each in opened])
+    if asymmetry and not any(each.is_routed for each in replies):
+        text += f" Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
+        untested += (ROUTED_CLIENTS,)
+    # a client that connects has disproved a guess
+    if doubt := next(
+        (each for each in doubts if each.is_problem and not (opened and each.grade == "possible")), None
+    ):
+        return Conclusion(
+            "works", f"{text} Other clients may fail: {doubt}", doubt.remedy, doubt.grade, untested
+        )
+    return Conclusion("works", text, untested=untested)
 
 
-def _find_doubt(path: ServicePath, steps: Sequence[Finding], *, from_here: bool) -> Conclusion | None:
-    """Return the conclusion if no test has failed, but clients may fail all the same."""
-    for vip, verdict in path.verdicts:
-        if verdict.health == "unknown" and verdict.cause and not from_here:
-            text = f"Nothing shows that {vip.address} works: {vip.note}"
-            return Conclusion(text, verdict.cause.remedy, verdict.cause.grade)
-    for step in steps:
-        if step.check == StepName.LAN and step.explains & HIDDEN:
-            return Conclusion(
-                f"It works for the nodes, but maybe not for clients: {step}", step.remedy, step.grade
-            )
-    who = "from this machine, but maybe not for all" if from_here else "for the nodes, but maybe not for"
-    for fault in path.faults:
-        # a client that connects has disproved a guess
-        if fault.explains & HIDDEN and not (from_here and fault.grade == "possible"):
-            return Conclusion(f"It works {who} clients: {fault}", fault.remedy, fault.grade)
-    return None
-
-
-def _describe_success(path: ServicePath, steps: Sequence[Finding], own: Sequence[LocalProbe]) -> Conclusion:
-    untested = [REQUESTS]
-    if any((step.check, step.severity) == (StepName.EGRESS, "skipped") for step in steps):
-        untested.append(StepName.EGRESS)
-    if ranges := some(path.service.source_ranges):
-        untested.append(f"whether your clients are in its loadBalancerSourceRanges ({ranges})")
-    if any(each.open_ports for each in own):
-        is_past_handshake = all(each.is_past_handshake for each in own if each.open_ports)
-        return Conclusion(OPENS_AND_CLOSES if is_past_handshake else OPENS, untested=tuple(untested))
-    untested.append(CLIENTS)
-    has_failed_here = any(each.closed_ports for each in own)
-    here = " This machine gets no connection, but it may not be a client." if has_failed_here else ""
-    if any(vip.is_only_routed for vip in path.vips):
-        text = "It works as far as the nodes see: its routes were sent, but a router can refuse them."
-        look = Remedy("look for the route on the router; if it is missing, check the import policy")
-        return Conclusion(text + here, look, untested=tuple(untested))
-    look = Remedy("test it as a client, on a host of its LAN", shell("crier", "why", path.service.key))
-    return Conclusion(_name_reach(steps) + here, look, untested=tuple(untested))
-
-
-def _name_reach(steps: Sequence[Finding]) -> str:
-    """Say how far the tests of the nodes have got."""
-    results = {step.severity for step in steps if step.check == StepName.CLIENT}
-    if results == {"ok"}:
-        return NODES_OPEN
-    if "ok" in results or any((step.check, step.severity) == (StepName.PORT, "ok") for step in steps):
-        return "It works as far as the nodes see."
-    return "It works up to its node. Its ports were not tested."
-
-
-def add_cause(path: ServicePath, step: Finding) -> Finding:
-    """Return the step of a failed test with the remedy and grade of its cause, if a check knows one."""
-    cause = _find_cause(path, step) if step.symptom and step.check in TESTS else None
-    return replace(step, remedy=cause.remedy, grade=cause.grade, causes=()) if cause else step
-
-
-def _blame(verdict: str, path: ServicePath, steps: Sequence[Finding]) -> Conclusion:
-    """Return the verdict with the cause of a step's fault, if a check knows one, or else with the first."""
-    known = ((step, fault) for step in steps if (fault := _find_cause(path, step)))
-    step, cause = next(known, (steps[0], steps[0]))
-    text = str(step if cause.remedy == step.remedy else cause)
-    if cause.grade == "possible" and cause.remedy != step.remedy:
-        text = f"{replace(step, causes=())}; perhaps related: {cause}"
-    if not cause.remedy.words:
-        return Conclusion(f"{verdict}: {text}", Remedy("run all checks", DOCTOR), "possible")
-    return Conclusion(f"{verdict}: {text}", cause.remedy, cause.grade)
-
-
-def _find_cause(path: ServicePath, step: Finding) -> Finding | None:
-    """Return a fault that explains a step: one that is known, if there is one."""
-    faults = (*path.faults, *path.silences) if step.check == StepName.CLIENT else path.faults
-    causes = (fault for fault in faults if _explains(fault, step))
-    return min(causes, key=lambda fault: fault.grade == "possible", default=None)
-
-
-def _explains(fault: Finding, step: Finding) -> bool:
-    nodes = set(named("Node", *fault.names("Node")))
-    if step.check == StepName.CLIENT and nodes and nodes.isdisjoint((*step.subjects, *step.suspects)):
-        return False
-    return bool(fault.explains & step.symptom) or (fault.check == loss.name and step.severity == "warning")
+def _list_untested(results: Results) -> Iterator[str]:
+    yield "requests (the test only opens connections)"
+    if any((each.check, each.severity) == (StepName.EGRESS, "skipped") for each in results.steps):
+        yield StepName.EGRESS
+    if ranges := some(results.path.service.source_ranges):
+        yield f"whether your clients are in its loadBalancerSourceRanges ({ranges})"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from msgspec.structs import asdict
 
 from crier.diagnosis.checks.egress import OF_OTHER_PODS, asks_for_egress, find_pod_nodes
-from crier.diagnosis.finding import Finding
+from crier.diagnosis.finding import Finding, Symptom, step
 from crier.diagnosis.health import since
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
@@ -18,7 +18,7 @@ from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
 from crier.ops.text import some
 from crier_cli.common.output import Table
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
@@ -133,8 +133,9 @@ def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator
             age = since(max(each.reply_age or 0 for each in group.values()))
             text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
         if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
-            text += f"; no reply from {servers}, which may be down"
-        yield step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+            text += f"; no reply from {servers}"
+        found = step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
+        yield replace(found, symptom=Symptom.SILENCE) if is_untested and servers else found
 
 
 def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import trio
 from msgspec.structs import replace as replace_fields
 
-from crier.diagnosis.vips import try_parse
+from crier.diagnosis.vips import is_off_subnet, try_parse
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import SYNS, LanConnection
 from crier.kube.model.service import Service
@@ -35,7 +35,8 @@ async def try_from_here(command: Command, cluster: ClusterState, service: Servic
     """Test each address of a Service.  Raises CliError if the interface of --lan cannot send frames."""
     interface = command.options.lan
     check_interface(interface)
-    if not interface and (command.options.no_client_test or _is_in_pod()):
+    is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
+    if not interface and (command.options.no_client_test or is_in_pod):
         return ()
     # The tests correct an old entry of the neighbor table, so it is read before them.
     neighbors = path_check.neighbours()
@@ -52,13 +53,11 @@ async def try_from_here(command: Command, cluster: ClusterState, service: Servic
             else find_location(cluster, machine, address, source)
         )
         test = replace(await _test(cluster, location, address, ports), known_mac=neighbors.get(address, ""))
-        # with --lan, the kernel may take another path than the one that the user wants to test
-        tests.append(test if interface else await try_closing(await confirm_with_kernel(test)))
+        # With --lan, the kernel may take another path than the one that the user wants to test.  But no
+        # kernel sends ARP or NDP queries for an address outside its subnets.
+        is_enough = interface and not is_off_subnet(cluster, address)
+        tests.append(test if is_enough else await try_closing(await confirm_with_kernel(test)))
     return tuple(tests)
-
-
-def _is_in_pod() -> bool:
-    return "KUBERNETES_SERVICE_HOST" in os.environ
 
 
 def _find_source(address: str) -> str:

@@ -13,7 +13,7 @@ from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
 from crier.diagnosis.diagnose import diagnose
-from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named
+from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.health import DUPLICATES
 from crier.diagnosis.history import moves
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
@@ -26,13 +26,12 @@ from crier.election.reasons import NotAnnounceable
 from crier.inspect.cluster import ClusterState, Speaker
 from crier.inspect.speaker_documents import Connection, ServicePlacement
 from crier.kube.model.annotations import LOAD_BALANCER_IPS, NODE_ANNOTATION
-from crier.kube.model.endpoints import EndpointSlice
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import printable, some
 from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
-from crier_cli.why.steps import StepName, step
+from crier_cli.why.steps import StepName
 
 TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES})
 """The checks whose findings the steps have already, in words about this Service alone."""
@@ -79,24 +78,16 @@ class ServicePath:
         self.addresses = tuple(filter(None, service.ingress_ips))
         self.verdicts = [(vip, verdict) for vip, verdict in survey.verdicts if vip.address in self.addresses]
         self.vips = tuple(vip for vip, _ in self.verdicts)
-        self.is_idle = is_idle_sender(cluster, service, election.view.slices.get(key, ()))
+        self._slices = election.view.slices.get(key, ())
+        self.is_idle = is_idle_sender(cluster, service, self._slices)
         """True if it has egress and no pod.  Then no port has to answer."""
-        self.owner = self._find_owner()
+        self.owner = next((vip.owner for vip in self.vips if vip.owner), "") or election.owner(self._decision)
         self.roles = tuple(self._find_roles()) if self.addresses else ()
-        self.serving = self._find_serving()
+        self.serving = {node for vip in self.vips for node in (*vip.answering, *vip.serving)}
         """The nodes that get the packets."""
-        near = {itself, *named("Address", *self.addresses), *named("Node", *self.serving)}
-        self._found = self._select(findings, near)
-        self.faults = _select_problems(self._found, near)
-        """The problems of the Service, its addresses and the nodes that get its packets."""
-        self.silences = _select_silences(self._found)
-        """The faults because of which a node can miss the answers to its tests."""
-
-    @property
-    def has_other_host(self) -> bool:
-        """True if a speaker has seen a host that is no node answer for one of the addresses."""
-        causes = (verdict.cause for _, verdict in self.verdicts)
-        return any(cause and cause.symptom & Symptom.OTHER_HOST for cause in causes)
+        self._subjects = {itself, *named("Address", *self.addresses)}
+        self.findings = self._select(findings)
+        """The results of checks about the Service, its addresses and the nodes on its path."""
 
     @property
     def serves_in_part(self) -> bool:
@@ -116,25 +107,32 @@ class ServicePath:
                 return found
         return None
 
-    def _find_owner(self) -> str:
-        return next((vip.owner for vip in self.vips if vip.owner), "") or self._election.owner(self._decision)
-
-    def _find_serving(self) -> set[str]:
-        return {
-            node for vip in self.vips for node in (vip.owner, *vip.answering, *vip.bgp_nodes, *vip.shares)
-        }
-
-    def _select(self, findings: Sequence[Finding], near: set[Subject]) -> list[Finding]:
-        """Return the findings about these subjects, and about the nodes that can get the packets later."""
-        wide = {*near, *named("Node", *self._decision.candidates, *self._peers)}
+    def _select(self, findings: Sequence[Finding]) -> list[Finding]:
+        """Return the findings on the path.  Of a node that only has pods, those count that cut them off."""
+        is_balanced = any(each.balancing.enabled for each in self.cluster.documents.values())
+        candidates = self._decision.candidates if is_balanced or not self.serving else ()
+        near = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
+        pods = [pod for each in self._slices for pod in each.endpoints if not self.service.is_local]
+        behind = {*near, *named("Node", *(pod.node_name for pod in pods if pod.ready and pod.node_name))}
         return [
-            each.narrow(wide).narrow(near)
+            each.focus(path)
             for each in findings
-            if not each.is_effect and each.check not in TOLD and not wide.isdisjoint(each.subjects)
+            if not each.is_effect
+            and not (path := behind if each.explains & Symptom.NO_POD else near).isdisjoint(each.subjects)
+            and (each.scope is None or not each.scope.isdisjoint(self.addresses))
         ]
 
     def steps(self) -> Iterator[Finding]:
-        """Yield the steps.  Only one at which clients or egress fail is an error."""
+        """Yield the steps, and then the findings.  One that is only about a node is at most a warning."""
+        steps = list(self._follow())
+        yield from steps
+        has_failed = any(each.severity == "error" for each in steps)
+        for each in self.findings:
+            if each.check not in TOLD or (each.severity == "error" and not has_failed):
+                is_of_node = each.severity == "error" and self._subjects.isdisjoint(each.subjects)
+                yield replace(each, severity="warning") if is_of_node else each
+
+    def _follow(self) -> Iterator[Finding]:
         yield (first := self._explain_service())
         if first.severity == "ok":
             yield self._explain_allocation()
@@ -144,9 +142,8 @@ class ServicePath:
                 fault = explain_refused(mistake, self.cluster.namespace)
                 yield replace(fault, severity="warning", check=StepName.CONFIGURATION)
         if self.addresses:
-            slices = self._election.view.slices.get(self.service.key, ())
-            yield self._explain_endpoints(slices)
-            yield from self._explain_layer2(slices)
+            yield self._explain_endpoints()
+            yield from self._explain_layer2()
             yield from self._explain_bgp()
             yield from self._explain_owner()
             yield from self._explain_candidates()
@@ -154,17 +151,8 @@ class ServicePath:
             if not self.is_idle:
                 yield from self._explain_ports()
         if ranges := some(self.service.source_ranges, MAX_NAMES):
-            yield step(
-                StepName.SOURCE_RANGES,
-                "ok",
-                f"only clients in {ranges} may connect (loadBalancerSourceRanges)",
-            )
-        for each in self._found:
-            yield (
-                replace(each, severity="warning")
-                if each.is_problem and each.check != StepName.EGRESS
-                else each
-            )
+            text = f"only clients in {ranges} may connect (loadBalancerSourceRanges)"
+            yield step(StepName.SOURCE_RANGES, "ok", text)
 
     def _explain_service(self) -> Finding:
         service, served = self.service, self.cluster.speaker_flag("lb-class")
@@ -208,29 +196,24 @@ class ServicePath:
             or Finding("error", "no address", self._read_events(), grade="possible")
         )
         requested = self.service.annotation(LOAD_BALANCER_IPS) or self.service.load_balancer_ip
-        return replace(
-            found,
-            check=StepName.ALLOCATION,
-            about="",
-            evidence=f"it requests {requested}" if requested else "",
-        )
+        evidence = f"it requests {requested}" if requested else ""
+        return replace(found, check=StepName.ALLOCATION, about="", evidence=evidence)
 
     def _read_events(self) -> Remedy:
         return Remedy("read its Events", shell("crier", "events", self.service.key))
 
-    def _explain_endpoints(self, slices: Sequence[EndpointSlice]) -> Finding:
+    def _explain_endpoints(self) -> Finding:
         if self.is_idle:
             return describe_idle_sender(self.service)
-        ready = [each for part in slices for each in part.endpoints if each.ready or each.serving]
+        ready = [each for part in self._slices for each in part.endpoints if each.ready or each.serving]
         if not ready:
-            return replace(
-                explain_endpoints(self.service, slices, self.cluster.nodes), check=StepName.ENDPOINTS
-            )
+            fault = explain_endpoints(self.service, self._slices, self.cluster.nodes)
+            return replace(fault, check=StepName.ENDPOINTS)
         nodes = some(sorted(each.node_name for each in ready if each.node_name), MAX_NAMES)
         where = f" on {nodes}" if nodes else ""
         return step(StepName.ENDPOINTS, "ok", f"{count_pods(ready)} ready or serving{where}")
 
-    def _explain_layer2(self, slices: Sequence[EndpointSlice]) -> Iterator[Finding]:
+    def _explain_layer2(self) -> Iterator[Finding]:
         """Yield the candidates.  If no node announces the Service at all, yield the reason instead."""
         election, decision = self._election, self._decision
         is_hindered = any(verdict.is_obstacle for _, verdict in self.verdicts)  # as the speakers say
@@ -240,26 +223,25 @@ class ServicePath:
             if election.owner(decision) != first and not election.obstacle(decision, first):
                 yield step(StepName.LAYER2, "ok", f"{first} returned after a failure; VIPs do not move back")
         elif not self._peers and not self._can_have_another_version():
-            cause = self._find_obstacle(slices)
+            cause = self._find_obstacle()
             yield replace(cause, check=StepName.BGP if cause.symptom & Symptom.NO_ROUTE else StepName.LAYER2)
 
-    def _find_obstacle(self, slices: Sequence[EndpointSlice]) -> Finding:
+    def _find_obstacle(self) -> Finding:
         for _, verdict in self.verdicts:
             if verdict.is_obstacle and verdict.cause:  # the speakers know more, if they answer
                 return verdict.cause
         if obstacle := find_obstacle(self._decision, has_bgp=bool(self.cluster.peers)):
             pool = next((vip.pool for vip in self.vips if vip.pool), "")
-            return explain_obstacle(self.cluster, obstacle, self.service.key, pool, slices, self._refused)
+            return explain_obstacle(
+                self.cluster, obstacle, self.service.key, pool, self._slices, self._refused
+            )
         return Finding("error", "no node announces it", self._read_events(), grade="possible")
 
     def _explain_bgp(self) -> Iterator[Finding]:
         for vip, verdict in self.verdicts:
             if vip.bgp_nodes:
-                yield step(
-                    StepName.BGP,
-                    "ok",
-                    f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}",
-                )
+                text = f"{vip.address}: sent to BGP peers by {some(vip.bgp_nodes, MAX_NAMES)}"
+                yield step(StepName.BGP, "ok", text)
             elif vip.protocols == ("bgp",) and verdict.cause:
                 yield replace(verdict.cause, check=StepName.BGP, about=vip.address)
         # BGPAdvertisements may be meant only for other Services
@@ -363,10 +345,12 @@ class ServicePath:
         if not self.cluster.speakers:
             yield step(StepName.SPEAKERS, "error", "there is no speaker pod", grade="seen")
             return
-        if unable := [f"{role.node}: {role.obstacle}" for role in self.roles if role.obstacle]:
-            yield step(StepName.GOSSIP, "warning", some(unable), grade="seen")
-        elif self._decision.candidates:
-            yield step(StepName.GOSSIP, "ok", "every candidate can take over")
+        if count := len(self._decision.candidates):
+            unable = sum(bool(role.obstacle) for role in self.roles)
+            text = f"{count - unable} of {count} candidates can serve it"
+            yield step(
+                StepName.GOSSIP, "warning" if unable and count - unable < 2 else "ok", text, grade="seen"
+            )
         if others := some(role.node for role in self.roles if not role.agrees):
             text = f"{others}: the speaker has other candidates than the API shows"
             look = Remedy(
@@ -433,11 +417,3 @@ def _describe_served(tried: Sequence[Connection]) -> str:
 
 def _list_ports(connections: Iterable[Connection]) -> str:
     return ", ".join(str(each.port) for each in connections)
-
-
-def _select_problems(findings: Sequence[Finding], subjects: set[Subject]) -> list[Finding]:
-    return [each for each in findings if each.is_problem and not subjects.isdisjoint(each.subjects)]
-
-
-def _select_silences(findings: Sequence[Finding]) -> list[Finding]:
-    return [each for each in findings if each.explains & Symptom.SILENCE]

@@ -17,7 +17,6 @@ from crier.inspect.speaker_documents import WhyDocument
 from crier.kube.model.service import Service
 from crier_cli.common.cluster import ask_all
 from crier_cli.common.command import Command
-from crier_cli.why.client_path import Tests, find_serving
 
 MAX_ASKED: Final = 12
 """Largest number of speakers that test the Service.  Those that get its packets come first."""
@@ -48,18 +47,22 @@ async def check_service(command: Command, cluster: ClusterState, service: Servic
     return cluster
 
 
-async def connect_as_client(command: Command, cluster: ClusterState, service: Service) -> Tests:
-    """Let some speakers connect to the other nodes that serve a Service."""
+async def connect_as_client(
+    command: Command, cluster: ClusterState, service: Service
+) -> dict[str, LanDocument]:
+    """Let some speakers connect to the other nodes that serve a Service, and report their own clients."""
     vips = _find_vips(cluster, service)
     owners = {vip.owner for vip in vips}
-    serving = sorted(set[str]().union(*map(find_serving, vips)), key=lambda node: (node not in owners, node))
+    serving = sorted(
+        {node for vip in vips for node in vip.serving}, key=lambda node: (node not in owners, node)
+    )
     # those that serve come first, because they are on the same LAN
     senders = {
         each.node: each for each in (*choose_speakers(cluster, vips), *cluster.speakers) if each.document
     }
     path = f"/why?{urlencode({'service': service.key, 'to': ','.join(serving[:MAX_TARGETS])})}"
     found, _ = await ask_all(command, islice(senders.values(), SENDERS if serving else 0), path, LanDocument)
-    return {node: document.over_lan for node, document in found.items()}
+    return found
 
 
 def _find_vips(cluster: ClusterState, service: Service) -> list[VipLine]:

@@ -5,8 +5,6 @@ from __future__ import annotations
 from enum import StrEnum
 
 from crier.diagnosis.checks import egress
-from crier.diagnosis.finding import Finding, Grade, Severity
-from crier.ops.remedies import Remedy
 
 
 class StepName(StrEnum):
@@ -33,6 +31,8 @@ class StepName(StrEnum):
     SOURCE_RANGES = "source-ranges"
     CLIENT = "client"
     """A connection over the LAN, from another node or from this machine."""
+    REPLIES = "replies"
+    """The replies to real clients that a node's conntrack has seen."""
     HERE = "here"
     """A test from this machine that proves nothing, or was not sent."""
     EGRESS = egress.EGRESS
@@ -44,10 +44,3 @@ class StepName(StrEnum):
     ANNOUNCEMENT = "announcement"
     NODES = "nodes"
     FAILOVER = "failover"
-
-
-def step(
-    name: StepName, severity: Severity, text: str, remedy: Remedy = Remedy(), *, grade: Grade = "possible"
-) -> Finding:
-    """Return the result of a step, which concerns only the Service under test."""
-    return Finding(severity, text, remedy, check=name, grade=grade)

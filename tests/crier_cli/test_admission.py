@@ -16,16 +16,19 @@ from tests.crier.diagnosis.builders import policy, with_host
 from tests.crier.diagnosis.findings import problems
 from tests.crier_cli.admission_states import CLIENTS, NODE_NETWORK, VIP, limited
 
+POD_RANGE = "10.1.0.0/16"
+REMOTE_POD = Connection("10.1.2.1", 8080, "iris2", "no answer")
+
 
 def admitting(network: str, labels: dict[str, str] | None = None, **rule: Any) -> NetworkPolicy:
     rules = [{"from": [{"ipBlock": {"cidr": network}}], **rule}]
     return policy(podSelector={"matchLabels": labels or {"app": "web"}}, ingress=rules)
 
 
-def fail_from_nodes(state: ClusterState) -> Explanation:
+def fail_from_nodes(state: ClusterState, *to_pods: Connection) -> Explanation:
     """Explain `web`, after its node and another one have got no answer."""
     owner, *others = state.speakers
-    tried = WhyDocument("iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"),))
+    tried = WhyDocument("iris1", connections=(Connection(VIP, 80, error="no answer within 1.5 s"), *to_pods))
     state = replace(state, speakers=(replace(owner, why=tried), *others))
     return explain(state, state.services["default/web"], {"iris2": [LanConnection("iris1", VIP, 80, 3)]})
 
@@ -33,7 +36,7 @@ def fail_from_nodes(state: ClusterState) -> Explanation:
 def test_source_ranges_without_the_nodes() -> None:
     found = fail_from_nodes(limited(has_source_ranges=True, source_ranges=(CLIENTS,)))
     assert found.healthy
-    assert found.conclusion == "It works up to its node. Its ports were not tested."
+    assert found.verdict == "unconfirmed"
     skipped = [step.text for step in found.steps if step.state == "skipped"]
     assert len(skipped) == 2
     assert all("loadBalancerSourceRanges may block the nodes" in text for text in skipped)
@@ -107,7 +110,9 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
     state = limited(admitting(CLIENTS))
     assert [each.grade for each in problems(state)] == ["possible"], "a plugin may keep the client's address"
     state = with_host(state, "iris1", kube_proxy="iptables")
-    found = fail_from_nodes(state)
+    assert "but NetworkPolicy default/closed admits only" in fail_from_nodes(state).conclusion
+    found = fail_from_nodes(state, REMOTE_POD)
+    assert "the nodes' networks and the pod range" in found.remedy
     assert found.conclusion.startswith(
         f"It does not work: NetworkPolicy default/closed admits only {CLIENTS}"
     )
@@ -122,3 +127,25 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
 )  # fmt: skip
 def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], is_closed: bool) -> None:
     assert bool(problems(limited(admitting("0.0.0.0/0", ports=ports)))) == is_closed
+
+
+def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:
+    state = with_host(limited(admitting(CLIENTS), admitting(NODE_NETWORK)), "iris1", kube_proxy="iptables")
+    found = fail_from_nodes(state, REMOTE_POD)
+    assert "perhaps related: NetworkPolicy default/closed admits only" in found.conclusion
+    assert "with an overlay" in found.conclusion
+
+
+def test_nodes_that_a_policy_does_not_admit_say_nothing_about_clients() -> None:
+    """Calico filters the packets for a node's own pod before SNAT, so only those for other pods pass."""
+    state = with_host(limited(admitting(CLIENTS), admitting(POD_RANGE)), "iris1", kube_proxy="iptables")
+    assert fail_from_nodes(state).healthy
+    some_syns = {"iris2": [LanConnection("iris1", VIP, 80, 3, 2)]}
+    assert explain(state, state.services["default/web"], some_syns).healthy
+
+
+def test_the_exceptions_of_a_policy_are_shown() -> None:
+    rules = [{"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["192.0.2.0/24"]}}]}]
+    state = limited(policy(ingress=rules))
+    texts = [step.text for step in explain(state, state.services["default/web"]).steps]
+    assert any("admits only 0.0.0.0/0 (except 192.0.2.0/24)" in text for text in texts)

@@ -14,7 +14,13 @@ from msgspec.structs import replace as change
 
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState, Speaker
-from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService, EgressStatus
+from crier.inspect.speaker_documents import (
+    EgressAddress,
+    EgressProblem,
+    EgressService,
+    EgressStatus,
+    GatewayStatus,
+)
 from crier_cli.common.election import elect, without
 from crier_cli.common.output import Output
 from crier_cli.drain.command import count_outgoing
@@ -225,7 +231,7 @@ def test_the_words_of_a_speaker_stay_text() -> None:
     [
         (EgressAddress(VIP, 4096, 7), "too old to report replies"),
         (EgressAddress(VIP, 4096, 7, connections=7), "no recent reply"),
-        (EgressAddress(VIP, unreplied=("192.0.2.9",), connections=0), "192.0.2.9, which may be down"),
+        (EgressAddress(VIP, unreplied=("203.0.113.9",), connections=0), "no reply from 203.0.113.9"),
     ],
 )
 def test_without_evidence_a_node_is_not_tested(address: EgressAddress, words: str) -> None:
@@ -253,10 +259,26 @@ def test_a_service_between_two_jobs_is_healthy() -> None:
     state = with_pods(with_egress(lambda _: EgressStatus(True)))
     assert overview(state).healthy
     assert why(state).healthy
-    assert why(state).conclusion.startswith("It is idle")
+    assert "but no pod with app=web runs now, which is normal" in why(state).conclusion
 
 
 def test_a_drain_counts_outgoing_connections() -> None:
     assert count_outgoing(with_egress(), "iris1") == 33
     older = with_egress(lambda node: sends(node, addresses=(EgressAddress(VIP, 4096, 7),)))
     assert count_outgoing(older, "iris1") == 7
+
+
+@pytest.mark.parametrize(
+    ("also_silent", "gateway", "words"),
+    [((), "", "replies to the pods on iris1, iris2"), ((), "active", "no interface to the pool's gateway"),
+     (("192.0.2.9",), "active", "")],
+)  # fmt: skip
+def test_other_nodes_show_whether_a_silent_server_is_down(
+    also_silent: tuple[str, ...], gateway: str, words: str
+) -> None:
+    silent, others = EgressAddress(VIP, unreplied=("192.0.2.9",)), change(REPLIED, unreplied=also_silent)
+    state = with_egress(lambda node: sends(node, addresses=(silent if node == "iris3" else others,)))
+    gateways = (GatewayStatus("default", "10.20.30.254/24", "eth2", gateway),) if gateway else ()
+    found = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
+    assert found.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
+    assert (found.healthy, words in found.conclusion) == (not words, True)

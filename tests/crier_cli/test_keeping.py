@@ -49,14 +49,16 @@ def find_hints(state: ClusterState) -> dict[str, list[tuple[str, str]]]:
 
 def test_each_verb_names_the_nodes_and_the_reason_and_finds_no_failure() -> None:
     state = keeping(BROKEN, OFF, BROKEN)
-    for verb, ((broken, remedy), (off, _)) in find_hints(state).items():
+    hints = find_hints(state)
+    assert [text[:6] for text, _ in hints.pop("why")] == ["iris3:"], "only the node that has the address"
+    for verb, ((broken, remedy), (off, _)) in hints.items():
         assert (broken[:13], off[:6]) == ("iris1, iris3:", "iris2:"), verb
         assert "NET_ADMIN" in remedy
         assert broken.endswith(BROKEN.problem), verb
         assert off.endswith("--keep-connections=false"), verb
     assert overview(state).healthy
     assert "fail" not in {check.state for check in examine(state)}
-    assert explain(state, state.services["default/web"]).conclusion.startswith("It works up to")
+    assert explain(state, state.services["default/web"]).healthy
 
 
 def test_a_refusal_of_the_kernel_is_a_problem_with_the_words_of_the_verifier() -> None:

@@ -24,7 +24,8 @@ from tests.e2e.probed_cluster import Lab, lost_nothing, open_lab, until_moved
 from tests.tools.waiting import eventually
 
 pytestmark = pytest.mark.system
-WORKS = "It works from this machine: connections open and close. No request was sent."
+WORKS = "It works from this machine, and clients got replies in the last minute."
+"""The Services have UDP, too.  The lab's prober is their client."""
 CRIER: Final = Path(sys.executable).parent / "crier"
 COMMAND_SECONDS: Final = 180.0
 PAGE: Final = "http://127.0.0.1:17472/"
@@ -101,8 +102,8 @@ async def _check_healthy(lab: Lab, owners: dict[str, str]) -> None:
     kubeconfig = str(lab.cluster.run.directory / "kubeconfig-nodes")
     answered = await run(*inside, "why", "web", "--json", "--lan", "eth0", KUBECONFIG=kubeconfig)
     (answer,) = json.loads(answered.stdout)["answers"]
-    assert json.loads(answered.stdout)["conclusion"].startswith("It works from this machine, as far as a")
-    assert why["conclusion"].startswith("It works from other nodes")
+    assert json.loads(answered.stdout)["conclusion"] == WORKS
+    assert why["conclusion"] == "It works: clients got replies in the last minute."
     assert answer["macs"] == [lab.cluster.lan.nodes[owners[answer["address"]]].mac]
     await _check_own_test(inside, kubeconfig, owners)
     fetch = "import sys, urllib.request as u; print(u.urlopen(sys.argv[1]).read().decode())"

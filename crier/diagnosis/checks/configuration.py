@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from typing import Final
 
 from crier.diagnosis.admission import Admission, Admissions, name_policies
 from crier.diagnosis.finding import Finding, Symptom, join, named
@@ -22,6 +23,9 @@ from crier.kube.model.common_mistakes import (
 from crier.kube.model.node_addresses import find_node_addresses
 from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
 from crier.ops.text import some
+
+_BLOCKED: Final = Symptom.NO_PORT | Symptom.NO_POD
+_SNAT: Final = "SNATs clients to the node's address, or with an overlay to one of the pod range"
 
 
 @check("crds", "all CRDs are installed")
@@ -157,7 +161,7 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
         return None
     policies = f"NetworkPolicy {name_policies(admission.policies)}"
     command = edit("networkpolicy", admission.service.namespace, admission.policies[0].metadata.name)
-    explains = Symptom.NO_PORT | Symptom.NO_POD | Symptom.CLIENTS
+    explains = _BLOCKED | Symptom.CLIENTS
     if admission.is_closed:
         remedy = Remedy("add an ingress rule with the clients' and the nodes' networks (ipBlock)", command)
         text = f"{policies} admits no client from outside the cluster"
@@ -165,21 +169,24 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
     if not admission.networks:
         return None  # a policy that may select its pods, too, admits some
     text = f"{policies} admits only {some(admission.networks)}"
-    if admission.service.is_local or _may_admit_nodes(survey, admissions, admission):
+    admitted = () if admission.service.is_local else _find_admitted_sources(survey, admissions, admission)
+    if admission.service.is_local or all(admitted):
         return Finding("note", text, grade="follows")
+    port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
+    look = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
+    evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT}"
+    if any(admitted):  # that is enough unless the pod network uses the other address
+        return Finding("note", text, look, grade="possible", evidence=evidence, explains=_BLOCKED)
     if not survey.cluster.has_kube_proxy:  # some plugins keep the client's address
-        port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
-        look = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
-        evidence = "with externalTrafficPolicy Cluster, a node usually SNATs clients to its own address"
         return Finding("warning", text, look, grade="possible", evidence=evidence, explains=explains)
-    remedy = Remedy("add the nodes' networks to its ipBlock, or set externalTrafficPolicy to Local", command)
-    evidence = "with externalTrafficPolicy Cluster, kube-proxy SNATs clients to the node's address"
+    words = "add the nodes' networks and the pod range to its ipBlock, or set externalTrafficPolicy to Local"
+    evidence = f"with externalTrafficPolicy Cluster, kube-proxy {_SNAT}"
+    remedy = Remedy(words, command)
     return Finding("warning", text, remedy, grade="follows", evidence=evidence, explains=explains)
 
 
-def _may_admit_nodes(survey: Survey, admissions: Admissions, admission: Admission) -> bool:
-    """Return whether the policies admit a node.  With an overlay, it has an address of the pods' network."""
+def _find_admitted_sources(survey: Survey, admissions: Admissions, admission: Admission) -> tuple[bool, ...]:
+    """Return whether the policies admit the nodes' addresses, and whether they admit the pod range."""
     nodes = [address for node in survey.cluster.nodes.values() for address in node.internal_ips]
-    return not nodes or any(
-        map(admission.may_admit, nodes + admissions.find_pod_addresses(admission.service))
-    )
+    pods = admissions.find_pod_addresses(admission.service)
+    return not nodes or any(map(admission.may_admit, nodes)), any(map(admission.may_admit, pods))

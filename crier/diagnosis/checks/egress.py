@@ -12,16 +12,19 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
+from crier.diagnosis.checks.return_path import find_gateway
 from crier.diagnosis.finding import Finding, Grade, Severity, join
 from crier.diagnosis.obstacles import explain_endpoints
 from crier.diagnosis.survey import Survey, check
+from crier.diagnosis.vips import VipLine
 from crier.election.candidates import serving_endpoints
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
-from crier.inspect.speaker_documents import EgressProblem, EgressService
+from crier.inspect.speaker_documents import EgressAddress, EgressProblem, EgressService
 from crier.kube.model.annotations import ADDRESS_POOL, EGRESS_ANNOTATION, PREFIX
 from crier.kube.model.egress import ADD_COMPONENT, NO_COMPONENT, NO_EFFECT, EgressMistake, read_egress
 from crier.kube.model.endpoints import EndpointSlice
+from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packets
 from crier.ops.text import printable, some
@@ -46,7 +49,8 @@ _FIXES: Final = {
     "node's firewall accept replies to all ports of the address",
     "replies_not_forwarded": "set rp_filter to 2 on the nodes, and let their firewall forward the replies",
     "ports_exhausted": "let the pods reuse their connections, or spread them over more Services",
-    "not_passed_on": "run all speakers with --egress, and with a working BPF program (docs/connections.md)",
+    "not_passed_on": "wait until that speaker is ready; then run all speakers with --egress, and with a "
+    "working BPF program (docs/connections.md)",
 }
 """The fix for each `EgressProblem.kind` that names a cause."""
 _ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|except)=[0-9a-f.:/,]+")
@@ -64,7 +68,7 @@ def egress(survey: Survey) -> Iterator[Finding]:
             remedy = Remedy(mistake.fix, edit_service(key))
             faults.append((key, Finding("error", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
     faults += (*_find_speakers_without(survey, asking), *_find_unknown_pods(survey, asking))
-    faults += _find_problems(survey)
+    faults += (*_find_problems(survey), *_find_unreplied_nodes(survey))
     yield from join("Service", faults)
     if asking and survey.documents and not faults:
         tested = {each.service for each in _list_reports(survey) if _has_replies(each)}
@@ -161,6 +165,51 @@ def _find_unknown_pods(survey: Survey, asking: list[str]) -> Iterator[tuple[str,
             text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
             look = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(nodes[0])))
             yield key, Finding("warning", text, look, grade="possible", causes=causes)
+
+
+def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    """Find nodes whose pods get no replies, although other nodes show that a dead server is not the cause."""
+    reports: dict[tuple[str, str], dict[str, EgressAddress]] = defaultdict(dict)
+    for node, document in sorted(survey.documents.items()):
+        for service in document.egress.services:
+            for each in service.addresses:
+                reports[service.service, each.address][node] = each
+    vips = {vip.address: vip for vip in survey.vips} if reports else {}
+    for (key, address), by_node in reports.items():
+        silent = {node: servers for node, each in by_node.items() if (servers := _list_unanswered(each))}
+        if silent and address in vips and (fault := _compare_nodes(survey, vips[address], by_node, silent)):
+            yield key, fault
+
+
+def _list_unanswered(report: EgressAddress) -> list[str]:
+    """Return the servers that have not replied to a node, if no other server of their network has."""
+    return [server for server in report.unreplied if not is_within(server, report.replying)]
+
+
+def _compare_nodes(
+    survey: Survey, vip: VipLine, reports: Mapping[str, EgressAddress], silent: Mapping[str, list[str]]
+) -> Finding | None:
+    """Return why the nodes in `silent` get no replies from these servers; None if the servers may be down."""
+    working = {node: each for node, each in reports.items() if node not in silent}
+    replying = {network for each in working.values() for network in each.replying}
+    dead = {server for each in working.values() for server in each.unreplied}
+    gateways = {node: find_gateway(document.gateways, vip) for node, document in survey.documents.items()}
+    gateway = next((each for each in gateways.values() if each and each.state == "active"), None)
+    for node, servers in silent.items():
+        text = f"on {node}: connections from {vip.address} to {some(servers)} get no reply"
+        if gateway and gateways[node] is None and reports[node].reply_age is None and not dead >= {*servers}:
+            text += f", and the node has no interface to the pool's gateway {gateway.gateway}"
+            words = "run its pods only on nodes of that network, or connect this node to it"
+            return Finding("error", text, Remedy(words), grade="follows")
+        if any(is_within(server, replying) and server not in dead for server in servers):
+            look = watch_packets("see by which interface they leave", node, "host", servers[0])
+            evidence = f"this network replies to the pods on {some(working)}"
+            causes = (
+                "a router drops the address on this node's network (anti-spoofing)",
+                "a firewall on the node",
+            )
+            return Finding("error", text, look, grade="possible", evidence=evidence, causes=causes)
+    return None
 
 
 def _find_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:

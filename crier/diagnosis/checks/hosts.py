@@ -206,7 +206,9 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
 @check("routes", "every VIP is in a subnet of the nodes that may announce it", "hosts")
 def routes_back(survey: Survey) -> Iterator[Finding]:
     """Find VIPs outside the subnets of the nodes that may announce them in layer 2."""
-    for best, vips in _group_by_routes(survey, [vip for vip in survey.vips if vip.candidates]):
+    subnets = survey.cluster.gateway_subnets
+    in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
+    for best, vips in _group_by_routes(survey, in_layer2):
         others = ((node, host) for node, host in survey.hosts.items() if host.routes and node not in best)
         lacking = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
         lacking = [node for node in lacking if not _is_passed_over(survey, node, vips)]
@@ -219,7 +221,10 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
                 f"{some(found)} is in no subnet of {some(where)}: a router needs an on-link route for it, "
                 "and replies to clients in its subnet go through a router, where a firewall may drop them"
             )
-            yield Finding("hint", text, Remedy(OWN_SUBNET), named("Address", *found), grade="follows")
+            subjects = named("Address", *found)
+            yield Finding(
+                "hint", text, Remedy(OWN_SUBNET), subjects, grade="follows", explains=Symptom.CLIENTS
+            )
 
 
 def _is_passed_over(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:

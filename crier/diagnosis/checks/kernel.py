@@ -26,9 +26,11 @@ def _set(settings: dict[str, int]) -> Remedy:
 @check("forwarding", "every node forwards packets to its pods", "hosts")
 def forwarding(survey: Survey) -> Iterator[Finding]:
     for name, is_ipv6 in (("net.ipv4.ip_forward", False), ("net.ipv6.conf.all.forwarding", True)):
-        if any((":" in vip.address) == is_ipv6 for vip in survey.vips):
+        if scope := frozenset(vip.address for vip in survey.vips if (":" in vip.address) == is_ipv6):
             text = f"{name} is 0, so the kernel forwards no packets to pods"
-            fault = Finding("error", text, _set({name: 1}), grade="seen", explains=Symptom.UNREACHABLE)
+            fault = Finding(
+                "error", text, _set({name: 1}), grade="seen", explains=Symptom.UNREACHABLE, scope=scope
+            )
             off = (node for node, host in survey.hosts.items() if _is_off(host, name, is_ipv6))
             yield from join("Node", ((node, fault) for node in off))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -12,6 +12,7 @@ from crier.diagnosis.keeping import REFUSAL, explain_keeping
 from crier.diagnosis.lines import NodeLine
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
+from crier.election.cluster_state import group_by_service
 from crier.inspect.objects import ProgramPod
 from crier.inspect.pod_client import port_of
 from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus, PortCheck
@@ -80,7 +81,22 @@ def speakers(survey: Survey) -> Iterator[Finding]:
         text = f"there is no speaker pod in namespace {survey.namespace}"
         yield Finding("error", text, Remedy("install Crier, or select its namespace with -n"), grade="seen")
         return
-    yield from join("Node", _find_absent(survey))
+    away = {node.name for node in survey.nodes if node.away}  # they may still serve their own pods
+    for fault in join("Node", _find_absent(survey)):
+        dead = {*fault.names("Node")} - away if fault.symptom & Symptom.DOWN else ()
+        services = _find_dependent(survey, dead) if dead else ()
+        yield replace(fault, subjects=(*fault.subjects, *named("Service", *services)))
+
+
+def _find_dependent(survey: Survey, dead: Container[str]) -> Iterator[str]:
+    """Yield the Services that still send connections to pods on dead nodes, or have no other pods."""
+    slices = group_by_service(survey.cluster.slices)
+    for key in sorted({key for vip in survey.vips for key in vip.services}):
+        pods = [pod for each in slices.get(key, ()) for pod in each.endpoints]
+        lost = [pod for pod in pods if pod.node_name in dead]
+        is_in_use = not survey.cluster.services[key].is_local and any(pod.ready for pod in lost)
+        if lost and (is_in_use or len(lost) == len(pods)):
+            yield key
 
 
 def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -121,13 +137,16 @@ def _explain_new_address(
 
 def _explain_lost(node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]) -> Finding | None:
     """Return the finding for a node of which nothing answers.  `ports`: the tests of other speakers."""
-    if not node.asked or node.responding or node.reachable_for or node.away:
+    if not node.asked or node.responding or node.reachable_for:
         return None
     answers = {port.node_answers for port in ports} - {None}
     causes = ["it has no power", "its network cable or switch port"]
-    if answers == {False}:
+    if answers == {False} and node.away:
+        text = "answers on no port, only by ARP or NDP: it is cut off from the network of the nodes"
+        causes = ["one of its cables or switch ports", "a firewall"]
+    elif answers == {False}:
         text = "answers on no port: it is down, or cut off from the network"
-    elif not answers and not pod.terminating and pod.phase != "Pending":
+    elif not answers and not node.away and not pod.terminating and pod.phase != "Pending":
         text = "is down, or its speaker does not run: no other speaker reaches it"
         causes.append("its speaker does not start")
     else:
@@ -138,8 +157,8 @@ def _explain_lost(node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]) -
         Remedy("see whether its kubelet still reports", shell("kubectl", "describe", "node", node.name)),
         grade="possible",
         causes=tuple(causes),
-        symptom=Symptom.SILENCE,
-        explains=Symptom.SPLIT,
+        symptom=Symptom.SILENCE | Symptom.DOWN if answers else Symptom.SILENCE,
+        explains=Symptom.SPLIT | Symptom.NO_ANSWER | Symptom.NO_PORT | Symptom.NO_POD,
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from crier.diagnosis.finding import Finding, Subject, Symptom, join, named
@@ -48,7 +49,7 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
     host, document, is_ipv6 = cluster.hosts.get(node), cluster.documents.get(node), ":" in vip.address
     if host is None or document is None:
         return None
-    gateway = _find_gateway(document.gateways, vip)
+    gateway = find_gateway(document.gateways, vip)
     if gateway is not None and gateway.state == "active" and host.kube_proxy:
         return None
     everything = "::/0" if is_ipv6 else "0.0.0.0/0"
@@ -61,7 +62,7 @@ def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry 
     return None
 
 
-def _find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStatus | None:
+def find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStatus | None:
     """Return the pool's gateway of the VIP's family; of several, one that is not in use."""
     is_ipv6 = ":" in vip.address
     fitting = (each for each in gateways if each.pool == vip.pool and (":" in each.gateway) == is_ipv6)
@@ -83,34 +84,56 @@ def return_path(survey: Survey) -> Iterator[Finding]:
                 "warning", f"pool {name}: {why}", remedy, _list_services(survey, name), grade="seen"
             )
     yield from join("Node", _find_unusable_gateways(survey))
-    examples = {(vip.pool, ":" in vip.address): vip for vip in survey.vips if vip.owner or vip.bgp_nodes}
-    for vip in examples.values():
-        if found := find_asymmetry(survey.cluster, vip.owner or vip.bgp_nodes[0], vip):
-            yield from _report_asymmetry(found, survey.hosts[found.node], _list_services(survey, vip.pool))
+    yield from join("Node", _find_asymmetries(survey))
 
 
 def _list_services(survey: Survey, pool: str) -> tuple[Subject, ...]:
     return named("Service", *sorted({key for vip in survey.vips if vip.pool == pool for key in vip.services}))
 
 
+def _group_addresses(survey: Survey) -> dict[tuple[str, bool], list[VipLine]]:
+    """Return the VIPs by their pool, and by whether they are IPv6 addresses."""
+    groups: dict[tuple[str, bool], list[VipLine]] = {}
+    for vip in survey.vips:
+        groups.setdefault((vip.pool, ":" in vip.address), []).append(vip)
+    return groups
+
+
 def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    scopes = {key: frozenset(vip.address for vip in vips) for key, vips in _group_addresses(survey).items()}
     for node, document in survey.documents.items():
         for each in document.gateways:
             if each.problem:
                 remedy = Remedy(each.fix, edit("ipaddresspool", survey.namespace, each.pool))
                 text = f"pool {each.pool}: {each.problem}"
-                yield node, Finding("warning", text, remedy, grade="seen", explains=Symptom.CLIENTS)
+                scope = scopes.get((each.pool, ":" in each.gateway), frozenset())
+                yield (
+                    node,
+                    Finding("warning", text, remedy, grade="seen", explains=Symptom.CLIENTS, scope=scope),
+                )
 
 
-def _report_asymmetry(
-    found: Asymmetry, host: HostDocument, subjects: tuple[Subject, ...]
-) -> Iterator[Finding]:
+def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    """Yield a finding for each pool and node that serves it.  It names no address, so it is true for all."""
+    for vips in _group_addresses(survey).values():
+        scope = frozenset(vip.address for vip in vips)
+        examples = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
+        for node, vip in sorted(examples.items()):
+            found = find_asymmetry(survey.cluster, node, vip)
+            if found and (finding := _report_asymmetry(found, survey.hosts[node])):
+                yield node, replace(finding, scope=scope)
+
+
+def _report_asymmetry(found: Asymmetry, host: HostDocument) -> Finding | None:
     """Report the asymmetry.  Many routers accept such replies, so that alone is only a hint."""
     if found.gateway is None:
         remedy = Remedy(f"{found.advice}: ROUTER/PREFIX ({GUIDE})")
-        yield Finding("hint", f"the return path is asymmetric: {found}", remedy, subjects, grade="seen")
-    elif found.gateway.state == "active":
-        has_plugin = any(each.name in _OF_EBPF_PLUGINS for each in host.interfaces)
-        remedy = Remedy(f"with such a plugin, see {GUIDE}#beside-an-ebpf-plugin")
-        text = f"{found.node} has no kube-proxy, and {_BYPASSED}"
-        yield Finding("warning" if has_plugin else "hint", text, remedy, subjects, grade="follows")
+        paths = f"arrive on {found.inward}, but the default route is on {found.outward}"
+        text = f"the return path is asymmetric: requests for pool {found.vip.pool} {paths}"
+        return Finding("hint", text, remedy, grade="seen")
+    if found.gateway.state != "active":
+        return None
+    has_plugin = any(each.name in _OF_EBPF_PLUGINS for each in host.interfaces)
+    remedy = Remedy(f"with such a plugin, see {GUIDE}#beside-an-ebpf-plugin")
+    text = f"has no kube-proxy, and {_BYPASSED}"
+    return Finding("warning" if has_plugin else "note", text, remedy, grade="follows")

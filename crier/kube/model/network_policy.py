@@ -19,6 +19,9 @@ class _BlockWire(msgspec.Struct, frozen=True):
     cidr: str = ""
     without: tuple[str, ...] | None = msgspec.field(default=None, name="except")
 
+    def __str__(self) -> str:
+        return f"{self.cidr} (except {', '.join(self.without)})" if self.without else self.cidr
+
 
 _EVERYWHERE: Final = (_BlockWire("0.0.0.0/0"), _BlockWire("::/0"))
 
@@ -70,8 +73,8 @@ class NetworkPolicy(msgspec.Struct, frozen=True):
         return "Ingress" in (self.spec.policy_types or ("Ingress",))
 
     def find_networks(self, ports: Sequence[EndpointPort]) -> list[str]:
-        """Return the networks in which a rule allows addresses."""
-        return [block.cidr for block in self._find_blocks(ports)]
+        """Return the networks in which a rule allows addresses, each with its exceptions, for people."""
+        return list(map(str, self._find_blocks(ports)))
 
     def admits(self, address: str, ports: Sequence[EndpointPort]) -> bool:
         return any(

@@ -97,3 +97,9 @@ def with_sessions(state: ClusterState, **sessions: SpeakerBgpSession) -> Cluster
 
 
 UP = SpeakerBgpSession("tor", state="Established", wanted=2, sent=2)
+
+
+def with_dead_node(name: str, **more: Any) -> ClusterState:
+    """Return a cluster in which a node answers on no port.  `more`: for `cluster`."""
+    silence = {"tcp": "no answer", "udp": "no answer", "node_answers": False}
+    return with_ports(cluster(dead=[name], **more), {(other, name): silence for other in NODES})

@@ -260,3 +260,8 @@ def test_a_routed_address() -> None:
     assert verdict.cause
     assert verdict.cause.suspects == (("BGPPeer", "tor"),)
     assert routed(announced_by=("n1",), kube_proxies=BROKEN).health == "unknown"
+
+
+def test_a_node_without_the_interface_need_not_confirm_the_owner() -> None:
+    off_lan = {"answered_by": (), "answered_at": 0.0, "has_interface": False}
+    assert seen({"n2": off_lan, "n3": off_lan}).health == "ok"

@@ -26,6 +26,7 @@ ROUTES = (
             {"kube_proxy": "", "interfaces": (SpeakerInterface("cilium_host", True),)},
             [("warning", "no effect")],
         ),
+        ("active", {"kube_proxy": ""}, [("note", "no effect")]),
         ("no_interface", {}, [("warning", "10.20.30.254/24 is on no interface")]),
     ],
 )

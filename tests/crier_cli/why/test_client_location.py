@@ -14,7 +14,6 @@ from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
-from crier_cli.why.conclusion import NODES_OPEN, OPENS, OPENS_AND_CLOSES
 from crier_cli.why.local_probes import confirm_with_kernel, try_closing
 from tests.crier.diagnosis.builders import with_host
 from tests.crier_cli.admission_states import CLIENTS, VIP, limited
@@ -23,6 +22,8 @@ NODE_MAC, STRANGER, SOURCE = "02:00:00:00:00:01", "02:00:00:00:00:99", "10.20.30
 STATE = with_host(limited(), "iris1", interfaces=(SpeakerInterface("eth0", True, NODE_MAC),))
 DEFAULT, LAN = KernelRoute("0.0.0.0/0", "wlan0", "192.168.1.1"), KernelRoute("10.20.0.0/16", "eth0")
 BESIDE, FAR = ClientLocation(SOURCE, "eth0"), ClientLocation("192.168.1.5", doubt="it may have no way there")
+OPENS = "It works from this machine, as far as a handshake shows."
+OPENS_AND_CLOSES = "It works from this machine: connections open and close. No request was sent."
 NODES_CONNECT = {"iris2": [LanConnection("iris1", VIP, 80, 3, 3)]}
 
 
@@ -72,7 +73,7 @@ def test_a_stranger_that_answers_is_named_although_it_accepts_connections() -> N
 def test_a_machine_without_a_way_there_finds_no_fault() -> None:
     for found in (why(FAR, 0, asks=False), why(replace(BESIDE, doubt="it may be another LAN"), 0)):
         assert found.healthy
-        assert found.conclusion.startswith(f"{NODES_OPEN} This machine gets no")
+        assert found.conclusion.startswith("Not confirmed: other nodes connect to it over the LAN, but ")
     assert not why(BESIDE, 0).healthy
     assert why(FAR, 3, asks=False).conclusion == OPENS
 

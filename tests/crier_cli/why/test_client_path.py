@@ -29,12 +29,15 @@ def why(*accepted: int, here: int | None = None, state: ClusterState = STATE) ->
     return explain(state, state.services["default/web"], tests, own)
 
 
-def test_it_works_names_the_limit_of_the_test() -> None:
+def test_the_verdict_names_the_limit_of_the_test() -> None:
     found = why(3, 3)
-    assert found.conclusion == "It works from other nodes, over the LAN, as far as a handshake shows."
+    assert (
+        found.conclusion
+        == "Not confirmed: other nodes connect to it over the LAN, but no client has tested 10.20.30.1"
+    )
     assert found.untested == (
         "requests (the test only opens connections)",
-        "the path between a client and the node",
+        "no client has tested 10.20.30.1",
     )
     assert found.command == "crier why default/web"
     assert found.steps[-1].text.endswith(
@@ -104,7 +107,7 @@ def test_source_ranges_may_keep_the_nodes_out() -> None:
         found = why(accepted, accepted, state=replace(STATE, services={web.key: web}))
         assert found.healthy
         assert "loadBalancerSourceRanges" in found.untested[1]
-        assert found.conclusion.startswith("It works from other nodes") == bool(accepted)
+        assert found.conclusion.startswith("Not confirmed: other nodes connect") == bool(accepted)
 
 
 def test_the_owner_is_not_blamed_for_the_answers_of_another_host() -> None:

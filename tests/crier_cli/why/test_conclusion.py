@@ -21,10 +21,10 @@ HEALTHY = cluster(placed={"web": "iris1"})
 WEB = HEALTHY.services["default/web"]
 ON_A_NODE = replace(HEALTHY.nodes["iris1"], internal_ips=(VIP,))
 FAULTS = {
-    "no advertisement": (cluster(l2_advertisements=()), "Crier does not announce it"),
+    "no advertisement": (cluster(l2_advertisements=()), "It does not work"),
     "a node's own address": (
         cluster(answering={VIP: ()}, nodes={**HEALTHY.nodes, "iris1": ON_A_NODE}),
-        "Crier does not announce it",
+        "It does not work",
     ),
     "another class": (
         replace(HEALTHY, services={WEB.key: replace(WEB, load_balancer_class="example.org/other")}),
@@ -46,10 +46,10 @@ def verdict(state, own=(), tests=None) -> str:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_alone_does_not_prove_that_clients_fail(fault: str) -> None:
+def test_a_fault_does_not_hide_that_clients_get_through(fault: str) -> None:
     state, untested = FAULTS[fault]
     assert verdict(state) == untested
-    assert verdict(state, from_here(3)) == "This machine connects to it, but a check fails"
+    assert explain(state, state.services["default/web"], {}, from_here(3)).verdict == "partial"
 
 
 def test_a_failed_connection_does() -> None:
@@ -70,7 +70,7 @@ def test_one_closed_port_of_two_is_a_part() -> None:
 def test_nodes_that_connect_count_unless_this_machine_fails() -> None:
     split = cluster(answering={VIP: ("iris1", "iris2")})
     tests = {"iris3": [LanConnection("iris1", VIP, 80, 3, 3)]}
-    assert verdict(split, tests=tests) == "Other nodes connect to it, but a check fails"
+    assert verdict(split, tests=tests) == "Other nodes get through, but it has a fault"
     assert verdict(split, from_here(0), tests) == "It does not work"
 
 
@@ -88,7 +88,7 @@ def test_a_node_without_a_speaker_is_no_fault() -> None:
 def test_a_service_whose_only_pod_is_on_such_a_node_is_not_announced() -> None:
     state = with_master(cluster(local={"web": "master"}))
     found = explain(state, state.services["default/web"])
-    assert found.conclusion.startswith("Crier does not announce it")
+    assert found.conclusion.startswith("It does not work")
     assert "master: no speaker is meant to run there" in found.conclusion
 
 

@@ -29,6 +29,8 @@ from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState, ServiceBgpStatus
 from crier_cli.common.command import CliError, Exit
 from crier_cli.common.output import Output
+from crier_cli.why.client_location import ClientLocation
+from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain, find_service, render, render_all
 from crier_cli.why.speaker_probes import add_result
 from tests.crier.diagnosis.builders import TWO_NETWORKS, policy, with_host
@@ -48,7 +50,11 @@ def test_every_step_is_ok_in_a_healthy_cluster() -> None:
     assert [node.answers for node in explanation.nodes] == [True, False, False]
     assert explanation.owner == explanation.nodes[0].node
     assert explanation.healthy
-    assert explanation.conclusion == "It works up to its node. Its ports were not tested."
+    assert explanation.verdict == "unconfirmed"
+    assert (
+        explanation.conclusion
+        == "Not confirmed: a node answers for its address, but no client has tested 10.20.30.1"
+    )
     assert explanation.command == "crier why default/web"
 
 
@@ -70,7 +76,7 @@ def test_the_share_of_each_node_is_shown() -> None:
 
 def test_a_reported_node_is_named() -> None:
     document = ControllerDocument(leading=True, synced=True, down_nodes={"iris3": "its pods are out"})
-    state = cluster(controllers=(Controller(pod("c", "controller"), document),))
+    state = cluster(controllers=(Controller(pod("c", "controller"), document),), placed={"web": "iris3"})
     steps = explain(state, state.services["default/web"]).steps
     assert [step.text for step in steps if step.state == "warn"] == ["iris3: its pods are out"]
     assert [(problem.about, problem.text) for problem in overview(state).problems] == [
@@ -194,14 +200,14 @@ def test_the_end_is_a_remedy_for_what_clients_see() -> None:
         )
 
     well = tried("", "works")
-    assert well.conclusion == "It works as far as the nodes see."
+    assert well.conclusion.startswith("Not confirmed: its node accepts its packets, but no client")
     assert f"10.20.30.1: {owner} serves port 80" in [step.text for step in well.steps]
     broken = tried("no answer within 1 s", "silent")
     assert not broken.healthy
     explained = tried("no answer within 1 s", "works", policy())
     assert explained.conclusion.startswith("It does not work: NetworkPolicy default/closed admits no client")
     assert explained.command == "kubectl -n default edit networkpolicy closed"
-    assert f"the address reaches {owner}, whose kube-proxy does not serve port 80" in broken.conclusion
+    assert broken.conclusion.startswith(f"It does not work: {owner}: its kube-proxy does not answer")
     assert broken.remedy.startswith("restart it: kubectl")
     late = tried("", "silent")
     assert late.healthy, "its rules for this Service still work"
@@ -214,11 +220,11 @@ def test_faults_of_its_node_count_although_the_nodes_reach_it() -> None:
     owner = explain(state, web).owner
     other = next(name for name in state.nodes if name != owner)
     strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}, "rp_filter_drops": 3}
-    assert explain(with_host(state, other, **strict), web).conclusion.startswith("It works up to")
+    assert explain(with_host(state, other, **strict), web).steps == explain(state, web).steps
     explanation = explain(with_host(state, owner, **strict), web)
     assert [step.step for step in explanation.steps if step.state != "ok"] == ["rp_filter"]
     assert explanation.healthy
-    assert explanation.conclusion.startswith("It works for the nodes, but maybe not for clients: the kernel")
+    assert explanation.conclusion.startswith("Not confirmed: a node answers for its address, but the kernel")
     assert explanation.command.startswith("sysctl")
 
 
@@ -272,7 +278,7 @@ def test_an_address_that_routers_have_needs_no_layer_2() -> None:
     explanation = explain(routed, routed.services["default/web"])
     assert set(states(explanation).values()) == {"ok"}
     assert "layer 2" not in states(explanation)
-    assert "its routes were sent, but a router can refuse them" in explanation.conclusion
+    assert "its routes were sent, but no client has tested" in explanation.conclusion
     assert "import policy" in explanation.remedy
 
 
@@ -295,7 +301,7 @@ def test_the_routes_that_no_router_has_are_named() -> None:
         )
         for name in ("iris1", "iris2")
     )
-    for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "warn"])):
+    for second, expected in ((up, ["ok", "warn"]), (down, ["fail", "fail"])):
         speakers = tuple(
             replace(speaker, document=msgspec.structs.replace(speaker.document, vips=(), bgp=(session,)))
             for speaker, session in zip(state.speakers, (down, second, up), strict=True)
@@ -346,14 +352,16 @@ def test_a_healthy_service_takes_ten_lines_and_the_verdict_is_first() -> None:
     addresses = "10.20.30.1", "10.20.30.2"
     state = cluster({"web": addresses}, placed={"web": "iris1"}, events=(taken("default/web", "iris1", "1"),))
     tests = {"iris2": [LanConnection("iris1", each, port, 3, 3) for each in addresses for port in (80, 443)]}
+    here = ClientLocation("10.20.30.9", "eth0")
+    own = [LocalProbe(each, here, None, (LanConnection("", each, 80, 3, 3),)) for each in addresses]
     hinted = change_documents(state, keeping=lambda node: KeepingStatus(True, f"a reason of {node}"))
     for each in (state, hinted):
-        explanation = explain(each, each.services["default/web"], tests)
+        explanation = explain(each, each.services["default/web"], tests, own)
         short, wide = show(explanation), show(explanation, render_all)
-        assert short[0] == wide[0] == "It works from other nodes, over the LAN, as far as a handshake shows."
+        assert short[0] == wide[0] == "It works from this machine, as far as a handshake shows."
         assert len(short) <= 10 < len(wide)
         assert short[-1].endswith("crier why default/web -o wide")
-    assert sum("a reason of" in line for line in short) == 3
+    assert sum("a reason of" in line for line in short) == 1
 
 
 def test_the_short_form_has_every_step_that_fails() -> None:
@@ -368,5 +376,5 @@ def test_a_test_of_the_ports_that_got_no_answer_is_named() -> None:
     owner, *others = state.speakers
     state = replace(state, speakers=(add_result(owner, None, "no answer within 10 s"), *others))
     lines = show(explain(state, state.services["default/web"]))
-    assert lines[0].endswith("Its ports were not tested.")
+    assert lines[0].startswith("Not confirmed: a node answers")
     assert any("iris1 has not tested its ports: no answer within 10 s" in line for line in lines)

@@ -76,7 +76,7 @@ def test_what_the_router_does_not_receive_is_no_health(stage: Stage) -> None:
     with told(stage, six, "no neighbor {} activate", undo=(six, "neighbor {} activate")):
         wait_until(lambda: health(stage), lambda found: found == {WEB: "ok", WEB6: "unanswered"})
         assert "IPv6 unicast routes are not sent" in problems(stage)
-        assert bgp_steps(stage) == {WEB: "ok", WEB6: "fail", "node-1, node-2, node-3": "warn"}
+        assert bgp_steps(stage) == {WEB: "ok", WEB6: "fail", "node-1, node-2, node-3": "fail"}
         assert findings(stage, "bgp") == {("fail", "activate IPv6 unicast for this neighbor on the router")}
 
     four = "address-family ipv4 unicast"

@@ -1,0 +1,70 @@
+"""The rule for the verdict of `crier why`, and for the finding in its first line.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from enum import Enum, auto
+from typing import Final, Literal, TypeAlias
+
+from crier.diagnosis.finding import Finding, Symptom
+from crier_cli.why.steps import StepName
+
+Verdict: TypeAlias = Literal["works", "unconfirmed", "partial", "broken"]
+
+
+class Reach(Enum):
+    """What has got through to the Service."""
+
+    CLIENTS = auto()
+    """Clients, on every address and protocol."""
+    NODES = auto()
+    """All connections of other nodes.  Nothing is known of clients."""
+    SOME = auto()
+    NOTHING = auto()
+
+
+RULE: Final[dict[tuple[bool, Reach], tuple[Verdict, str]]] = {
+    # Is there a fault?  What has got through?  The verdict, and its first words.
+    (False, Reach.CLIENTS): ("works", "It works"),
+    (False, Reach.NODES): ("unconfirmed", "Not confirmed"),
+    (False, Reach.SOME): ("unconfirmed", "Not confirmed"),
+    (False, Reach.NOTHING): ("unconfirmed", "Not confirmed"),
+    (True, Reach.CLIENTS): ("partial", "Clients get through, but it has a fault"),
+    (True, Reach.NODES): ("partial", "Other nodes get through, but it has a fault"),
+    (True, Reach.SOME): ("partial", "It works only in part"),
+    (True, Reach.NOTHING): ("broken", "It does not work"),
+}
+
+
+def is_fault(step: Finding) -> bool:
+    """Return True for an error about the Service, and for a test of which some connections have failed."""
+    return step.severity == "error" or (step.check, step.severity) == (StepName.CLIENT, "warning")
+
+
+def rank(finding: Finding) -> tuple[bool, ...]:
+    """Return a key that sorts the most basic finding first.  Among equals, the order of the path stays."""
+    return (
+        finding.check == StepName.EGRESS,  # clients come before egress,
+        not finding.symptom & Symptom.DOWN,  # a dead node before all that fails with it,
+        not finding.remedy.words,  # a finding with a remedy before one without,
+        finding.grade == "possible",  # and a known cause before a symptom or a guess
+    )
+
+
+def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
+    """Return the most basic finding that can explain a step, or else the step."""
+    cause = min((each for each in findings if _can_explain(each, step)), key=rank, default=step)
+    if cause is not step and cause.grade == "possible" and not cause.symptom & Symptom.DOWN:
+        text = f"{replace(step, causes=())}; perhaps related: {cause}"
+        return Finding(step.severity, text, cause.remedy, grade="possible", check=step.check)
+    return cause
+
+
+def _can_explain(finding: Finding, step: Finding) -> bool:
+    """Return False for a fault of other nodes than those between which a connection has failed."""
+    nodes = {subject for subject in finding.subjects if subject.kind == "Node"}
+    is_elsewhere = (
+        step.check == StepName.CLIENT and nodes and nodes.isdisjoint((*step.subjects, *step.suspects))
+    )
+    return step.is_problem and bool(finding.explains & step.symptom) and not is_elsewhere

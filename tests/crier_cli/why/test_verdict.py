@@ -1,0 +1,153 @@
+"""Tests that `crier why` says "It works" only with proof, and which finding its first line names."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import product
+
+import pytest
+from msgspec.structs import replace as change
+
+from crier.diagnosis.diagnose import diagnose
+from crier.inspect.cluster import ClusterState
+from crier.inspect.lan_document import ClientFlows, LanConnection
+from crier.inspect.speaker_documents import Connection, GatewayStatus, KernelRoute, WhyDocument
+from crier.kube.model.service import ServicePort
+from crier_cli.why.client_location import ClientLocation, Machine, find_location
+from crier_cli.why.client_path import LocalProbe
+from crier_cli.why.command import Explanation, explain
+from crier_cli.why.verdict import RULE, Reach
+from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host
+from tests.crier_cli.admission_states import limited
+from tests.crier_cli.builders import NODES, change_documents, cluster
+
+KEY, SECOND = "default/web", "10.20.30.2"
+BESIDE = ClientLocation("10.20.30.9", "eth0")
+NODES_CONNECT = {"iris2": [LanConnection("iris1", WEB, 80, 3, 3)]}
+UDP_REPLIES, TCP_REPLIES = (ClientFlows(WEB, protocol, 80, replied=3) for protocol in ("UDP", "TCP"))
+ASYMMETRIC = KernelRoute("10.20.30.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth1", "10.9.9.1")
+
+
+def serving(*protocols: str, addresses: tuple[str, ...] = (WEB,)) -> ClusterState:
+    state = cluster({"web": addresses}, placed={"web": "iris1"})
+    ports = tuple(ServicePort(protocol=protocol, port=80) for protocol in protocols)
+    return replace(state, services={KEY: replace(state.services[KEY], ports=ports)})
+
+
+def from_here(accepted: int, location: ClientLocation = BESIDE) -> LocalProbe:
+    return LocalProbe(WEB, location, None, (LanConnection("", WEB, 80, 3, accepted),))
+
+
+def why(state: ClusterState, *own: LocalProbe, **clients: ClientFlows) -> Explanation:
+    flows = {node: [each] for node, each in clients.items()}
+    return explain(state, state.services[KEY], NODES_CONNECT, own, flows)
+
+
+def test_the_rule_is_complete_and_only_proof_without_a_fault_works() -> None:
+    assert RULE.keys() == set(product((False, True), Reach))
+    for (has_fault, reach), (verdict, words) in RULE.items():
+        assert (verdict == "works") == (not has_fault and reach is Reach.CLIENTS)
+        assert (verdict in ("partial", "broken")) == has_fault
+        assert verdict != "unconfirmed" or not words.startswith("It works")
+
+
+@pytest.mark.parametrize(
+    ("protocols", "own", "clients", "verdict"),
+    [
+        ("TCP", (), {}, "unconfirmed"),
+        ("TCP", (from_here(3),), {}, "works"),
+        ("TCP", (), {"iris1": TCP_REPLIES}, "works"),
+        ("TCP", (), {"iris2": TCP_REPLIES}, "unconfirmed"),  # a former owner
+        ("TCP", (from_here(0),), {"iris1": TCP_REPLIES}, "broken"),
+        ("TCP", (from_here(0, ClientLocation(doubt="it is far")),), {"iris1": TCP_REPLIES}, "works"),
+        ("UDP", (), {}, "unconfirmed"),
+        ("UDP", (), {"iris1": UDP_REPLIES}, "works"),
+        ("UDP", (), {"iris1": ClientFlows(WEB, "UDP", 80, replied=1, unreplied=9)}, "unconfirmed"),
+        ("TCP UDP", (from_here(3),), {}, "unconfirmed"),
+        ("TCP UDP", (), {"iris1": UDP_REPLIES}, "unconfirmed"),
+        ("TCP UDP", (from_here(3),), {"iris1": UDP_REPLIES}, "works"),
+    ],
+)
+def test_each_protocol_needs_proof(
+    protocols: str, own: tuple[LocalProbe, ...], clients: dict[str, ClientFlows], verdict: str
+) -> None:
+    found = why(serving(*protocols.split()), *own, **clients)
+    assert (found.verdict, found.conclusion.startswith("It works")) == (verdict, verdict == "works")
+
+
+def test_each_address_needs_proof() -> None:
+    found = why(serving("TCP", addresses=(WEB, SECOND)), from_here(3))
+    assert (
+        found.conclusion == f"Not confirmed: this machine connects to it, but no client has tested {SECOND}"
+    )
+
+
+def test_only_its_own_client_can_test_udp() -> None:
+    assert why(serving("UDP"), LocalProbe(WEB, BESIDE)).remedy.startswith("only the application's own client")
+
+
+@pytest.mark.parametrize("is_routed", [False, True])
+def test_a_udp_reply_on_an_asymmetric_return_path_is_no_proof(is_routed: bool) -> None:
+    state = with_host(serving("UDP"), "iris1", routes=ASYMMETRIC)
+    found = why(state, iris1=ClientFlows(WEB, "UDP", 80, is_routed, replied=3))
+    assert found.verdict == ("unconfirmed" if is_routed else "works")
+
+
+def off_subnet() -> tuple[ClusterState, tuple[KernelRoute, ...]]:
+    state, routes = (
+        limited(),
+        (KernelRoute("10.20.31.0/24", "eth0"), KernelRoute("0.0.0.0/0", "eth0", "10.20.31.1")),
+    )
+    for node in NODES:
+        state = with_host(state, node, routes=routes)
+    return state, routes
+
+
+def test_a_pool_in_no_subnet_is_the_first_line() -> None:
+    state, routes = off_subnet()
+    location = find_location(state, Machine(routes, api_host="10.20.31.101"), WEB, "10.20.31.9")
+    found = why(state, from_here(0, location))
+    assert found.conclusion.startswith(f"It does not work: {WEB} is in no subnet")
+    assert f"over the LAN, but {WEB} is in no subnet" in why(state).conclusion
+    assert why(state, from_here(3, location)).verdict == "works", "a router has a route for it"
+
+
+def test_a_gateway_gives_the_nodes_its_subnet() -> None:
+    state = change_documents(
+        off_subnet()[0], gateways=(GatewayStatus("default", "10.20.30.254/24", "eth2", "active"),)
+    )
+    assert {each.severity for each in diagnose(state) if each.check == "routes"} == {"ok"}
+
+
+@pytest.mark.parametrize("to_pod", [(), (Connection("10.1.0.1", 80, "iris3", "no answer"),)])
+def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Connection, ...]) -> None:
+    state = with_dead_node("iris3", placed={"web": "iris1"})
+    owner, *others = state.speakers
+    state = replace(state, speakers=(replace(owner, why=WhyDocument("iris1", connections=to_pod)), *others))
+    found = why(state, from_here(2))
+    assert found.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
+    assert found.command == "kubectl describe node iris3"
+    assert not any("tcpdump" in step.remedy for step in found.steps if step.step == "port")
+
+
+def test_a_dead_node_without_its_pods_does_not_appear() -> None:
+    found = why(with_dead_node("iris3", local={"web": "iris1"}), from_here(3))
+    assert (found.verdict, {step.state for step in found.steps}) == ("works", {"ok"})
+
+
+def test_the_return_path_of_another_service_does_not_appear() -> None:
+    state = cluster({"web": (WEB,), "other": (SECOND,)}, placed={"web": "iris1", "other": "iris2"})
+    state = with_host(state, "iris2", routes=ASYMMETRIC)
+    state = change_documents(state, gateways=(GatewayStatus("dmz", "192.0.2.1/24", "eth2", "no_reply"),))
+    assert "return-path" not in {step.step for step in why(state).steps}
+    other = explain(state, state.services["default/other"])
+    assert [step.text[:6] for step in other.steps if step.step == "return-path"] == ["iris2:"]
+
+
+def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
+    state = with_dead_node("iris3", placed={"web": "iris1"})
+    members = tuple(change(each, away=each.name == "iris3") for each in state.documents["iris1"].members)
+    why_document = WhyDocument("iris1", connections=(Connection("10.1.0.1", 80, "iris3", "no answer"),))
+    running = change_documents(replace(state, speakers=state.speakers[:2]), members=members).speakers
+    state = replace(state, speakers=(replace(running[0], why=why_document), running[1], state.speakers[2]))
+    assert "iris3: answers on no port, only by ARP or NDP" in why(state).conclusion
