@@ -7,7 +7,7 @@ again.  So a busy machine causes no false alarm.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from ipaddress import ip_address
@@ -17,24 +17,32 @@ from typing import Final, NamedTuple
 import trio
 
 from crier.kube import resources
-from crier.kube.model.annotations import EGRESS_ANNOTATION, EGRESS_EXCEPT_ANNOTATION
+from crier.kube.model.annotations import (
+    ALLOW_SHARED_IP,
+    EGRESS_ANNOTATION,
+    EGRESS_EXCEPT_ANNOTATION,
+    LOAD_BALANCER_IPS,
+    PREFIX,
+    SHARE_LOCAL_ANNOTATION,
+)
 from crier.kube.model.gateways import GATEWAYS_ANNOTATION
 from lab.cluster import Cluster, ClusterSettings
 from lab.errors import LabError
 from lab.faults.stage import Stage
 from lab.faults.tools import Tools
-from lab.faults.verdicts import Outcome, check_idle, check_inbound, check_outbound
-from lab.faults.wiring import FAR_POD, LANS, Rewiring, make_switch_stateful, server_of
+from lab.faults.verdicts import Outcome, Served, check_idle, check_inbound, check_outbound, check_warnings
+from lab.faults.wiring import FAR_POD, LANS, VLAN, VLAN_INTERFACE, Rewiring, make_switch_stateful, server_of
 from lab.host import run_directory
 from lab.nemesis.topology import Platform, Topology
 from lab.node.kubelet import slice_manifest
 from lab.node.plugin.settings import PluginSettings
 from lab.node.pod_network import Pod
 from lab.outside.calls import Call, ask
-from lab.outside.network import NARROW_SERVER, SERVER
+from lab.outside.network import GATEWAY_NUMBER, NARROW_SERVER, SERVER
 from lab.outside.server import SERVING
+from lab.rest import Object
 from lab.senders import wait_for_senders
-from lab.services import CATALOGUE
+from lab.services import CATALOGUE, POOL, ROUTED_POOL, LabService
 
 PATIENCE: Final = 90.0
 TRAFFIC_TIME: Final = 12.0
@@ -42,8 +50,10 @@ TRAFFIC_TIME: Final = 12.0
 CALL_TIMEOUT: Final = 3.0
 DEAD_SERVER: Final = "192.0.2.77"
 UDP_SINKS: Final = ("192.0.2.78", "192.0.2.79", "192.0.2.80")
-WEB: Final = replace(CATALOGUE["web"], ports=CATALOGUE["web"].ports[:1])
-"""The Service without egress, whose verdict is about clients."""
+BACKENDS: Final = CATALOGUE["dual"]
+"""The Service whose servers, on each node, also are the pods of all others."""
+OFF_SUBNET: Final = ("10.99.0.200-10.99.0.250", "fd00:99::200-fd00:99::250")
+POOL_NAME: Final = "drawn"
 
 
 class Result(NamedTuple):
@@ -56,7 +66,7 @@ class _Cluster(Cluster):
         plugin = PluginSettings(health=True, drops_other_ports=platform.plugin == "ebpf-dropping")
         settings = ClusterSettings(
             2,
-            (WEB,),
+            (BACKENDS,),
             router="bird" if platform.bgp else "",
             plugin=None if platform.plugin == "netfilter" else plugin,
             failover_time="2s",
@@ -89,19 +99,39 @@ class Search:
         self._cluster, self._stage, self._wiring = cluster, Stage(cluster), Rewiring(cluster)
         self._tools = Tools(cluster.run.directory / "kubeconfig-nodes")
         self._numbers = count(1)
+        self._undo = ExitStack()
         servers = list(self._wiring.start_servers())
         self._wait("the servers", lambda: all(each.has_logged(SERVING) for each in servers))
         self._wait("the speakers", lambda: all(map(self._stage.is_ready, cluster.lan.nodes)))
 
     def examine(self, topology: Topology) -> Result:
+        result = self._examine(topology)
+        if topology.dead_node:
+            with self._wiring.apply(Topology(platform=topology.platform)), ExitStack() as self._undo:
+                self._wait_until_serving("node-2")
+        return result
+
+    def _examine(self, topology: Topology) -> Result:
         self._annotate_pools(topology)
-        with self._wiring.apply(topology), self._add_service(topology) as (name, pods):
+        with self._wiring.apply(topology), ExitStack() as self._undo:
+            number = next(self._numbers)
+            self._add_pool(topology)
+            web = self._add_inbound(topology, number)
+            mail, pods = self._add_outbound(topology, number)
+            if topology.dead_node:
+                self._undo.enter_context(self._wiring.cut_off("node-2"))
             deadline = time.monotonic() + PATIENCE
             while True:
                 is_last = time.monotonic() > deadline
-                result = self._compare(topology, name, pods)
+                result = self._compare(topology, web, mail, pods)
                 if is_last or not result.false_verdicts:
                     return result
+
+    def _wait_until_serving(self, node: str) -> None:
+        """Wait until a node serves a new Service.  After a cut, its watches need a while to catch up."""
+        probe = LabService(f"probe-{next(self._numbers)}", ("IPv4",), BACKENDS.ports[:1], "Local", "")
+        self._add_service(probe, [node], {})
+        self._wait(node, lambda: self._stage.serves(probe.name))
 
     def _annotate_pools(self, topology: Topology) -> None:
         api, pools = self._stage.api, resources.IP_ADDRESS_POOLS
@@ -109,42 +139,80 @@ class Search:
         for pool in api.request("GET", pools.path())["items"]:
             api.merge(pools.path(pool["metadata"]["namespace"], pool["metadata"]["name"]), patch)
 
-    @contextmanager
-    def _add_service(self, topology: Topology) -> Iterator[tuple[str, list[Pod]]]:
-        """Create a Service with egress, and its pods.  Its VIP is new, so that no old evidence counts."""
-        cluster, stage, number = self._cluster, self._stage, next(self._numbers)
-        service = replace(WEB, name=f"mail-{number}")
-        nodes = [] if topology.workload == "no-pods" else list(cluster.lan.nodes.values())
-        manifest = service.manifest(prefer_same_node=True)
-        manifest["spec"]["loadBalancerIP"] = str(ip_address(stage.addresses(WEB.name)[0]) + 1 + number % 8)
-        exempt = ",".join(str(LANS[lan]) for lan in topology.exempt_lans)
-        manifest["metadata"]["annotations"] = {EGRESS_ANNOTATION: "true", EGRESS_EXCEPT_ANNOTATION: exempt}
-        endpoints = slice_manifest(service, "IPv4", nodes, prefer_same_node=True)
-        stage.create("service", manifest)
-        stage.create("endpoints", endpoints)
-        pods = [cluster.pods.start(f"{service.name}-{each.name}", each.name, service.name) for each in nodes]
-        self._wait("the address", lambda: bool(stage.addresses(service.name)))
-        trio.run(wait_for_senders, cluster, pods)
-        yield service.name, pods
-        for pod in pods:
-            cluster.pods.remove(pod)
-        stage.api.delete(stage.path(f"service/{service.name}"))
-        stage.api.delete(stage.path(f"endpoints/{endpoints['metadata']['name']}"))
+    def _create(self, kind: str, manifest: Object) -> None:
+        """Create an object for the present topology."""
+        self._stage.create(kind, manifest)
+        self._undo.callback(
+            self._stage.api.delete, self._stage.path(f"{kind}/{manifest['metadata']['name']}")
+        )
 
-    def _compare(self, topology: Topology, name: str, pods: Sequence[Pod]) -> Result:
-        cluster, stage = self._cluster, self._stage
+    def _add_pool(self, topology: Topology) -> None:
+        if not topology.pool:
+            return
+        on_vlan = topology.pool != "off-subnet"
+        gateways = {GATEWAYS_ANNOTATION: f"{VLAN[GATEWAY_NUMBER]}/{VLAN.prefixlen}"} if on_vlan else {}
+        pool = {"addresses": _list_ranges(topology), "autoAssign": False}
+        self._create("pool", {"metadata": {"name": POOL_NAME, "annotations": gateways}, "spec": pool})
+        advertisement = {"ipAddressPools": [POOL_NAME], "interfaces": [VLAN_INTERFACE] if on_vlan else []}
+        self._create("l2advertisement", {"metadata": {"name": POOL_NAME}, "spec": advertisement})
+
+    def _add_service(self, service: LabService, nodes: Iterable[str], annotations: Mapping[str, str]) -> None:
+        manifest, hosts = service.manifest(prefer_same_node=False), self._cluster.lan.nodes
+        manifest["metadata"]["annotations"] = annotations
+        self._create("service", manifest)
+        for family in service.families:
+            endpoints = slice_manifest(service, family, map(hosts.__getitem__, nodes), prefer_same_node=False)
+            self._create("endpoints", endpoints)
+        self._wait("the address", lambda: bool(self._stage.addresses(service.name)))
+
+    def _add_inbound(self, topology: Topology, number: int) -> str:
+        """Create the Service whose verdict is about clients, and the one that shares its addresses."""
+        is_apart, nodes = topology.sharing == "apart", list(self._cluster.lan.nodes)
+        ports = tuple(port for port in BACKENDS.ports if port.protocol in topology.protocols)
+        web = LabService(f"web-{number}", topology.families, ports, "Local" if is_apart else "Cluster", "")
+        annotations = _request(_list_ranges(topology), topology.families, 2 * number)
+        if topology.sharing:
+            annotations |= {PREFIX + ALLOW_SHARED_IP: web.name, SHARE_LOCAL_ANNOTATION: str(is_apart).lower()}
+            other = replace(web, name=f"other-{number}", ports=(replace(BACKENDS.ports[0], port=81),))
+            self._add_service(other, nodes[:1] if is_apart else nodes, annotations)
+        self._add_service(web, nodes[1:] if is_apart else nodes, annotations)
+        return web.name
+
+    def _add_outbound(self, topology: Topology, number: int) -> tuple[str, list[Pod]]:
+        """Create a Service with egress, and its pods."""
+        cluster = self._cluster
+        mail = LabService(f"mail-{number}", ("IPv4",), BACKENDS.ports[:1], "Cluster", "")
+        nodes = [] if topology.workload == "no-pods" else list(cluster.lan.nodes)
+        ranges = _list_ranges(replace(topology, pool="") if topology.pool == "off-subnet" else topology)
+        exempt = ",".join(str(LANS[lan]) for lan in topology.exempt_lans)
+        egress: dict[str, str] = {EGRESS_ANNOTATION: "true", EGRESS_EXCEPT_ANNOTATION: exempt}
+        self._add_service(mail, nodes, egress | _request(ranges, mail.families, 2 * number + 1))
+        pods = [cluster.pods.start(f"{mail.name}-{node}", node, mail.name) for node in nodes]
+        for pod in pods:
+            self._undo.callback(cluster.pods.remove, pod)
+        trio.run(wait_for_senders, cluster, pods)
+        return mail.name, pods
+
+    def _compare(self, topology: Topology, web: str, mail: str, pods: Sequence[Pod]) -> Result:
+        stage, client = self._stage, self._cluster.lan.client.netns
         outcomes: list[Outcome] = []
         traffic_ends = time.monotonic() + TRAFFIC_TIME
         while topology.workload.startswith("calls") and time.monotonic() < traffic_ends:
-            outcomes = self._call_servers(topology, pods, stage.addresses(name)[0])
+            outcomes = self._call_servers(topology, pods, stage.addresses(mail)[0])
             time.sleep(1)
-        outbound = self._tools.why(name, cluster.lan.client.netns, "--no-client-test")
-        inbound = self._tools.why(WEB.name, cluster.lan.client.netns)
-        routed_works = stage.serves(WEB.name, cluster.run.netns("outside"))
+        outbound = self._tools.ask(client, "why", mail, "--no-client-test")
+        local, routed = (
+            frozenset(protocol for protocol in topology.protocols if stage.serves(web, host, protocol))
+            for host in (client, self._cluster.run.netns("outside"))
+        )
+        inbound = self._tools.ask(client, "why", web)
         found = [
-            *check_inbound(inbound, local_works=stage.serves(WEB.name), routed_works=routed_works),
+            *check_inbound(inbound, topology, Served(local, routed)),
             *(check_outbound(outbound, outcomes) if pods else check_idle(outbound)),
         ]
+        if topology.is_documented and local == routed == {*topology.protocols}:
+            # `check_outbound` judges egress, and a Service without pods gets a hint
+            found += check_warnings(self._tools.ask(client, "doctor"), ignored=("egress", "endpoints"))
         return Result(found, [inbound["conclusion"], outbound["conclusion"]])
 
     def _call_servers(self, topology: Topology, pods: Sequence[Pod], vip: str) -> list[Outcome]:
@@ -166,3 +234,16 @@ class Search:
     def _wait(self, what: str, condition: Callable[[], bool]) -> None:
         if not trio.run(self._stage.wait, condition, 2 * PATIENCE):
             raise LabError(f"waited {2 * PATIENCE:g} s for {what}")
+
+
+def _list_ranges(topology: Topology) -> Sequence[str]:
+    """Return the addresses of the pool, first the range for IPv4."""
+    if topology.pool:
+        return OFF_SUBNET if topology.pool == "off-subnet" else (f"{VLAN[200]}-{VLAN[250]}",)
+    return ROUTED_POOL if topology.platform.bgp else POOL
+
+
+def _request(ranges: Sequence[str], families: Iterable[str], number: int) -> dict[str, str]:
+    """Return the annotation for addresses that no Service has had lately, so that no old evidence counts."""
+    firsts = (ip_address(ranges[family == "IPv6"].partition("-")[0]) for family in families)
+    return {PREFIX + LOAD_BALANCER_IPS: ",".join(str(first + 2 + number % 40) for first in firsts)}

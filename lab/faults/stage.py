@@ -230,14 +230,15 @@ class Stage:
 
     # -- the client
 
-    def serves(self, service: str, namespace: str = "") -> bool:
+    def serves(self, service: str, namespace: str = "", protocol: str = "") -> bool:
         """Return whether a client gets all answers to `REQUESTS` new connections to a Service.
 
         The client forgets the Service's MAC addresses first, as a new client does not know them.
-        `namespace`: that of another client than the one on the LAN.
+        `namespace`: that of another client than the one on the LAN.  `protocol`: by default, TCP comes first.
         """
         addresses = self.addresses(service)
         ports = self.object(f"service/{service}").get("spec", {}).get("ports") or []
+        ports = [port for port in ports if protocol in ("", port.get("protocol", "TCP"))]
         tcp = next((port["port"] for port in ports if port.get("protocol", "TCP") == "TCP"), 0)
 
         def ask() -> bool:

@@ -21,8 +21,6 @@ from lab.host import netns
 from lab.rest import Object
 
 PATIENCE: Final = 60.0
-WORKS: Final = ("It works from", "It works up to", "It works as far")
-"""The beginnings of the conclusions of `why` that report no problem."""
 GOOD: Final = frozenset({"ok", "skipped", "info"})
 """States of a step or check, and severities of a problem, that are no problem."""
 VERBS: Final = ("status", "why", "doctor")
@@ -103,10 +101,10 @@ class Tools:
                 texts.append(f"$ crier {' '.join(words)}\n{''.join(shown)}")
         return "\n".join(texts)
 
-    def why(self, service: str, namespace: str, *flags: str) -> Object:
-        """Return the JSON document of `crier why` on a host of the lab.  Raises LabError."""
+    def ask(self, namespace: str, *arguments: str) -> Object:
+        """Return the JSON document of a `crier` command on a host of the lab.  Raises LabError."""
         with tempfile.TemporaryDirectory() as directory:
-            output, words = Path(directory, "why"), ["why", service, "--json", "--timeout=30", *flags]
+            output, words = Path(directory, "output"), [*arguments, "--json", "--timeout=30"]
             process = self._processes.Process(
                 target=_run_verb, args=(words, str(self._kubeconfig), str(output), namespace)
             )
@@ -116,7 +114,7 @@ class Tools:
                 return dict(json.loads(output.with_suffix(".out").read_bytes()))
             except ValueError:
                 raise LabError(
-                    f"crier why: {output.with_suffix('.err').read_text(encoding='utf-8')}"
+                    f"crier {words[0]}: {output.with_suffix('.err').read_text(encoding='utf-8')}"
                 ) from None
 
     def run(self, service: str, verbs: Sequence[str] = VERBS) -> Report:
@@ -170,7 +168,7 @@ def _read(tool: str, output: str, errors: str) -> Iterator[Statement]:
     if not document[key]:
         yield Statement(tool, "ok", "no problem")
     if tool == "why":
-        state = "ok" if document["conclusion"].startswith(WORKS) else "fail"
+        state = "fail" if document["grade"] else "ok"  # only a conclusion that names a problem has a grade
         yield Statement(tool, state, document["conclusion"], document["remedy"], is_first=True)
     is_first = tool == "status"
     for entry in document[key]:

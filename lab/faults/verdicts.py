@@ -6,11 +6,18 @@ from collections.abc import Collection, Iterator
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
-from lab.faults.tools import WORKS
+from lab.nemesis.topology import Topology
 from lab.rest import Object
 
-FAILS: Final = ("It does not work", "It works only in part")
-EGRESS_FAILS: Final = "Its egress fails"
+OF_THE_LAB: Final = frozenset({"clock", "lateness", "loss", "pauses", "pod-failover", "realtime"})
+"""The checks whose warnings are true in the lab: it shares a busy machine, and runs without pod failover."""
+
+
+class Served(NamedTuple):
+    """The protocols on which each client gets all its replies."""
+
+    local: frozenset[str]
+    routed: frozenset[str]
 
 
 class Outcome(NamedTuple):
@@ -27,17 +34,38 @@ class Outcome(NamedTuple):
         return f"{self.node} -> {self.server}: {result}"
 
 
-def check_inbound(why: Object, *, local_works: bool, routed_works: bool) -> Iterator[str]:
+def check_inbound(why: Object, topology: Topology, served: Served) -> Iterator[str]:
     """Check a `why` that has run on the client of the LAN.  The other client is behind the router."""
-    conclusion = why["conclusion"]
-    if conclusion.startswith(WORKS):
-        if not local_works:
-            yield f"the client gets no answer, but: {conclusion}"
-        is_limited = "clients behind a router" in why["untested"] or "maybe not for all" in conclusion
-        if not routed_works and not is_limited:
-            yield f"a client behind the router gets no answer, but: {conclusion}"
-    elif conclusion.startswith(FAILS) and local_works:
+    verdict, conclusion = why["verdict"], why["conclusion"]
+    local_works, routed_works = (each == {*topology.protocols} for each in served)
+    can_be_proven = topology.protocols == ("TCP",) or topology.platform.plugin == "netfilter"
+    is_limited = "clients behind a router" in why["untested"] or "Other clients may fail" in conclusion
+    if verdict == "works" and not local_works and ("this machine" in conclusion or not routed_works):
+        yield f"the client gets no reply, but: {conclusion}"
+    elif verdict == "works" and not routed_works and not is_limited:
+        yield f"a client behind the router gets no reply, but: {conclusion}"
+    elif local_works and {"broken": True, "partial": routed_works, "unconfirmed": can_be_proven}.get(verdict):
         yield f"the client is served, but: {conclusion}"
+    if not any(served) and (cause := _name_cause(topology)) not in conclusion:
+        yield f"no client is served, but the first line lacks '{cause}': {conclusion}"
+
+
+def _name_cause(topology: Topology) -> str:
+    """Return words that name the most basic fault of a topology; "" if it has none, or several."""
+    causes = {
+        "cut off from the network": topology.dead_node,
+        "subnet": topology.pool == "off-subnet",
+        "but no pod on": topology.sharing == "apart",
+    }
+    found = [words for words, applies in causes.items() if applies]
+    return found[0] if len(found) == 1 else ""
+
+
+def check_warnings(doctor: Object, ignored: Collection[str] = ()) -> Iterator[str]:
+    """Check the `doctor` of a setup that works as documented."""
+    for each in doctor["checks"]:
+        if each["state"] in ("warn", "fail") and each["name"] not in {*OF_THE_LAB, *ignored}:
+            yield f"it works as documented, but {each['name']} warns: {each['text']}"
 
 
 def check_outbound(why: Object, outcomes: Collection[Outcome]) -> Iterator[str]:
@@ -47,7 +75,7 @@ def check_outbound(why: Object, outcomes: Collection[Outcome]) -> Iterator[str]:
     if not outcomes:
         if "ok" in states:
             yield "no pod has sent, but egress is ok"
-    elif broken and EGRESS_FAILS not in conclusion:
+    elif broken and "fail" not in states:
         yield f"{broken[0]}, but: {conclusion}"
     elif not broken and ("fail" in states or "ok" not in states):
         yield f"all connections of the pods work, but egress is {', '.join(sorted(states))}: {conclusion}"

@@ -13,9 +13,11 @@ from lab.host.process import LabProcess
 from lab.lan import NETWORK4, Host
 from lab.nemesis.topology import Topology
 from lab.node.pod_network import ranges_of
-from lab.outside.network import start_server
+from lab.outside.network import set_gateway, start_server
 
 LANS: Final = {1: NETWORK4, 2: IPv4Network("10.52.0.0/24"), 3: IPv4Network("10.53.0.0/24")}
+VLAN: Final = IPv4Network("10.54.0.0/24")
+VLAN_INTERFACE: Final = "eth4"
 SERVER_NUMBER: Final = 50
 UNUSED_NUMBER: Final = 77
 FAR_POD: Final = "10.244.77.9"
@@ -49,6 +51,8 @@ class Rewiring:
     def start_servers(self) -> Iterator[LabProcess]:
         """Give each LAN its bridge and its server, and start the far pod."""
         cluster = self._cluster
+        netns.ip(self._lan.switch, "link add lan4 up type bridge mcast_snooping 0")
+        set_gateway(self._lan.client, self._router)
         for lan in LANS:
             host = self._lan.plug_in(f"server-{lan}", SERVER_NUMBER + lan, routes=False)
             if lan != 1:
@@ -75,6 +79,10 @@ class Rewiring:
                     self._connect(host, lan)
                     undo.callback(netns.ip, host.netns, f"link delete eth{lan}")
                 netns.ip(self._lan.host(f"server-{lan}").netns, "neigh flush all")
+            if topology.pool in ("vlan", "unnumbered"):
+                for host in (router, nodes["node-1"]):
+                    self._connect_to_vlan(host, has_address=host is router or topology.pool == "vlan")
+                    undo.callback(netns.ip, host.netns, f"link delete {VLAN_INTERFACE}")
             if topology.stateful_router:
                 netns.nft(router.netns, _STATEFUL)
                 undo.callback(netns.nft, router.netns, "delete table inet stateful")
@@ -93,6 +101,21 @@ class Rewiring:
         """Return the value of `crier.dev/gateways`; None for a pool without it."""
         address = self._router.ipv4 if topology.gateway == "router" else LANS[1][UNUSED_NUMBER]
         return f"{address}/{LANS[1].prefixlen}" if topology.gateway else None
+
+    @contextmanager
+    def cut_off(self, node: str) -> Iterator[None]:
+        self._lan.cut(node, silent=True)
+        try:
+            yield
+        finally:
+            self._lan.heal(node)
+
+    def _connect_to_vlan(self, host: Host, *, has_address: bool) -> None:
+        name = VLAN_INTERFACE
+        link = f"link add {name} link lan4 type macvlan mode bridge"
+        netns.ip(self._lan.switch, link, f"link set {name} netns {host.netns}")
+        address = [f"addr add {VLAN[host.ipv4.packed[-1]]}/24 dev {name}"] if has_address else []
+        netns.ip(host.netns, *address, f"link set {name} up")
 
     def _connect(self, host: Host, lan: int) -> None:
         port, mac = f"{host.name}.{lan}", f"02:c7:1e:5{lan}:00:{host.mac[-2:]}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from typing import Literal, NamedTuple
 
 
@@ -37,6 +37,22 @@ class Topology:
     """The dead ends are a server that is down, and one-way UDP."""
     gateway: Literal["", "router", "dead"] = ""
     """What the pool names in `crier.dev/gateways`."""
+    protocols: tuple[str, ...] = ("TCP",)
+    families: tuple[str, ...] = ("IPv4",)
+    sharing: Literal["", "together", "apart"] = ""
+    """Whether another Service has the address, too.  If apart, both are `Local`, with pods on two nodes."""
+    pool: Literal["", "off-subnet", "vlan", "unnumbered"] = ""
+    """A pool of its own: in no subnet, or on a VLAN that only node-1 has, with or without an address."""
+    dead_node: bool = False
+    """If True, node-2 is cut off, and Kubernetes has not noticed that yet."""
+
+    @property
+    def is_documented(self) -> bool:
+        """True for a setup that the guides describe as working, so that it must get no warning."""
+        is_symmetric = self.lans == 1 and self.gateway != "dead" and self.node_rp_filter != 1
+        is_plain = self.platform.plugin == "netfilter" and not self.platform.stateful_switch
+        has_fault = self.dead_node or self.sharing == "apart" or self.pool == "off-subnet"
+        return is_symmetric and is_plain and not has_fault
 
     def __str__(self) -> str:
         values = self.platform._asdict() | {each.name: getattr(self, each.name) for each in fields(self)[1:]}
@@ -54,7 +70,7 @@ def draw_topology(seed: int) -> Topology:
         )
     lans = range(1, rng.randint(1, 3) + 1)
     routed = tuple(lan for lan in lans if lan == 1 or rng.random() < 0.6)
-    return Topology(
+    network = Topology(
         platform=platform,
         lans=len(lans),
         routed_lans=routed,
@@ -66,4 +82,29 @@ def draw_topology(seed: int) -> Topology:
         exempt_lans=tuple(lan for lan in lans if rng.random() < 0.25),
         workload=rng.choice(("calls", "calls-and-dead-ends") * 5 + ("quiet", "no-pods")),
         gateway=rng.choice(("", "", "", "router", "router", "dead")),
+    )
+    return _draw_service(rng, network)
+
+
+def _draw_service(rng: random.Random, network: Topology) -> Topology:
+    topology = replace(
+        network,
+        protocols=rng.choice((("TCP",), ("TCP",), ("UDP",), ("UDP",), ("TCP", "UDP"))),
+        families=rng.choice((("IPv4",), ("IPv4",), ("IPv6",), ("IPv4", "IPv6"))),
+        sharing=rng.choice(("", "", "", "together", "apart")),
+    )
+    if rng.random() < 0.12:
+        return replace(topology, dead_node=True, sharing="", workload="no-pods")
+    if network.platform.bgp or rng.random() < 0.35:
+        return topology
+    if network.platform.plugin != "netfilter" or rng.random() < 0.25:  # the plugin serves only eth0
+        return replace(topology, pool="off-subnet")
+    return Topology(
+        platform=network.platform,
+        stateful_router=network.stateful_router,
+        router_rp_filter=rng.choice((0, 1)),
+        exempt_lans=(1,),
+        workload=network.workload,
+        protocols=topology.protocols,
+        pool=rng.choice(("vlan", "unnumbered")),
     )

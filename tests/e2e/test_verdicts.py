@@ -26,4 +26,14 @@ def test_a_storage_lan_is_named_and_its_exemption_ends_the_fault():
         before, after = search.examine(broken), search.examine(replace(broken, exempt_lans=(2,)))
     assert before.false_verdicts == after.false_verdicts == []
     assert "to 10.52.0.0/24 get no reply" in before.conclusions[1]
-    assert after.conclusions[1].startswith("It works")
+    assert "egress" not in after.conclusions[1]
+
+
+def test_it_works_only_with_proof():
+    udp = Topology(platform=Platform(), workload="no-pods", protocols=("UDP",), families=("IPv4", "IPv6"))
+    off_subnet = Topology(platform=Platform(), workload="no-pods", pool="off-subnet")
+    with open_search(udp.platform) as search:
+        proven, broken = search.examine(udp), search.examine(off_subnet)
+    assert proven.false_verdicts == broken.false_verdicts == []
+    assert proven.conclusions[0] == "It works: clients got replies in the last minute."
+    assert broken.conclusions[0].startswith("It does not work: 10.99.0.")
