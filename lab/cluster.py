@@ -76,6 +76,8 @@ class ClusterSettings:
     """
     kube: KubePrograms | None = None
     """Programs of a real API server.  If None, the embedded API server runs."""
+    manifests: tuple[Path, ...] = ()
+    """Files with further objects that the programs need, such as CRDs.  Needs a real API server."""
     kube_proxy: bool = False
     """If True, a real kube-proxy runs on every node instead of `lab.node.datapath`.  Needs a real API
     server."""
@@ -247,6 +249,8 @@ class Cluster:
         host, directory = self.lan.control_plane, make_private(self.run.directory / "kube")
         components = ["pod-failover"] * self.settings.pod_failover + ["egress"] * self.settings.egress
         self._plane = await start_plane(programs, self.processes, host, directory, "kube-system", components)
+        for file in self.settings.manifests:
+            await trio.to_thread.run_sync(self._plane.kube.kubectl, "create", f"--filename={file}")
         await trio.to_thread.run_sync(self.kubeconfig.symlink_to, self._plane.kube.kubeconfig)
         return self._plane.kube.rest
 

@@ -90,7 +90,7 @@ class Delegate:
         return None
 
     def decrypts_all_forms(self, node: Node) -> bool:  # noqa: ARG002
-        """Return True if this member can decrypt both forms of a `MetallbKey`, for example by its metadata.
+        """Return True if this member can decrypt both AES-256 forms of a `MetallbKey`, as its metadata says.
 
         Otherwise it may get a packet twice, once in each form.
         """

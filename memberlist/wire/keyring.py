@@ -8,14 +8,15 @@ formats, with the lengths in bytes:
 
 Members with protocol version 1 send version 0.  All members can read both.
 
-MetalLB derives its key from a secret, since 0.16.2 in another way.  So a key can have a second form
-(`MetallbKey`).  Both forms are tried to decrypt.  `PeerForms` chooses the form that encrypts for a member.
+MetalLB derives its key from a secret, in three ways so far.  So a key can have several forms (`MetallbKey`).
+All forms are tried to decrypt.  `PeerForms` chooses the form that encrypts for a member.
 """
 
 from __future__ import annotations
 
 import hashlib
 import os
+import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
@@ -43,6 +44,8 @@ _FIRST_BLOCK: Final = b"\0\0\0\2"
 _BLOCK: Final = 16
 OVERHEAD: Final = (1 + NONCE_SIZE + _BLOCK + TAG_SIZE, 1 + NONCE_SIZE + TAG_SIZE)
 """The greatest number of bytes that encryption adds, for version 0 and version 1."""
+_GENERATED_SECRET: Final = re.compile(rb"[A-Za-z0-9+/]{22}")
+"""A secret as MetalLB's controller generates it: 16 random bytes in base64."""
 
 
 def nonces() -> Iterator[bytes]:
@@ -57,20 +60,27 @@ def nonces() -> Iterator[bytes]:
 
 
 class MetallbKey(bytes):
-    """The AES-256 key that MetalLB up to 0.16.1 derives from a secret.
+    """The AES-256 key that MetalLB 0.14 to 0.16.1 derives from a secret.
 
     It appends the SHA-256 hash of the empty text to the secret, and uses the first 32 bytes.
     """
 
     second_form: bytes
     """The key that MetalLB derives from the same secret since 0.16.2: the secret's SHA-256 hash."""
+    short_form: bytes | None = None
+    """The AES-128 key of MetalLB 0.13: the secret's first 16 bytes.
+
+    Only a generated secret has this form, because the start of a passphrase may be easy to guess.
+    """
 
 
 def metallb_key(secret: bytes) -> MetallbKey:
-    """Return the AES-256 key that MetalLB's speakers derive from their secret, in both forms."""
+    """Return the AES-256 key that MetalLB's speakers derive from their secret, with its other forms."""
     _check_octets("secret", secret)
     key = MetallbKey((secret + hashlib.sha256().digest())[:32])
     key.second_form = hashlib.sha256(secret).digest()
+    if _GENERATED_SECRET.fullmatch(secret):
+        key.short_form = secret[:16]
     return key
 
 
@@ -148,6 +158,8 @@ class Keyring:
                 ciphers.append(
                     _Cipher(key.second_form, AESGCM(key.second_form), isinstance(key, SuccessorKey))
                 )
+            if isinstance(key, MetallbKey) and key.short_form is not None:
+                ciphers.append(_Cipher(key.short_form, AESGCM(key.short_form)))
             self._ciphers = {**self._ciphers, key: tuple(ciphers)}
 
     def replace(self, keys: Iterable[bytes]) -> None:

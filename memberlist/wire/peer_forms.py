@@ -1,7 +1,7 @@
 """Chooses the form of the key that encrypts for each member, if the key has several (`MetallbKey`).
 
 Most members know only one form.  A member can decrypt the form in which it encrypts itself.  So it gets its
-own form, and until it is known, each packet once in each form.
+own form, and until it is known, each packet once in each full-length form.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ MAX_PEERS: Final = 16384
 """Largest number of addresses whose form is stored."""
 FIRST: Final = (0,)
 ALL: Final = (0, 1)
+SHORT: Final = 2
+"""The form of MetalLB 0.13.  It is weaker, so a member gets it only if it uses it and knows no other."""
 
 
 class PeerForms:
@@ -65,7 +67,7 @@ class PeerForms:
         """Return the forms in which to send a packet to this address."""
         last = self._last.get(peer)
         if peer in self._versatile:
-            return (last,) if last else FIRST
+            return (last,) if last and last != SHORT else FIRST
         if last is None or now < self._doubtful.get(peer, now):
-            return ALL
+            return (*ALL, SHORT) if last == SHORT else ALL
         return (last,) if last else FIRST

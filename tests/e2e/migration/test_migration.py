@@ -5,16 +5,22 @@ Meanwhile a client sends probes.  MetalLB's programs are the real ones, built fr
 
 from __future__ import annotations
 
+import json
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from itertools import cycle
+from pathlib import Path
 
 import pytest
 
 from lab.cluster import ClusterSettings, Programs, our_programs
+from lab.comparison import metallb
 from lab.kube import KubePrograms
 from lab.node.kubelet import Kubelet
 from lab.services import CATALOGUE
+from tests.e2e.migration.metallb_source import source
 from tests.e2e.migration.stage import Stage, open_stage
 from tests.e2e.migration.steps import change_controller, label
 
@@ -92,3 +98,54 @@ async def test_there_and_back_again(
                     assert kubelet.addresses() == addresses
             await change_controller(stage, programs, addresses)
             assert await stage.owners() == owners
+
+
+async def roll_out(stage: Stage, programs: Programs) -> Counter[str]:
+    """Replace all speakers, one at a time.  Return how often the connections of each VIP were reset."""
+    cluster = stage.cluster
+    resets: Counter[str] = Counter()
+
+    @asynccontextmanager
+    async def count_resets() -> AsyncIterator[None]:
+        await stage.prober.connected()
+        since = time.monotonic()
+        yield
+        await stage.owners()
+        records = await stage.records(since)
+        resets.update(address for address, record in records.items() if record.connections.reset)
+
+    cluster.programs = programs
+    for node in cluster.lan.nodes:
+        async with count_resets():
+            await cluster.stop_speaker(node)
+        async with count_resets():
+            await stage.start_speaker(node)
+    return resets
+
+
+def list_manifests(version: str, directory: Path) -> tuple[Path, ...]:
+    """Return the files with objects that a version of MetalLB needs, and that the lab's cluster lacks."""
+    if not version.startswith("0.13."):
+        return ()
+    # Without the EndpointSlice of the API server, MetalLB 0.13 reads Endpoints, which the lab does not write.
+    slice_file = directory / "slice.json"
+    kind = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"}
+    slice_file.write_text(json.dumps(kind | {"metadata": {"name": "kubernetes", "namespace": "default"}}))
+    return source(version) / "config/crd/bases/metallb.io_addresspools.yaml", slice_file
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("version", [*metallb.OLD_VERSIONS, metallb.VERSION])
+async def test_connections_are_reset_twice_at_most_and_survive_the_way_back(
+    version: str, kube_programs: KubePrograms, progress: Callable[[str], None], tmp_path: Path
+) -> None:
+    """On the way back, the BPF programs of Crier's speakers are still on the nodes."""
+    theirs, manifests = metallb.programs(progress, version), list_manifests(version, tmp_path)
+    settings = ClusterSettings(3, SERVICES, programs=theirs, kube=kube_programs, manifests=manifests)
+    async with open_stage(settings) as stage:
+        addresses, owners = stage.cluster.kubelet.addresses(), await stage.owners()
+        await change_controller(stage, our_programs(), addresses)
+        assert max((await roll_out(stage, our_programs())).values()) <= 2
+        assert await roll_out(stage, theirs) == {}
+        await stage.owners_become(owners)
+        assert stage.cluster.kubelet.addresses() == addresses

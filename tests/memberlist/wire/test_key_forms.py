@@ -1,4 +1,4 @@
-"""Members that derive different keys from one secret, as MetalLB did before and does since 0.16.2."""
+"""Members that derive different keys from one secret, as the versions of MetalLB do."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from memberlist.wire import stream
 from memberlist.wire.keyring import NONCE_SIZE
 from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
-from memberlist.wire.peer_forms import ALL, DOUBT, FIRST, MAX_PEERS, PeerForms
+from memberlist.wire.peer_forms import ALL, DOUBT, FIRST, MAX_PEERS, SHORT, PeerForms
 from tests.memberlist.local_members import at, config, names
 from tests.tools.waiting import PATIENCE, until
 
@@ -22,15 +22,23 @@ SECRET = b"K6Yl0q5mWb2s1l9RkQ3u7A"
 NONCE = bytes(NONCE_SIZE)
 FORMER = (SECRET + hashlib.sha256().digest())[:32]
 PRESENT = hashlib.sha256(SECRET).digest()
+OF_0_13 = SECRET[:16]
 PEER = ("10.0.0.1", 7946)
 
 
-def test_a_ring_reads_both_forms_and_writes_either() -> None:
+def test_a_ring_reads_and_writes_each_form() -> None:
     ring = Keyring.metallb(SECRET)
-    for form, key in enumerate((FORMER, PRESENT)):
+    for form, key in enumerate((FORMER, PRESENT, OF_0_13)):
         theirs = Keyring([key])
         assert ring.open(theirs.encrypt(b"text", aad=b"", nonce=NONCE), aad=b"") == (b"text", form)
         assert theirs.decrypt(ring.encrypt(b"text", aad=b"", nonce=NONCE, form=form), aad=b"") == b"text"
+
+
+def test_the_start_of_a_passphrase_is_no_key() -> None:
+    passphrase = b"metallb-secret-for-7Qx2mKp9LwZr4TnB"
+    payload = Keyring([passphrase[:16]]).encrypt(b"text", aad=b"", nonce=NONCE)
+    with pytest.raises(DecodeError, match="no installed keys"):
+        Keyring.metallb(passphrase).decrypt(payload, aad=b"")
 
 
 def test_both_forms_of_a_key_come_and_go_together() -> None:
@@ -38,7 +46,7 @@ def test_both_forms_of_a_key_come_and_go_together() -> None:
     payload = old.encrypt(b"text", aad=b"", nonce=NONCE)
     ring.add(metallb_key(SECRET))
     ring.use(FORMER)
-    assert (len(ring), ring.forms) == (2, 2)
+    assert (len(ring), ring.forms) == (2, 3)
     assert Keyring([PRESENT]).decrypt(ring.encrypt(b"a", aad=b"", nonce=NONCE, form=1), aad=b"") == b"a"
     assert ring.decrypt(payload, aad=b"") == b"text"
     ring.remove(bytes(metallb_key(b"old")))
@@ -92,6 +100,16 @@ def test_a_member_that_reads_all_forms_gets_one_packet() -> None:
     assert forms.choose(PEER, 0.0) == ALL
 
 
+def test_only_a_member_that_knows_no_other_form_gets_the_short_one() -> None:
+    forms = PeerForms()
+    forms.heard(PEER, 0, 0.0)
+    forms.heard(PEER, SHORT, 0.0)
+    assert forms.choose(PEER, 0.0) == (*ALL, SHORT)
+    assert forms.choose(PEER, DOUBT) == (SHORT,)
+    forms.set_member(PEER, versatile=True)
+    assert forms.choose(PEER, DOUBT) == FIRST
+
+
 def test_forged_addresses_fill_no_memory() -> None:
     forms = PeerForms()
     for number in range(MAX_PEERS + 10):
@@ -118,7 +136,7 @@ class Versatile(Delegate):
         return node.meta == b"both"
 
 
-@pytest.mark.parametrize("single", [FORMER, PRESENT], ids=["0.16.1", "0.16.2"])
+@pytest.mark.parametrize("single", [OF_0_13, FORMER, PRESENT], ids=["0.13", "0.16.1", "0.16.2"])
 @pytest.mark.parametrize("watch", [False, True], ids=["Go", "Crier"])
 async def test_a_cluster_is_updated_member_by_member_and_back(single: bytes, watch: bool) -> None:
     """All members see each other in each mixture."""
@@ -127,13 +145,15 @@ async def test_a_cluster_is_updated_member_by_member_and_back(single: bytes, wat
         async with AsyncExitStack() as stack:
             members: list[Member] = []
             for name, ring in zip("abcd", rings, strict=True):
-                delegate = Versatile(b"both" if ring.forms == 2 else b"")
-                settings = config(name, watch=watch or ring.forms == 2, keyring=ring)
+                delegate = Versatile(b"both" if ring.forms > 1 else b"")
+                settings = config(name, watch=watch or ring.forms > 1, keyring=ring)
                 member = await stack.enter_async_context(open_member(settings, delegate=delegate))
                 await member.join([at(other) for other in members[-1:]])
                 members.append(member)
             for member in members:
                 await until(lambda member=member: names(member) == list("abcd"))  # type: ignore[misc]
+            if single == OF_0_13:  # a member gets the short form only after it has sent a message itself
+                members.sort(key=lambda member: rings["abcd".index(member.name)].forms)
             for member in members:
                 for other in members:
                     if other is not member:
