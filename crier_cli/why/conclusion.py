@@ -79,6 +79,8 @@ def _find_gaps(results: Results) -> Iterator[Finding]:
         passed.update(*(each.open_ports for each in here))
         if not passed or any(each.closed_ports - passed for each in here):
             yield _explain_gap(results, address, protocol)
+    if not any(each.open_ports for each in own):  # the replies may be older than an error of their node
+        yield from (each for each in path.findings if each.severity == "error" and each.explains & HIDDEN)
     yield from (each for each in steps if each.check == StepName.EGRESS and each.symptom)
 
 
@@ -92,9 +94,7 @@ def _explain_gap(results: Results, address: str, protocol: str) -> Finding:
         words = "only the application's own client can test that"
         remedy = Remedy(f"{words}; if the nodes' conntrack sees its replies, this confirms them", again)
     elif any(vip.address == address and vip.is_only_routed for vip in results.path.vips):
-        remedy = Remedy(
-            "look for the route on the router, whose import policy can refuse it, and test from a client"
-        )
+        remedy = Remedy("look for the route on the router, whose import policy can refuse it")
     return Finding("skipped", text, remedy)
 
 
@@ -113,7 +113,8 @@ def _find_reach(results: Results, *, is_proven: bool) -> Reach:
     over_lan = {each.severity for each in steps if each.check == StepName.CLIENT} - {"skipped"}
     if over_lan & {"ok", "warning"}:  # with a warning, some connections have worked
         return Reach.SOME if failed or replies else Reach.NODES
-    return Reach.SOME if not over_lan and (path.serves_in_part if failed else replies) else Reach.NOTHING
+    has_other_signs = path.serves_in_part if failed else bool(replies)
+    return Reach.SOME if has_other_signs and not over_lan else Reach.NOTHING
 
 
 def _describe_gap(results: Results, words: str, gap: Finding, doubts: Sequence[Finding]) -> Conclusion:
@@ -123,7 +124,7 @@ def _describe_gap(results: Results, words: str, gap: Finding, doubts: Sequence[F
     if any(each.open_ports for each in results.own):
         progress, doubts = "this machine connects to it", ()
     unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
-    reason = next(iter((*doubts, *unknown)), gap) if gap.severity == "skipped" else gap
+    reason = (*doubts, *unknown, gap)[0] if gap.severity == "skipped" else gap
     grade = reason.shown_grade if not results.path.is_idle else ""
     untested = (*_list_untested(results), str(gap))
     return Conclusion("unconfirmed", f"{words}: {progress}, but {reason}", reason.remedy, grade, untested)
@@ -134,9 +135,8 @@ def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -
     path, _, own, replies = results
     opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results))
     if len(opened) < len(path.addresses) or any(port.protocol != "TCP" for port in path.service.ports):
-        text = (
-            f"{words}{' from this machine, and' if opened else ':'} clients got replies in the last minute."
-        )
+        words += " from this machine, and" if opened else ":"
+        text = f"{words} clients got replies in the last minute."
     elif all(each.is_past_handshake for each in opened):
         text = f"{words} from this machine: connections open and close. No request was sent."
     else:
@@ -145,13 +145,10 @@ def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -
     if asymmetry and not any(each.is_routed for each in replies):
         text += f" Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
         untested += (ROUTED_CLIENTS,)
-    # a client that connects has disproved a guess
-    if doubt := next(
-        (each for each in doubts if each.is_problem and not (opened and each.grade == "possible")), None
-    ):
-        return Conclusion(
-            "works", f"{text} Other clients may fail: {doubt}", doubt.remedy, doubt.grade, untested
-        )
+    for doubt in doubts:
+        if doubt.is_problem and not (opened and doubt.grade == "possible"):  # a connection disproves a guess
+            text += f" Other clients may fail: {doubt}"
+            return Conclusion("works", text, doubt.remedy, doubt.grade, untested)
     return Conclusion("works", text, untested=untested)
 
 

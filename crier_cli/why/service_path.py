@@ -114,13 +114,13 @@ class ServicePath:
         near = {*self._subjects, *named("Node", *self.serving, *self._peers, *candidates)}
         pods = [pod for each in self._slices for pod in each.endpoints if not self.service.is_local]
         behind = {*near, *named("Node", *(pod.node_name for pod in pods if pod.ready and pod.node_name))}
-        return [
-            each.focus(path)
-            for each in findings
-            if not each.is_effect
-            and not (path := behind if each.explains & Symptom.NO_POD else near).isdisjoint(each.subjects)
-            and (each.scope is None or not each.scope.isdisjoint(self.addresses))
-        ]
+        found = []
+        for each in findings:
+            path = behind if each.explains & Symptom.NO_POD else near
+            is_in_scope = each.scope is None or not each.scope.isdisjoint(self.addresses)
+            if is_in_scope and not each.is_effect and not path.isdisjoint(each.subjects):
+                found.append(each.focus(path))
+        return found
 
     def steps(self) -> Iterator[Finding]:
         """Yield the steps, and then the findings.  One that is only about a node is at most a warning."""
@@ -158,13 +158,8 @@ class ServicePath:
         service, served = self.service, self.cluster.speaker_flag("lb-class")
         if not service.is_load_balancer:
             remedy = Remedy("set its spec.type to LoadBalancer", edit_service(service.key))
-            return step(
-                StepName.SERVICE,
-                "error",
-                f"its type is {service.type}, not LoadBalancer",
-                remedy,
-                grade="follows",
-            )
+            text = f"its type is {service.type}, not LoadBalancer"
+            return step(StepName.SERVICE, "error", text, remedy, grade="follows")
         if not self.cluster.serves(service):
             text = f"its loadBalancerClass is {service.load_balancer_class or 'not set'}"
             text += f"; Crier serves {served or 'Services without one'}"
@@ -267,9 +262,8 @@ class ServicePath:
         sole = planned and planned.ips and plan.selections[planned.ads].subnets.find_sole(planned.ips)
         if sole and sole[1] != owner:
             text = f"only {sole[1]} has an interface in {sole[0]}, but the addresses stay on {owner}"
-            yield step(
-                StepName.SUBNET, "warning", f"{text}; {NODE_ANNOTATION}={sole[1]} moves them", grade="seen"
-            )
+            text += f"; {NODE_ANNOTATION}={sole[1]} moves them"
+            yield step(StepName.SUBNET, "warning", text, grade="seen")
 
     def _find_reason(self, placed: str) -> str:
         """Return why the owner has the addresses.  `placed`: the node in the annotation."""

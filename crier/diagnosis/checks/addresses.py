@@ -167,17 +167,18 @@ def sharing(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_sharers_without_pod(survey: Survey) -> Iterator[Finding]:
-    """Find Local Services whose shared address is on a node that has only the pods of another Service."""
-    shared = [vip for vip in survey.vips if len(vip.services) > 1 and vip.owner and not vip.shares]
+    """Find Local Services whose shared address goes to a node that has only the pods of another Service."""
+    shared = [vip for vip in survey.vips if len(vip.services) > 1 and not vip.shares]
     slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
     for each in survey.cluster.slices:
         slices.get(each.service_key, []).append(each)
     for vip in shared:
         for key in vip.services:
             nodes = find_only_nodes(survey.cluster.services[key], slices[key])
-            if nodes and vip.owner not in nodes:
-                text = f"{key} has the policy Local, but no pod on {vip.owner}, which has {vip.address}"
-                words = f"run pods of {some(vip.services)} on the same nodes, or add the component balance"
+            if nodes and (without := some(sorted(vip.serving.difference(nodes)))):
+                text = f"{key} has the policy Local, but no pod on {without}, which gets {vip.address}"
+                other_way = "use a pool without BGP" if vip.bgp_nodes else "add the component balance"
+                words = f"run pods of {some(vip.services)} on the same nodes, or {other_way}"
                 remedy, subjects = Remedy(words, edit_service(key)), named("Service", key)
                 yield Finding("error", text, remedy, subjects, grade="follows", explains=Symptom.UNREACHABLE)
 

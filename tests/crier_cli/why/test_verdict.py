@@ -17,7 +17,7 @@ from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
 from crier_cli.why.verdict import RULE, Reach
-from tests.crier.diagnosis.builders import WEB, with_dead_node, with_host
+from tests.crier.diagnosis.builders import UP, WEB, with_dead_node, with_host, with_sessions
 from tests.crier_cli.admission_states import limited
 from tests.crier_cli.builders import NODES, change_documents, cluster
 
@@ -151,3 +151,20 @@ def test_a_node_that_answers_arp_only_on_another_lan_is_named() -> None:
     running = change_documents(replace(state, speakers=state.speakers[:2]), members=members).speakers
     state = replace(state, speakers=(replace(running[0], why=why_document), running[1], state.speakers[2]))
     assert "iris3: answers on no port, only by ARP or NDP" in why(state).conclusion
+
+
+def test_replies_may_be_older_than_an_error_of_their_node() -> None:
+    found = why(with_host(serving("UDP"), "iris1", sysctls={"all": {"forwarding": 0}}), iris1=UDP_REPLIES)
+    assert found.conclusion.startswith(
+        "Not confirmed: some clients get replies, but iris1: net.ipv4.ip_forward"
+    )
+
+
+def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
+    state = cluster({"web": (WEB,), "other": (WEB,)}, local={"web": "iris1", "other": "iris2"})
+    shares = {
+        key: replace(each, annotations={"metallb.io/allow-shared-ip": "a"})
+        for key, each in state.services.items()
+    }
+    state = with_sessions(replace(state, services=shares), **dict.fromkeys(NODES, UP))
+    assert "has the policy Local, but no pod on iris2, iris3" in why(state).conclusion
