@@ -178,7 +178,7 @@ class ClientPath:
 
     def _judge_own(self, own: LocalProbe, *, nodes_connect: bool) -> Iterator[Finding]:
         if own.location.obstacle:
-            yield _skip(own.address, f"not tested from {HERE}: {own.location.obstacle}")
+            yield _skip(own.address, f"{HERE} has not tested it: {own.location.obstacle}")
         if self._had_old_mac(own):
             yield self._explain_old_mac(own)
         if own.answer is not None:
