@@ -208,6 +208,10 @@ _GATEWAY_PROBLEMS: Final = {
         "check its address and the VLAN; some routers reply only to an address in their subnet",
     ),
     "no_mark": ("no mark is left for the gateway {0.gateway}", "give --return-path-mask another bit"),
+    "mark_conflict": (
+        "no mark is left for the gateway {0.gateway}, because {0.error}",
+        "set --return-path-mask to other bits; 0x1f suits KubeSpan",
+    ),
     "refused": (
         "the rules for the gateway {0.gateway} cannot be written: {0.error}",
         "see docs/return-path.md#marks-tables-and-priorities",
@@ -222,9 +226,9 @@ class GatewayStatus(msgspec.Struct, frozen=True):
     gateway: str = ""
     interface: str = ""
     state: str = ""
-    """`active`, `waiting`, or a problem: `no_interface`, `no_reply`, `no_mark`, `refused`."""
+    """`active`, `waiting`, or a fault: `no_interface`, `no_reply`, `no_mark`, `mark_conflict`, `refused`."""
     error: str = ""
-    """The reason for `refused`."""
+    """The reason for `mark_conflict` and `refused`."""
 
     @property
     def problem(self) -> str:

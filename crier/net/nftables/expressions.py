@@ -19,7 +19,7 @@ NFTA_BITWISE_SREG, NFTA_BITWISE_DREG, NFTA_BITWISE_LEN, NFTA_BITWISE_MASK, NFTA_
 NFTA_BYTEORDER_SREG, NFTA_BYTEORDER_DREG, NFTA_BYTEORDER_OP = 1, 2, 3
 NFTA_BYTEORDER_LEN, NFTA_BYTEORDER_SIZE = 4, 5
 NFTA_CMP_SREG, NFTA_CMP_OP, NFTA_CMP_DATA = 1, 2, 3
-NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_SREG = 1, 2, 4
+NFTA_CT_DREG, NFTA_CT_KEY, NFTA_CT_DIRECTION, NFTA_CT_SREG = 1, 2, 3, 4
 NFTA_DYNSET_SET_NAME, NFTA_DYNSET_OP, NFTA_DYNSET_SREG_KEY = 1, 3, 4
 NFTA_FIB_DREG, NFTA_FIB_RESULT, NFTA_FIB_FLAGS = 1, 2, 3
 NFTA_FWD_SREG_DEV, NFTA_FWD_SREG_ADDR, NFTA_FWD_NFPROTO = 1, 2, 3
@@ -38,6 +38,7 @@ NFT_REG32_00, NFT_REG32_SIZE = 8, 4
 NFT_CMP_EQ, NFT_CMP_NEQ, NFT_CMP_LT, NFT_CMP_LTE, NFT_CMP_GTE = 0, 1, 2, 3, 5
 NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER = 1, 2
 NFT_CT_STATE, NFT_CT_DIRECTION, NFT_CT_STATUS, NFT_CT_MARK = 0, 1, 2, 3
+NFT_CT_DST_IP, NFT_CT_DST_IP6 = 20, 22
 IPS_DST_NAT, NF_CT_STATE_NEW_BIT = 1 << 5, 1 << 3
 NFT_DYNSET_OP_ADD, NFT_DYNSET_OP_UPDATE = 0, 1
 NFT_FIB_RESULT_OIFNAME, NFT_FIB_RESULT_ADDRTYPE, RTN_LOCAL = 2, 3, 2
@@ -133,6 +134,13 @@ def saddr_sport_dport(family: Family) -> bytes:
 
 def _ct(key: int) -> bytes:
     return _expression("ct", {NFTA_CT_DREG: NFT_REG_1, NFTA_CT_KEY: key})
+
+
+def ct_daddr(family: Family, *, reply: bool) -> bytes:
+    """`ct original ip daddr` or `ct reply ip daddr`: the destination of that direction before any NAT."""
+    key = NFT_CT_DST_IP if family.nfproto == NFPROTO_IPV4 else NFT_CT_DST_IP6
+    direction = number(NFTA_CT_DIRECTION, reply, size=1)
+    return _expression("ct", {NFTA_CT_DREG: NFT_REG_1, NFTA_CT_KEY: key}, direction)
 
 
 def fib_oifname(*, source: bool) -> bytes:
@@ -239,9 +247,9 @@ def ct_mark(mask: int, value: int) -> bytes:
     return _ct(NFT_CT_MARK) + _bitwise_and(_u32(mask)) + eq(_u32(value))
 
 
-def ct_mark_any(mask: int) -> bytes:
-    """`ct mark & MASK != 0`."""
-    return _ct(NFT_CT_MARK) + _bitwise_and(_u32(mask)) + _cmp(NFT_CMP_NEQ, _u32(0))
+def meta_mark(mask: int, value: int) -> bytes:
+    """`meta mark & MASK == VALUE`."""
+    return meta(Meta.MARK) + _bitwise_and(_u32(mask)) + eq(_u32(value))
 
 
 def fib_saddr_type_local() -> bytes:

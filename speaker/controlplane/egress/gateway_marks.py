@@ -15,7 +15,7 @@ from crier.net.nftables.attributes import Verdict
 from crier.net.nftables.expressions import FAMILIES, Meta
 from crier.net.nftables.ruleset import NF_INET_PRE_ROUTING, Element, Hook, Set, SetFlag, SetType, Table
 from speaker.controlplane.egress.rules import LEASE, Sender, Translation
-from speaker.controlplane.symmetric.marks import Flow, Marks
+from speaker.controlplane.symmetric.marks import Flow, Marks, Routing
 
 if TYPE_CHECKING:
     from speaker.controlplane.symmetric.plan import ReturnPath
@@ -60,5 +60,7 @@ def add_gateway_marks(table: Table, wanted: Translation, paths: Sequence[ReturnP
 def _mark(sender: Sender, path: ReturnPath, marks: Marks) -> Iterator[bytes]:
     leaves_by_lan = nft.fib_oifname(source=False) + nft.in_set("lans")
     mark = leaves_by_lan + nft.ct_mark_set(marks.mask, marks.encode(path.number, Flow.EGRESS))
+    # The return paths recognize the later packets by their SNAT, which the first one does not have yet.
+    mark += nft.meta_mark_set(marks.mask, marks.encode(path.number, Routing.MAIN_FIRST))
     yield from (nft.daddr_in(each) + nft.ACCEPT for each in sender.exceptions)
     yield from [nft.daddr_in(each) + mark for each in sender.destinations] or [mark]

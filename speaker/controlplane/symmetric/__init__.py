@@ -7,6 +7,7 @@ Instead, conntrack remembers the network in its mark, and the packet's mark sele
     worker.py     repeats the following steps, which also repairs what other programs delete
     plan.py       finds the interface of each gateway, and decides which gateways are used
     marks.py      says what the bits of the marks mean
+    neighbors.py  finds the marks that other programs use
     rules.py      plans the nftables table, the routing rules and the routes
     kernel.py     writes them, and notes in a file what must be undone
 """

@@ -18,6 +18,7 @@ from crier.kube.model.addresses import Address
 from crier.net import policy_routing as ip
 from crier.net.nftables.table import KernelTable
 from speaker.controlplane.symmetric import rules
+from speaker.controlplane.symmetric.neighbors import find_taken_numbers
 from speaker.controlplane.symmetric.plan import ReturnPath
 from speaker.controlplane.symmetric.rules import Layout
 
@@ -45,6 +46,14 @@ class KernelRouting:
 
     def close(self) -> None:
         self._table.close()
+
+    def find_taken_numbers(self) -> dict[int, str]:
+        """Return the gateway numbers whose marks other programs use, with the reasons.  Raises OSError."""
+        present = (rule for version in (4, 6) for rule in ip.list_rules(version))
+        return find_taken_numbers((rule for rule in present if not self._is_own(rule)), self._layout.marks)
+
+    def _is_own(self, rule: ip.Rule) -> bool:
+        return rule.protocol == ip.RTPROT_CRIER and rule.priority in self.footprint.priorities
 
     def write(
         self, paths: Collection[ReturnPath], own: Collection[Address], numbers: Mapping[str, int]
@@ -95,7 +104,7 @@ class KernelRouting:
                     raise _conflict(f"routing table {table}", "--return-path-table")
         for version in {version for version, _ in tables}:
             for rule in ip.list_rules(version):
-                if rule.protocol == ip.RTPROT_CRIER and rule.priority in noted.priorities:
+                if self._is_own(rule):
                     own_rules.add(rule)
                 elif wanted.tables:
                     self._check_foreign(rule, wanted)
@@ -106,9 +115,9 @@ class KernelRouting:
             raise _conflict(f"the rule priority {rule.priority}", "--return-path-priority")
         if (rule.version, rule.table) in wanted.tables:
             raise _conflict(f"routing table {rule.table}", "--return-path-table")
-        marks = self._layout.marks
-        if rule.fwmark & marks.gateway_mask in map(marks.encode, wanted.numbers.values()):
-            raise _conflict(f"fwmark {rule.fwmark:#x}", "--return-path-mask")
+        for number, user in find_taken_numbers([rule], self._layout.marks).items():
+            if number in wanted.numbers.values():
+                raise OSError(errno.EEXIST, f"{user}: set --return-path-mask")
 
     def _note(self, footprint: Footprint) -> None:
         if not footprint.tables:

@@ -39,6 +39,10 @@ class Marks(NamedTuple):
         """For each IP version."""
         return self.mask // self.encode(1)
 
+    def list_bits(self, number: int) -> int:
+        """Return the bits that the marks of one gateway can have."""
+        return self.encode(number, 0b11)
+
     def encode(self, number: int, kind: int = 0) -> int:
         """`number`: that of the gateway, from 1 on."""
         lowest_bit = self.mask & -self.mask

@@ -120,8 +120,14 @@ class ReturnPathPlanner:
         self._max_gateways = max_gateways
         self.numbers = {key: number for key, number in numbers.items() if number <= max_gateways}
         """Open flows have the number of their uplink in their marks, so it stays as long as possible."""
+        self._taken: Mapping[int, str] = {}
         self._replied_at: dict[str, float] = {}
         self._unusable_since: dict[tuple[str, Gateway], float] = {}
+
+    def avoid(self, taken: Mapping[int, str]) -> None:
+        """Stop using the numbers whose marks other programs use.  `taken` has the reason for each."""
+        self._taken = taken
+        self.numbers = {key: number for key, number in self.numbers.items() if number not in taken}
 
     def plan(
         self, wanted: Collection[PoolGateway], replying: Iterable[Uplink], now: float
@@ -143,7 +149,9 @@ class ReturnPathPlanner:
         """Give a number that no uplink of this IP version has had, or else that of one which is gone."""
         holders = {number: key for key, number in self.numbers.items() if (":" in key) == (":" in uplink.key)}
         free = [
-            each for each in range(1, self._max_gateways + 1) if holders.get(each) not in self._replied_at
+            each
+            for each in range(1, self._max_gateways + 1)
+            if holders.get(each) not in self._replied_at and each not in self._taken
         ]
         number = min(free, key=holders.__contains__, default=None)
         if number is not None:
@@ -161,7 +169,8 @@ class ReturnPathPlanner:
                 since = self._unusable_since[name] = before.get(name, now)
                 state = state if now >= since + PATIENCE else "waiting"
             interface = each.uplink.interface if each.uplink else ""
-            found.append(GatewayStatus(each.pool, str(each.gateway), interface, state, error))
+            reason = "; ".join(sorted(set(self._taken.values()))) if state == "mark_conflict" else error
+            found.append(GatewayStatus(each.pool, str(each.gateway), interface, state, reason))
         return tuple(found)
 
     def _find_state(self, uplink: Uplink | None, error: str) -> str:
@@ -171,4 +180,6 @@ class ReturnPathPlanner:
             return "refused"
         if uplink.key not in self._replied_at:
             return "no_reply"
-        return "active" if uplink.key in self.numbers else "no_mark"
+        if uplink.key in self.numbers:
+            return "active"
+        return "mark_conflict" if self._taken else "no_mark"

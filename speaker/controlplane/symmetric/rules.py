@@ -1,10 +1,14 @@
 """Plans the nftables table, the routing rules and the routes for the return paths.  Does no I/O.
 
+    admit      before other programs: a packet that arrives for a pool gets the gateway's mark, so that it
+               passes their reverse-path filters
     classify   before DNAT: a request for a pool's address, on the pool's interface, marks its conntrack entry
-    steer      after DNAT: the entry's mark decides the packet's mark; `steer-local` for local replies
-    clear-*    after routing, or a tunnel's outer packet would inherit the mark
+    steer      after other programs: the entry's mark decides the packet's mark.  A reply that had its mark
+               earlier would fail a reverse-path filter.  `steer-local` does the same for local replies.
+    clear      after routing, or a tunnel's outer packet would inherit the mark
 
-A packet of any other flow keeps its mark, and no rule touches a bit outside the mask.
+Any program may set any conntrack mark.  So a flow counts as Crier's only if it also has an address of the
+gateway's pools.  A packet of any other flow keeps its mark, and no rule touches a bit outside the mask.
 """
 
 from __future__ import annotations
@@ -23,9 +27,11 @@ from speaker.controlplane.symmetric.marks import Flow, Marks, Routing
 from speaker.controlplane.symmetric.plan import ReturnPath
 
 _HOOKS: Final = {
-    # iptables has its table `mangle` at -150, and DNAT at -100.
+    # iptables has its table `raw` at -300, `mangle` at -150, and DNAT at -100.  NixOS checks the reverse path
+    # at -150 or -140, and firewalld at 10.
+    "admit": Hook("filter", ruleset.NF_INET_PRE_ROUTING, -310),
     "classify": Hook("filter", ruleset.NF_INET_PRE_ROUTING, -140),
-    "steer": Hook("filter", ruleset.NF_INET_PRE_ROUTING, -80),
+    "steer": Hook("filter", ruleset.NF_INET_PRE_ROUTING, 1000),
     "steer-local": Hook("route", ruleset.NF_INET_LOCAL_OUT, -80),
     "clear-input": Hook("filter", ruleset.NF_INET_LOCAL_IN, -160),
     "clear-output": Hook("filter", ruleset.NF_INET_POST_ROUTING, -160),
@@ -66,78 +72,141 @@ def list_rules(path: ReturnPath, layout: Layout) -> Iterator[Rule]:
 
 
 def build_table(paths: Iterable[ReturnPath], own: Collection[Address], marks: Marks) -> Table:
-    """`own`: the node's addresses.  A pool may contain them, but their flows are not for a Service."""
-    sets: dict[str, Set] = {}
-    chains: dict[str, tuple[bytes, ...]] = dict.fromkeys(
-        ("steer", "steer-local"), (nft.ct_mark(marks.gateway_mask, 0) + nft.ACCEPT,)
-    )
-    chains["classify"] = (nft.ct_direction(reply=True) + nft.ACCEPT,)
-    for path in paths:
-        version = path.uplink.gateway.version
-        family, rules = FAMILIES[version], _PathRules(path, marks)
-        name, of_family = f"{family.name}-{path.number}", nft.meta_nfproto(family)
-        addresses = SetType(family.address_type, family.size, SetFlag.INTERVAL)
-        sets[f"pools-{name}"] = Set(addresses, list_intervals(path.networks, version))
-        for_pool = of_family + nft.daddr(family) + nft.in_set(f"pools-{name}")
-        chains["classify"] += (rules.has_arrived + for_pool + nft.goto(f"classify-{name}"),)
-        chains["steer"] += (of_family + rules.is_marked + nft.goto(f"steer-{name}"),)
-        chains["steer-local"] += (of_family + rules.is_marked + nft.goto(f"reply-{name}"),)
-        chains[f"classify-{name}"] = rules.classify(own)
-        chains[f"steer-{name}"] = rules.steer(f"reply-{name}")
-        chains[f"reply-{name}"] = rules.steer_reply()
-    for hook in ("clear-input", "clear-output"):
-        chains[hook] = (nft.ct_mark_any(marks.gateway_mask) + nft.meta_mark_set(marks.mask, 0),)
-    return Table(sets, chains, _HOOKS)
+    """Return the nftables table for these paths.
+
+    `own`: the node's addresses.  A pool may contain them, but their flows are not for a Service.
+    """
+    of_paths = [_PathRules(path, own, marks) for path in paths]
+    unmarked_packet, unmarked_flow = nft.meta_mark(marks.gateway_mask, 0), nft.ct_mark(marks.gateway_mask, 0)
+    clear = (unmarked_packet + nft.ACCEPT, *(rule for each in of_paths for rule in each.clear()))
+    chains = {
+        "admit": tuple(each.arrives_for_pool + nft.goto(f"admit-{each.name}") for each in of_paths),
+        "classify": (
+            nft.ct_direction(reply=True) + nft.ACCEPT,
+            *(each.arrives_for_pool + nft.goto(f"classify-{each.name}") for each in of_paths),
+        ),
+        "steer": (
+            unmarked_packet + unmarked_flow + nft.ACCEPT,
+            *(each.is_inbound_flow + nft.goto(f"steer-{each.name}") for each in of_paths),
+            *(each.is_egress_flow + nft.goto(f"steer-egress-{each.name}") for each in of_paths),
+            *(rule for each in of_paths for rule in each.undo_admit()),
+        ),
+        "steer-local": (
+            unmarked_flow + nft.ACCEPT,
+            *(each.is_inbound_flow + nft.goto(f"reply-{each.name}") for each in of_paths),
+        ),
+        "clear-input": clear,
+        "clear-output": clear,
+    }
+    for each in of_paths:
+        chains[f"admit-{each.name}"] = each.admit()
+        chains[f"classify-{each.name}"] = each.classify()
+        chains[f"steer-{each.name}"] = each.steer_inbound()
+        chains[f"steer-egress-{each.name}"] = each.steer_egress()
+        chains[f"reply-{each.name}"] = each.steer_reply()
+    return Table({f"pools-{each.name}": each.pools for each in of_paths}, chains, _HOOKS)
 
 
 class _PathRules:
-    def __init__(self, path: ReturnPath, marks: Marks) -> None:
-        self._path, self._marks = path, marks
-        self._is_interface = nft.eq(nft.ifname_key(path.uplink.interface))
-        self.has_arrived = nft.meta(Meta.IIFNAME) + self._is_interface
-        self.is_marked = nft.ct_mark(marks.gateway_mask, marks.encode(path.number))
+    """Builds the matches and the chains of one return path."""
 
-    def classify(self, own: Iterable[Address]) -> tuple[bytes, ...]:
-        family = FAMILIES[self._path.uplink.gateway.version]
-        in_pool = (each for each in own if any(each in network for network in self._path.networks))
+    def __init__(self, path: ReturnPath, own: Iterable[Address], marks: Marks) -> None:
+        self._path, self._marks = path, marks
+        version = path.uplink.gateway.version
+        family = FAMILIES[version]
+        self.name = f"{family.name}-{path.number}"
+        addresses = SetType(family.address_type, family.size, SetFlag.INTERVAL)
+        self.pools = Set(addresses, list_intervals(path.networks, version))
+
+        self._of_family = of_family = nft.meta_nfproto(family)
+        self._is_interface = nft.eq(nft.ifname_key(path.uplink.interface))
+        self._has_arrived = nft.meta(Meta.IIFNAME) + self._is_interface
+        self._is_marked = nft.ct_mark(marks.gateway_mask, marks.encode(path.number))
+        self._skip_own_addresses = tuple(
+            of_family + nft.daddr(family) + nft.eq(address.packed) + nft.ACCEPT
+            for address in own
+            if any(address in network for network in path.networks)
+        )
+        in_pool = nft.in_set(f"pools-{self.name}")
+        self._is_to_pool = of_family + nft.ct_daddr(family, reply=False) + in_pool
+        self._is_from_pool = of_family + nft.ct_daddr(family, reply=True) + in_pool  # by SNAT
+
+        self.arrives_for_pool = self._has_arrived + of_family + nft.daddr(family) + in_pool
+        self.is_inbound_flow = self._is_marked + self._is_to_pool
+        self.is_egress_flow = self._is(Flow.EGRESS) + self._is_from_pool
+
+    def admit(self) -> tuple[bytes, ...]:
+        return (*self._skip_own_addresses, self._route(Routing.GATEWAY))
+
+    def undo_admit(self) -> tuple[bytes, ...]:
+        """Return rules that unmark an admitted packet that is untracked or of an unmarked flow."""
+        has_mark = self._has_routing(Routing.GATEWAY)
         return (
-            self.is_marked + nft.ACCEPT,
-            *(
-                nft.meta_nfproto(family) + nft.daddr(family) + nft.eq(each.packed) + nft.ACCEPT
-                for each in in_pool
-            ),
+            has_mark + self.arrives_for_pool + self._clear(),
+            has_mark + self._has_arrived + self._is_to_pool + self._clear(),
+            has_mark + self._has_arrived + self._is_from_pool + self._clear(),
+        )
+
+    def classify(self) -> tuple[bytes, ...]:
+        return (
+            self._is_marked + nft.ACCEPT,
+            *self._skip_own_addresses,
             nft.fib_oifname(source=True) + self._is_interface + self._note(Flow.SYMMETRIC),
             self._note(Flow.ASYMMETRIC),
         )
 
-    def steer(self, reply_chain: str) -> tuple[bytes, ...]:
-        original, reply = nft.ct_direction(reply=False), nft.ct_direction(reply=True)
+    def steer_inbound(self) -> tuple[bytes, ...]:
+        """Return the rules for both directions of a client's flow.
+
+        A request needs a mark only to pass a strict rp_filter.  A VPN may have marked it for its tunnel
+        since `admit`, so these rules change only the bits that this gateway needs.
+        """
+        number = self._path.number
         to_other_node = nft.fib_oifname(source=False) + self._is_interface
+
+        def set_own_bits(mark: int) -> bytes:
+            return nft.meta_mark_set(self._marks.list_bits(number), mark) + nft.ACCEPT
+
         return (
-            self._is(Flow.EGRESS) + original + self._route(Routing.MAIN_FIRST),
-            self._is(Flow.EGRESS) + self.has_arrived + self._route(Routing.GATEWAY),
-            reply + nft.goto(reply_chain),
-            # A request needs a mark only to pass a strict rp_filter.
-            self._is(Flow.SYMMETRIC) + nft.ACCEPT,
-            self.has_arrived + to_other_node + self._route(Routing.MAIN_FIRST),
-            self.has_arrived + self._route(Routing.GATEWAY),
+            nft.ct_direction(reply=True) + nft.goto(f"reply-{self.name}"),
+            self._has_arrived + self._is(Flow.SYMMETRIC) + set_own_bits(0),
+            self._has_arrived + to_other_node + set_own_bits(self._marks.encode(number, Routing.MAIN_FIRST)),
+            self._has_arrived + set_own_bits(self._marks.encode(number, Routing.GATEWAY)),
+        )
+
+    def steer_egress(self) -> tuple[bytes, ...]:
+        """Return the rules for a pod's flow.  `egress/gateway_marks.py` marks its first packet."""
+        return (
+            nft.ct_direction(reply=False) + self._route(Routing.MAIN_FIRST),
+            self._has_arrived + self._route(Routing.GATEWAY),
         )
 
     def steer_reply(self) -> tuple[bytes, ...]:
         return (
             nft.ct_direction(reply=False) + nft.ACCEPT,
-            self._is(Flow.ASYMMETRIC) + self.has_arrived + self._route(Routing.HAIRPIN),
+            self._is(Flow.ASYMMETRIC) + self._has_arrived + self._route(Routing.HAIRPIN),
             self._is(Flow.ASYMMETRIC) + self._route(Routing.GATEWAY),
             self._is(Flow.SYMMETRIC) + self._route(Routing.MAIN_FIRST),
+        )
+
+    def clear(self) -> tuple[bytes, ...]:
+        awaits_snat = self._of_family + self._is(Flow.EGRESS) + self._has_routing(Routing.MAIN_FIRST)
+        return tuple(
+            each + self._clear() for each in (self.is_inbound_flow, self.is_egress_flow, awaits_snat)
         )
 
     def _is(self, flow: Flow) -> bytes:
         return nft.ct_mark(self._marks.mask, self._marks.encode(self._path.number, flow))
 
+    def _has_routing(self, routing: Routing) -> bytes:
+        return nft.meta_mark(self._marks.mask, self._marks.encode(self._path.number, routing))
+
     def _note(self, flow: Flow) -> bytes:
         return nft.ct_mark_set(self._marks.mask, self._marks.encode(self._path.number, flow)) + nft.ACCEPT
 
     def _route(self, routing: Routing) -> bytes:
-        return (
-            nft.meta_mark_set(self._marks.mask, self._marks.encode(self._path.number, routing)) + nft.ACCEPT
-        )
+        mark = self._marks.encode(self._path.number, routing)
+        return nft.meta_mark_set(self._marks.mask, mark) + nft.ACCEPT
+
+    def _clear(self) -> bytes:
+        return nft.meta_mark_set(self._marks.mask, 0) + nft.ACCEPT

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
 from crier.election.cluster_state import ClusterView
 from crier.inspect.speaker_documents import GatewayStatus
+from crier.kube.model.advertisement import L2Advertisement
 from crier.kube.model.gateways import Gateway
 from crier.net.policy_routing import resolve_neighbor
 from speaker.connections.installation import Installation
@@ -24,7 +28,7 @@ from speaker.controlplane.symmetric.plan import (
     read_annotations,
 )
 from speaker.controlplane.symmetric.rules import Layout
-from speaker.ipc.messages import NodeAddresses
+from speaker.ipc.messages import LanLink, NodeAddresses
 from speaker.settings import Settings
 
 REPLY_TIME: Final = 0.1
@@ -57,6 +61,7 @@ class Worker:
         wanted, error = list(self._locate(view, own)), ""
         try:
             replying = await _find_replying({each.uplink for each in wanted if each.uplink})
+            self._planner.avoid(await trio.to_thread.run_sync(self._kernel.find_taken_numbers))
             paths = self._planner.plan(wanted, replying, trio.current_time())
             addresses = [ip_address(each.address) for each in own.addresses]
             await trio.to_thread.run_sync(self._kernel.write, paths, addresses, self._planner.numbers)
@@ -73,9 +78,22 @@ class Worker:
             if pool := view.configuration.pools.pools.get(name):
                 of_pool = view.configuration.attached[name]
                 ads = [ad for ad in of_pool if node is None or ad.selects_node(node.labels)]
-                for each in locate_gateways(pool, gateways, ads or of_pool, own, known_subnets):
+                with_named = _add_named_interfaces(own, ads or of_pool)
+                for each in locate_gateways(pool, gateways, ads or of_pool, with_named, known_subnets):
                     if each.uplink or ads or not of_pool:  # other nodes need not be on that network
                         yield each
+
+
+def _add_named_interfaces(own: NodeAddresses, ads: Iterable[L2Advertisement]) -> NodeAddresses:
+    """Add the interfaces that the L2Advertisements name without a pattern.
+
+    The data plane takes a veth without an address for the link to a pod, but the user knows better.
+    """
+    links = list(own.links)
+    for name in sorted({name for ad in ads for name in ad.interfaces} - {link.name for link in links}):
+        with suppress(OSError, ValueError):  # this node has no such interface
+            links.append(LanLink(socket.if_nametoindex(name), name, mac=b""))
+    return replace(own, links=tuple(links))
 
 
 async def _find_replying(uplinks: set[Uplink]) -> set[Uplink]:

@@ -1,5 +1,6 @@
 """The rules of symmetric routing in a real kernel."""
 
+import socket
 from contextlib import closing
 from ipaddress import ip_address
 
@@ -11,7 +12,7 @@ from speaker.controlplane.symmetric.kernel import KernelRouting
 from speaker.controlplane.symmetric.marks import Marks
 from speaker.controlplane.symmetric.rules import Layout
 from tests.speaker.controlplane.symmetric.network import open_network
-from tests.tools.waiting import wait_until
+from tests.tools.waiting import PATIENCE, wait_until
 
 pytestmark = pytest.mark.netns
 LAYOUT = Layout(Marks(0x7C), 7946, 200)
@@ -91,12 +92,80 @@ def test_other_programs_keep_their_bits_and_their_routes_to_pods(network, write)
     network.check("far", ("pod",))
 
 
+@pytest.mark.parametrize(
+    "priority", [-300, -150, -140, 10], ids=["raw", "NixOS with iptables", "NixOS with nftables", "firewalld"]
+)
+def test_the_flows_pass_the_reverse_path_filter_of_a_firewall(network, write, priority):
+    netns.nft(
+        network.node,
+        f"""table inet firewall {{ chain rpfilter {{ type filter hook prerouting priority {priority}
+            icmpv6 type nd-neighbor-solicit accept
+            fib saddr . mark . iif oif missing drop; }}; }}""",
+    )
+    write(network.list_paths())
+    network.check("far", ("pod", "host", "peer"))
+
+
+@pytest.mark.parametrize("conntrack_mark", [0x1BD10, 0x14, 0x18, 0xFFFF_FFFF], ids=hex)
+def test_a_foreign_flow_keeps_its_packet_mark_whatever_its_conntrack_mark_is(network, write, conntrack_mark):
+    """A NetBird routing peer masquerades the flows that have one exact packet mark."""
+    netns.nft(
+        network.node,
+        f"""table ip vpn {{
+            chain mark-flows {{ type filter hook prerouting priority -150
+                iifname to-pod meta mark set 0x1bd41 ct mark set {conntrack_mark}; }}
+            chain translate {{ type nat hook postrouting priority 99; meta mark 0x1bd41 masquerade; }}
+        }}""",
+    )
+    write(network.list_paths())
+    with (
+        netns.open_socket(network.hosts["near"], socket.AF_INET, socket.SOCK_DGRAM) as server,
+        netns.open_socket(network.hosts["pod"], socket.AF_INET, socket.SOCK_DGRAM) as remote_user,
+    ):
+        server.bind(("10.70.0.100", 53))
+        server.settimeout(PATIENCE)
+        remote_user.sendto(b"query", server.getsockname())
+        assert server.recvfrom(99)[1][0] == "10.70.0.11"
+
+
+@pytest.mark.parametrize("rule", ["notrack", "ct mark set 0"])
+def test_no_mark_outlasts_the_routing_even_without_a_marked_flow(network, write, rule):
+    priority = -300 if rule == "notrack" else -130
+    marked = "meta l4proto { tcp, udp } meta mark != 0"
+    netns.nft(
+        network.node,
+        f"""table inet other {{
+            chain early {{ type filter hook prerouting priority {priority}; {rule}; }}
+            chain count {{ type filter hook prerouting priority 0; {marked} counter; }}
+            chain late {{ type filter hook postrouting priority 0; {marked} counter; }}
+        }}""",
+    )
+    write(network.list_paths())
+    network.try_flows("far", ("pod",), patience=0.2)
+
+    def count(chain):
+        return int(network.run("nft", "list", "chain", "inet", "other", chain).split("packets")[1].split()[0])
+
+    wait_until(lambda: count("count"))
+    assert count("late") == 0
+
+
+def test_the_rule_of_a_vpn_shows_which_marks_are_taken(network, tmp_path):
+    netns.ip(network.node, "rule add pref 110 not fwmark 0x1bd00 lookup 7120")
+    with closing(KernelRouting("crier", tmp_path / "state", LAYOUT)) as kernel:
+        (path, _) = network.list_paths([1])
+        netns.inside(network.node, lambda: kernel.write([path._replace(number=3)], [], {path.uplink.key: 3}))
+        taken = netns.inside(network.node, kernel.find_taken_numbers)
+    assert taken == dict.fromkeys((1, 2), "NetBird uses fwmark 0x1bd00/0xffffffff")
+
+
 def test_it_takes_nothing_that_another_program_uses(network, write):
     paths = network.list_paths()
     for foreign, flag in (
         ("route {} 192.0.2.0/24 dev lan0 table 7947", "table"),
         ("rule {} pref 201 lookup 5", "priority"),
         ("rule {} pref 9 fwmark 0x10 lookup 5", "mask"),
+        ("rule {} pref 32500 fwmark 0x40/0x60 lookup 180", "mask"),
     ):
         netns.ip(network.node, foreign.format("add"))
         with pytest.raises(OSError, match=f"--return-path-{flag}"):

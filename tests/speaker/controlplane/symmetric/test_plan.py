@@ -5,6 +5,9 @@ from ipaddress import ip_network
 import pytest
 
 from crier.kube.model.gateways import explain_invalid, parse_gateways
+from crier.net.policy_routing import Rule
+from speaker.controlplane.symmetric.marks import Marks
+from speaker.controlplane.symmetric.neighbors import find_taken_numbers
 from speaker.controlplane.symmetric.plan import PATIENCE, ReturnPathPlanner, locate_gateways
 from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.controlplane.builders import ad_object, configuration, pool_object
@@ -79,3 +82,36 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
     assert numbers(0, new, old, late) == [2, 1]
     assert [planner.describe([late], "", now)[0].state for now in (0, PATIENCE)] == ["waiting", "no_mark"]
     assert numbers(PATIENCE, new, late) == [2, 1]
+
+
+@pytest.mark.parametrize(
+    ("fwmark", "fwmask", "mask", "taken"),
+    [
+        (0x40, 0x60, 0x7C, {2, 3, 4, 5, 6, 7}),  # KubeSpan
+        (0x40, 0x60, 0x1F, set()),
+        (0x1BD00, 0xFFFF_FFFF, 0x7C, {1, 2}),  # NetBird
+        (0xCA6C, 0xFFFF_FFFF, 0x7C, {6}),  # wg-quick
+        (0x10, 0x10, 0x7C, {1, 3, 5, 7}),
+        (0x200, 0xF00, 0x7C, set()),  # Cilium
+        (0x80000, 0xFF0000, 0x7C, set()),  # Tailscale
+        (0x1, 0xFF, 0x7C, set()),
+    ],
+)
+def test_the_marks_that_a_foreign_rule_takes(fwmark, fwmask, mask, taken):
+    assert find_taken_numbers([Rule(9, 4, fwmark, fwmask)], Marks(mask)).keys() == taken
+
+
+def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left():
+    first, second = wanted = [locate(f"10.1.0.{number}/24")[0] for number in (1, 2)]
+    planner = ReturnPathPlanner(3, {first.uplink.key: 1, second.uplink.key: 2})
+
+    def plan(*taken):
+        planner.avoid(dict.fromkeys(taken, "KubeSpan uses fwmark 0x40/0x60"))
+        return [path.number for path in planner.plan(wanted, [each.uplink for each in wanted], 0)]
+
+    assert plan(2) == [1, 3]
+    assert plan(2, 3) == [1]
+    planner.describe(wanted, "", 0)
+    works, refused = planner.describe(wanted, "", PATIENCE)
+    assert (works.state, works.error, refused.state) == ("active", "", "mark_conflict")
+    assert "10.1.0.2/24, because KubeSpan uses fwmark 0x40/0x60" in refused.problem
