@@ -187,10 +187,9 @@ class KeepingProgram:
         return found
 
     def find_reply(self, flow: FlowKey) -> Arrival | None:
-        """Return the last reply that has reached this node's interface, if the cache still has it."""
+        """Return the last reply or ICMP error that has reached this node's interface, if the cache has it."""
         value = self.maps["unclaimed"].get(flow.pack())
-        arrival = None if value is None else Arrival.unpack(value)
-        return None if arrival is None or arrival.is_icmp_error else arrival
+        return None if value is None else Arrival.unpack(value)
 
     def was_full(self) -> bool:
         """Return whether a connection has found no room in the last seconds."""

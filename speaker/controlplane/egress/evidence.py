@@ -46,6 +46,8 @@ MAX_WATCHED: Final = 1024
 _UDP_LOOKBACK: Final = 10.0
 """Seconds before a UDP flow was found in which a reply is its own.  An earlier flow with the same ports must
 have been idle for longer, or it would still have the entry."""
+_REFUSAL_LOOKBACK: Final = 120.0
+"""The same for an ICMP error: conntrack's timeout in the state SYN_SENT."""
 _UNACKNOWLEDGED_TIMEOUT: Final = 300
 """conntrack lowers the timeout of a connection to this while data is unacknowledged."""
 _REMOTE_PREFIX: Final = {4: 24, 6: 64}
@@ -168,7 +170,8 @@ class Evidence:
         if flow.tcp_state == watch.flow.tcp_state == TCP_ESTABLISHED:
             timeout_if_idle = watch.flow.timeout - (now - self._scanned_at) + 1
             is_acknowledged = flow.timeout > max(timeout_if_idle, _UNACKNOWLEDGED_TIMEOUT)
-            if is_acknowledged and arrival and arrival.second >= int(self._scanned_at):
+            has_reply = arrival and not arrival.is_icmp_error and arrival.second >= int(self._scanned_at)
+            if is_acknowledged and has_reply:
                 history.add_traffic(Destination.of(flow), now)
         elif now >= watch.since + REPLY_TIMEOUT and (loss := _find_loss(watch, flow, arrival)):
             history.add_failure(Destination.of(flow), _Failure(loss, flow.pod, watch.since))
@@ -230,6 +233,11 @@ class Evidence:
 def _find_loss(watch: _Watch, flow: Flow, arrival: Arrival | None) -> Loss | None:
     if is_replied(flow):
         return None
+    if arrival and arrival.is_icmp_error:
+        # A refusal has found its way back.  conntrack does not note it, and leaves the entry unreplied.
+        if arrival.second >= watch.since - _REFUSAL_LOOKBACK:
+            return None
+        arrival = None  # it concerned an earlier flow with the same ports
     if flow.protocol == IPPROTO_UDP:
         return Loss.DROPPED if arrival and arrival.second >= watch.since - _UDP_LOOKBACK else None
     if flow.tcp_state == TCP_SYN_SENT:

@@ -153,13 +153,14 @@ def test_the_program_notes_a_pod_that_leaves_with_its_own_address(lan, vip):
 
 
 @both_versions
-def test_the_program_notes_a_reply_but_no_icmp_error(lan, vip):
+def test_the_program_tells_a_reply_from_an_icmp_error(lan, vip):
     syn_ack, node = to(vip) / TCP(sport=587, dport=OF_C, flags="SA"), lan["c"]
     flow = FlowKey(
         address_key(syn_ack.src), address_key(vip), (587).to_bytes(2), OF_C.to_bytes(2), PROTOCOLS["TCP"]
     )
     error = ICMPv6DestUnreach() if ":" in vip else ICMP(type=3, code=1)
     node.receive(make_frame(to(vip) / error / back(vip) / TCP(sport=OF_C, dport=587), node.mac))
-    assert node.program.find_reply(flow) is None
+    assert node.program.find_reply(flow).is_icmp_error
     node.receive(make_frame(syn_ack, node.mac))
-    assert node.program.find_reply(flow).tcp_flags == syn_ack[TCP].flags
+    reply = node.program.find_reply(flow)
+    assert (reply.is_icmp_error, reply.tcp_flags) == (False, syn_ack[TCP].flags)

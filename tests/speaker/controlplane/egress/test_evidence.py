@@ -101,6 +101,21 @@ def test_an_old_connection_is_evidence_while_its_data_is_acknowledged(arrives, t
     assert (node.scan(1).replied_at is not None) == (arrives and timeout == 86400)
 
 
+@pytest.mark.parametrize("state", [{}, UDP], ids=["TCP", "UDP"])
+def test_an_icmp_refusal_is_a_reply(node, state):
+    for server in (SERVER, "192.0.2.3"):
+        flow = node.open(server, **state)
+        node.arrivals[flow.id] = Arrival(second=int(node.now) + 1, is_icmp_error=1)
+    verdict = node.scan(4)
+    assert (verdict.faults, verdict.unreplied, node.events) == ((), (), [])
+
+
+def test_the_refusal_of_an_earlier_flow_is_no_reply(node):
+    for server in (SERVER, "192.0.2.3"):
+        node.arrivals[node.open(server).id] = Arrival(second=int(node.now) - 600, is_icmp_error=1)
+    assert node.list_faults() == [(Loss.UNREPLIED, "192.0.2.0/24")]
+
+
 def test_one_dead_server_and_one_way_udp_are_no_fault(node):
     for port in range(9):
         node.open(SERVER, server_port=port)
