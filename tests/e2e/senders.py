@@ -118,7 +118,7 @@ class Senders:
         return netns.run("ip", "netns", "exec", namespace, *command)
 
     def has_rules(self, node):
-        return "egress" in self.run_on(self.lan.nodes[node].netns, "nft", "list", "ruleset")
+        return "egress" in self.run_on(self.lan.nodes[node].netns, "nft", "list", "tables")
 
     def wait_for_no_rules(self, nodes=NODES):
         for attempt in eventually():

@@ -12,6 +12,7 @@ from crier.kube.model.local_pod import LocalPod
 from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.service import ServicePort
 from speaker.controlplane.egress.planner import EgressPlanner
+from speaker.controlplane.egress.propagation import PROPAGATION_TIME
 from speaker.controlplane.egress.sources import find_sources
 from speaker.controlplane.l2.plan import plan
 from tests.speaker.controlplane import builders
@@ -64,6 +65,7 @@ def settle(planner, sources, pods, **others):
     for _ in range(3):
         planner.claims.update(records(a=planner.describe_claims(), **others))
         planner.update_ports(set(), 0.0)
+    planner.update_ports(set(), PROPAGATION_TIME)
     return planner
 
 

@@ -287,7 +287,8 @@ def test_the_vips_match_the_decisions(world: ClusterView) -> None:
         for vip in found.vips
         for service_ in vip.services
     }
-    assert list(found.vips) == sorted(found.vips, key=lambda vip: (vip.address, vip.services))
+    addresses = [vip.address for vip in found.vips]
+    assert addresses == sorted(addresses), "the entries of one address may be sorted by age"
 
 
 @given(views())
