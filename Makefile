@@ -4,6 +4,8 @@ PY := .venv/bin/python
 BENCH := failover returning_node connection_events connection_cost balance egress symmetric routed_failover \
 	api_server_vip migration controller speaker_cost pod_memory scale detection memberlist_peers bgp frr
 export PATH := $(CURDIR)/.venv/bin:$(PATH):/usr/sbin:/sbin
+# The tests start Python hundreds of times.  Without cached bytecode, each start compiles all modules again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup demo demo-svg test quick test-extended test-system test-all test-bare test-kernels test-long test-cluster lint bench image release generate hashes clean
 

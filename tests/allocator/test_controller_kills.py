@@ -15,7 +15,6 @@ from crier.kube.model.annotations import ALLOCATED_FROM
 from crier.kube.resources import SERVICES
 from tests.allocator.clusters import Cluster, open_cluster, open_controller
 from tests.allocator.fakes import Mortal
-from tests.tools.extended import extended
 from tests.tools.virtual import with_seeds
 from tests.tools.waiting import PATIENCE, until
 
@@ -114,11 +113,16 @@ async def die_and_recover(lives: int, *, applied: bool) -> str:
         return transport.last
 
 
-@pytest.mark.parametrize("applied", [extended(False), True], ids=["never sent", "never answered"])
+@pytest.mark.parametrize(
+    ("applied", "step"),
+    [(True, 3), (True, 1), (False, 1)],
+    ids=["every third", "never answered", "never sent"],
+)
+@pytest.mark.variants
 @with_seeds(1)  # each of the many runs has other delays
-async def test_killed_at_every_call(applied: bool) -> None:
+async def test_killed_at_every_call(applied: bool, step: int) -> None:
     died_at: set[str] = set()
-    for lives in itertools.count(1):
+    for lives in itertools.count(1, step):
         last = await die_and_recover(lives, applied=applied)
         if not last:
             break
@@ -130,4 +134,4 @@ async def test_killed_at_every_call(applied: bool) -> None:
     assert writes, f"the test did not get far enough to prove anything: {sorted(died_at)}"
     assert events
     assert watches
-    assert len(died_at) >= 10
+    assert len(died_at) >= 10 // step

@@ -89,6 +89,7 @@ def test_a_web_token_is_removed_wherever_it_begins(before: str) -> None:
 @pytest.mark.parametrize(
     "part", ["eyJ", "eyJ.", "eyJabcdefgh.", "-----BEGIN PRIVATE KEY-----", "token=", "://a:"]
 )
+@pytest.mark.variants
 def test_long_texts_take_no_longer_for_each_letter(part: str) -> None:
     """Tenants write such texts.  If the time grew with the square of the length, this would take an hour."""
     text = part * (3_000_000 // len(part))

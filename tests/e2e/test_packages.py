@@ -64,6 +64,7 @@ def test_a_library_needs_only_the_packages_that_it_names(library: str) -> None:
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.variants
 def test_sdist_and_wheel_are_complete(library: str, tmp_path: Path) -> None:
     """Build the sdist, and the wheel from it, as pip does."""
     folder, name = tmp_path / library, f"crier_{library}-{VERSION}"

@@ -89,6 +89,7 @@ def test_a_fault_is_named_only_with_its_remedy() -> None:
         assert "why" in report.content
 
 
+@pytest.mark.extended
 def test_the_program_does_what_the_remedy_says(stage: Stage) -> None:
     """A command for a node runs there, and one of kubectl changes the cluster."""
     asked: list[tuple[str, str]] = []

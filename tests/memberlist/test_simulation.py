@@ -121,6 +121,7 @@ def test_a_crash_in_a_lossy_network(seed: int) -> None:
 
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 7])
+@pytest.mark.variants
 def test_a_bad_network_makes_no_member_unreachable(seed: int, size: int) -> None:
     simulation = cluster(seed, size)
     simulation.network.loss = 0.05
@@ -295,6 +296,7 @@ def test_an_isolated_member_suspects_no_other(seed: int, size: int) -> None:
 @seeds
 @pytest.mark.parametrize("ping_hosts", [False, True])
 @pytest.mark.parametrize("dead", [set(), {"n1"}])
+@pytest.mark.variants
 def test_after_a_silence_of_the_switch_watchers_vote_only_against_the_dead(seed, ping_hosts, dead) -> None:
     simulation = cluster(seed, 12, ping_hosts=ping_hosts, probe_interval=0)  # probes would suspect, too
     simulation.partition(*({name} for name in simulation.running))
@@ -438,6 +440,7 @@ def test_a_restarted_member_is_taken_back(seed: int, away: float) -> None:
 
 @seeds
 @pytest.mark.parametrize("away", [0.05, 0.4, 2.0, 20.0])
+@pytest.mark.variants
 def test_a_member_returns_from_another_address(seed: int, away: float) -> None:
     """This happens if a machine gets a new address after a crash."""
     simulation = cluster(seed, 5)
@@ -575,6 +578,7 @@ def test_the_same_seed_gives_the_same_run() -> None:
 # ------------------------------------------------------------------------------------------ scale
 
 
+@pytest.mark.extended
 def test_a_hundred_members_detect_a_crash() -> None:
     simulation = cluster(1, 100, settle=1.0)
     at = simulation.now

@@ -6,18 +6,18 @@
 from __future__ import annotations
 
 import math
+import sys
 from collections import defaultdict
 from typing import Final, NamedTuple
 
 import pytest
-from hypothesis import settings
 
 SEED_PARAMETERS: Final = ("seed", "virtual_clock", "opened")
 """The names of the parameters and fixtures whose integer values are seeds."""
 SHARE_OF_SEEDS: Final = 0.1
 SMALL_CLUSTER: Final = 3
 """The largest `size` of a simulated cluster in `make test`, unless a test has only larger ones."""
-SHARE_OF_EXAMPLES: Final = 0.15
+SHARE_OF_EXAMPLES: Final = 0.1
 MIN_EXAMPLES: Final = 10
 
 
@@ -38,13 +38,32 @@ def extended(*values: object, name: str | None = None) -> object:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give the marker `extended` to the further seeds and the large sizes of each seeded test."""
+    _mark_further_variants(items)
+    _mark_further_seeds_and_sizes(items)
+
+
+def _name_test(item: pytest.Item) -> str:
+    """Return the ID of a test without its parameters."""
+    return item.nodeid.partition("[")[0]
+
+
+def _mark_further_variants(items: list[pytest.Item]) -> None:
+    """Give the marker `extended` to all cases but the first of each test with the marker `variants`."""
+    seen: set[str] = set()
+    for item in items:
+        if item.get_closest_marker("variants"):
+            if _name_test(item) in seen:
+                item.add_marker("extended")
+            seen.add(_name_test(item))
+
+
+def _mark_further_seeds_and_sizes(items: list[pytest.Item]) -> None:
     cases_by_test: defaultdict[str, list[_Case]] = defaultdict(list)
     for item in items:
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
         seed = next((parameters[name] for name in SEED_PARAMETERS if name in parameters), None)
         if isinstance(seed, int):
-            cases_by_test[item.nodeid.partition("[")[0]].append(_Case(item, seed, parameters.get("size", 0)))
+            cases_by_test[_name_test(item)].append(_Case(item, seed, parameters.get("size", 0)))
     for cases in cases_by_test.values():
         seeds = list(dict.fromkeys(case.seed for case in cases))
         first_seeds = seeds[: math.ceil(len(seeds) * SHARE_OF_SEEDS)]
@@ -56,8 +75,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Lower `max_examples` of each property test and each state machine, with `--few-examples`."""
-    if not session.config.option.few_examples:
+    if not session.config.option.few_examples or "hypothesis" not in sys.modules:
         return
+    from hypothesis import settings  # the tests of the suite start pytest often, and without hypothesis
+
     functions = [item.function for item in session.items if isinstance(item, pytest.Function)]
     machines = [item.cls for item in session.items if isinstance(item, pytest.Function) and item.cls]
     # Hypothesis has no public way to change the settings of a test; test_suite.py checks this one.

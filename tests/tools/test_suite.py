@@ -29,7 +29,8 @@ def test_it(request):
 
 def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, str]:
     """Run hack/tests.py on a suite of one file, and return its exit status and output."""
-    (directory / "pytest.ini").write_text("[pytest]\nmarkers =\n system\n alone\n long\n netns\n extended\n")
+    markers = "\n ".join(["system", "alone", "long", "netns", "extended", "variants"])
+    (directory / "pytest.ini").write_text(f"[pytest]\nmarkers =\n {markers}\n")
     (directory / "test_one.py").write_text(f"import pytest, subprocess\n{source}")
     names = "xdist.plugin,_hypothesis_pytestplugin,tests.tools.suite,tests.tools.extended"
     plugins = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_PLUGINS": names}
@@ -44,6 +45,7 @@ def run(directory: Path, part: str, source: str, *arguments: str) -> tuple[int, 
     return done.returncode, done.stdout + done.stderr
 
 
+@pytest.mark.extended
 def test_a_system_test_that_passes_its_second_try_is_unsteady(tmp_path: Path) -> None:
     status, output = run(tmp_path, "system", f"@pytest.mark.system{FAILS_ONCE}")
     assert status == 0, output
@@ -51,6 +53,7 @@ def test_a_system_test_that_passes_its_second_try_is_unsteady(tmp_path: Path) ->
     assert output.endswith("1 passed, 1 unsteady\n")
 
 
+@pytest.mark.extended
 def test_a_system_test_that_fails_twice_fails(tmp_path: Path) -> None:
     status, output = run(tmp_path, "system", "@pytest.mark.system\ndef test_it(): assert False")
     assert (status, output.count("second try"), "unsteady" in output) == (1, 1, False), output
@@ -61,6 +64,7 @@ def test_other_tests_get_no_second_try(tmp_path: Path) -> None:
     assert (status, "second try" in output) == (1, False), output
 
 
+@pytest.mark.extended
 def test_a_test_that_runs_alone_is_last_and_the_last_line_names_the_rest(tmp_path: Path) -> None:
     source = """
 @pytest.mark.alone
@@ -82,6 +86,9 @@ def log(text):
 @pytest.mark.parametrize("size", [1, 9])
 @pytest.mark.parametrize("seed", [5, 6])
 def test_story(seed, size): log(f"story-{seed}-{size}")
+@pytest.mark.parametrize("name", ["a", "b"])
+@pytest.mark.variants
+def test_variants(name): log(name)
 @settings(max_examples=100, database=None, deadline=None)
 @given(st.integers())
 def test_property(number): log("example")
@@ -92,8 +99,8 @@ TestMachine = Machine.TestCase
 TestMachine.settings = settings(max_examples=12, stateful_step_count=1, database=None, deadline=None)
 """
     for part, examples, others in (
-        ("test", 15, {"story-5-1", "steps-10"}),
-        ("extended", 100, {"story-6-1", "story-5-9", "story-6-9", "steps-12"}),
+        ("test", 10, {"story-5-1", "steps-10", "a"}),
+        ("extended", 100, {"story-6-1", "story-5-9", "story-6-9", "steps-12", "b"}),
     ):
         (tmp_path / "log").write_text("")
         status, output = run(tmp_path, part, source)
@@ -109,12 +116,14 @@ TestMachine.settings = settings(max_examples=12, stateful_step_count=1, database
         ("def test_it(): subprocess.run(['helm', 'version'])", "starts helm, so it needs the marker"),
     ],
 )
+@pytest.mark.variants
 def test_skips_and_real_programs_without_the_marker_fail(tmp_path: Path, source: str, reason: str) -> None:
     status, output = run(tmp_path, "test", f"def test_good(): assert True\n{source}", "--no-skips")
     assert status != 0
     assert reason in output
 
 
+@pytest.mark.extended
 def test_the_last_line_names_what_the_machine_forbids_and_ci_fails(tmp_path, monkeypatch):
     (tmp_path / "unshare").symlink_to("/bin/false")
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")

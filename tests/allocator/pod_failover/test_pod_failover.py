@@ -261,6 +261,7 @@ async def test_a_pod_that_may_not_be_changed_does_not_stop_the_others(
 
 @pytest.mark.parametrize("applied", [True, False])
 @on_virtual_clock
+@pytest.mark.variants
 async def test_another_controller_finishes_the_work_of_a_killed_one(applied: bool) -> None:
     """The first controller is killed at each of its requests in turn, and the second one does the rest."""
     async with open_world() as world:
@@ -291,6 +292,7 @@ async def test_another_controller_finishes_the_work_of_a_killed_one(applied: boo
 
 @pytest.mark.parametrize("applied", [True, False])
 @on_virtual_clock
+@pytest.mark.variants
 async def test_all_pods_are_back_after_a_hiccup_during_which_the_controller_dies(applied: bool) -> None:
     """It is killed at each of its requests in turn, and the next one starts when no report is left.
 

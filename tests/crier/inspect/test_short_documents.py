@@ -113,6 +113,7 @@ def summarize(state: ClusterState) -> object:
     ],
     ids=["well", "dead", "pair", "isolated", "minority", "no witness"],
 )
+@pytest.mark.variants
 async def test_short_documents_show_the_same_as_those_of_older_speakers(cut: Any, silent: list[str]) -> None:
     speakers = Speakers(24, cut=cut)
     speakers.silent = {*silent}

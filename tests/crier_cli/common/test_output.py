@@ -16,7 +16,6 @@ from crier_cli.common.command import Exit
 from crier_cli.common.output import CannotWrite, Output, Styled, Table
 from tests.crier_cli.command import ARGUMENTS, CLUSTER_VERBS, CRIER, TIMEOUT, crier
 from tests.crier_cli.conftest import Stage
-from tests.tools.extended import extended
 
 EMBEDDED = pytest.mark.parametrize("stage", ["embedded"], indirect=True)
 """The kind of API server does not matter for pipes and control characters."""
@@ -133,9 +132,10 @@ def test_streams_that_are_closed_or_full(stage: Stage) -> None:
 
 @pytest.mark.parametrize(
     ("arguments", "status"),
-    [extended("--help", Exit.WRONG), ("--version", Exit.WRONG), extended("why --help", Exit.WRONG),
-     extended("wy", Exit.USAGE), ("status --bad", Exit.USAGE)],
+    [("--version", Exit.WRONG), ("--help", Exit.WRONG), ("why --help", Exit.WRONG),
+     ("wy", Exit.USAGE), ("status --bad", Exit.USAGE)],
 )  # fmt: skip
+@pytest.mark.variants
 def test_a_full_disk_causes_no_traceback(arguments: str, status: Exit) -> None:
     """A text that argparse prints is written only at the end.  An error for the user is more important."""
     with Path("/dev/full").open("wb") as full:

@@ -148,6 +148,7 @@ def _node(answer: bytes | None) -> str | None:
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
 @pytest.mark.parametrize("node", ["node-1", "node-2"])
+@pytest.mark.variants
 def test_tcp_and_udp_reach_a_backend_here_or_elsewhere(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address, node: str
 ) -> None:
@@ -159,6 +160,7 @@ def test_tcp_and_udp_reach_a_backend_here_or_elsewhere(
 
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
+@pytest.mark.variants
 def test_several_backends_share(network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address) -> None:
     lan, _ = network
     _program(lan, "node-1", "node-2")
@@ -193,6 +195,7 @@ def test_the_source_is_kept_here_and_masked_for_elsewhere(
 
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
+@pytest.mark.variants
 def test_a_vip_with_nowhere_to_go_is_silent(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address
 ) -> None:
@@ -211,6 +214,7 @@ def test_a_vip_with_nowhere_to_go_is_silent(
 
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
+@pytest.mark.variants
 def test_a_udp_flow_leaves_a_backend_that_is_gone(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address
 ) -> None:
@@ -229,6 +233,7 @@ def test_a_udp_flow_leaves_a_backend_that_is_gone(
 @pytest.mark.netns
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["v4", "v6"])
 @pytest.mark.parametrize("backend", ["node-1", "node-2"])
+@pytest.mark.variants
 def test_a_tcp_connection_is_reset_when_the_vip_moves(
     network: tuple[Lan, Processes], vip: IPv4Address | IPv6Address, backend: str
 ) -> None:

@@ -116,6 +116,7 @@ def ask(connection: socket.socket) -> str:
 
 
 @pytest.mark.parametrize("hook", HOOKS)
+@pytest.mark.variants
 def test_flows_keep_their_backend_over_a_restart(hook: str, tmp_path: Path) -> None:
     with open_stage(tmp_path, hook) as stage, ExitStack() as stack:
         here, there = stage.nodes

@@ -4,7 +4,6 @@ import pytest
 
 from memberlist.events import Died, Suspected, Unreachable
 from memberlist.testing import Simulation
-from tests.tools.extended import extended
 
 
 def block_udp(cluster: Simulation, *names: str) -> None:
@@ -14,9 +13,10 @@ def block_udp(cluster: Simulation, *names: str) -> None:
             cluster.network.lossy |= {(name, other): 1.0, (other, name): 1.0}
 
 
-@pytest.mark.parametrize("size", [2, 3, extended(10)])
+@pytest.mark.parametrize("size", [2, 3, 10])
 @pytest.mark.parametrize("everywhere", [False, True], ids=["one member", "all members"])
 @pytest.mark.parametrize("ping_hosts", [False, True])
+@pytest.mark.variants
 def test_a_member_that_answers_only_over_tcp_stays_reachable(
     size: int, everywhere: bool, ping_hosts: bool
 ) -> None:

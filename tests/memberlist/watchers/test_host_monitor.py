@@ -91,6 +91,7 @@ def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
 
 @pytest.mark.parametrize("burst", [1, 5, 100])
 @pytest.mark.parametrize("rate", [1, 10, 30])
+@pytest.mark.variants
 def test_a_host_that_answers_only_some_pings_a_second_is_reported_once_at_most(rate: int, burst: int) -> None:
     """Firewalls often limit pings.  Each false report would cause packets to many members."""
     monitor, tokens, before = HostMonitor(), float(burst), 0.0

@@ -1,12 +1,11 @@
 from __future__ import annotations
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import pytest
 
 from tests.speaker.connections.nodes import running_cluster
-from tests.speaker.connections.played import PlayedLan, PlayedNode
-from tests.speaker.connections.programs import NODES
+from tests.speaker.connections.played import PlayedLan, open_played_nodes
 
 
 @pytest.fixture(scope="module")
@@ -23,10 +22,11 @@ def cluster(lan_of_nodes):
         yield lan_of_nodes
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def played_nodes():
-    with ExitStack() as stack:
-        yield [stack.enter_context(closing(PlayedNode(name))) for name in NODES]
+    """Shared by all files, because the verifier takes a second for them."""
+    with open_played_nodes() as nodes:
+        yield nodes
 
 
 @pytest.fixture

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
 from scapy.layers.inet import TCP
@@ -60,6 +61,12 @@ class PlayedNode(Loaded):
         outcome = self.program.copies[0].egress.run(frame, context=context)
         assert outcome.frame == frame
         return outcome.verdict
+
+
+@contextmanager
+def open_played_nodes():
+    with ExitStack() as stack:
+        yield [stack.enter_context(closing(PlayedNode(name))) for name in NODES]
 
 
 class PlayedLan:

@@ -11,7 +11,14 @@ from speaker.connections.keys import address_key, number, port_key
 from speaker.connections.layout import Block, BlockKey, Bound, Order, Peer, PeerKey, Port, Signal, Vip
 from speaker.connections.node_ids import NO_NODE, node_id
 from tests.speaker.connections.packets import stray, to, too_big
-from tests.speaker.connections.played import CLIENT_MAC, MACS, NO_INTERFACE, PlayedLan, make_frame
+from tests.speaker.connections.played import (
+    CLIENT_MAC,
+    MACS,
+    NO_INTERFACE,
+    PlayedLan,
+    make_frame,
+    open_played_nodes,
+)
 from tests.speaker.connections.programs import NODES, PORT, VIPS
 
 pytestmark = pytest.mark.root
@@ -22,6 +29,13 @@ TABLE = b"shares!!"
 
 ids = st.sampled_from([*IDS, NO_NODE])
 macs = st.sampled_from([*MACS.values(), CLIENT_MAC])
+
+
+@pytest.fixture(scope="module")
+def played_nodes():
+    """Not the shared ones, because these tests fill the maps with random entries."""
+    with open_played_nodes() as nodes:
+        yield nodes
 
 
 @st.composite

@@ -91,7 +91,9 @@ def test_a_drained_node_keeps_its_flows_if_a_plugin_hides_answers(played, seen):
     assert stream.try_for(9) == "b"
 
 
-def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(played):
+@pytest.mark.parametrize("rounds", [2000, 30_000])
+@pytest.mark.variants
+def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(played, rounds):
     connection, node = played.connect(VIPS[0]), played["a"]
     ingress, egress = node.program.copies[0]
     ack = make_frame(to(VIPS[0]) / connection.segment(), MACS["a"])
@@ -107,7 +109,7 @@ def test_the_servers_fin_is_not_lost_while_another_cpu_gets_the_clients_acks(pla
 
     def close():
         os.sched_setaffinity(0, cpus[-1:])
-        for _ in range(30_000):
+        for _ in range(rounds):
             table.put(key, fresh)
             egress.run(fin)
             seen.add(bool(Flow.unpack(table.get(key)).flags & FlowFlag.SERVER_FIN.value))

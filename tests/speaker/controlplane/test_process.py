@@ -152,6 +152,7 @@ def test_it_ends_with_its_dataplane_even_if_the_api_does_not_answer(tmp_path: Pa
         ),
     ],
 )
+@pytest.mark.variants
 def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message: str) -> None:
     with controlplane(None, **environ) as found:
         status, lines, errors = found.ends()
@@ -167,6 +168,7 @@ def test_bad_settings_are_one_line_and_status_2(environ: dict[str, str], message
     ],
     ids=["noise", "another protocol", "another node"],
 )
+@pytest.mark.variants
 def test_a_malformed_message_is_an_error(octets: bytes) -> None:
     with controlplane(None) as found:
         found.dataplane.sendall(octets)

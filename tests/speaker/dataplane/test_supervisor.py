@@ -130,6 +130,7 @@ async def test_a_message_is_applied_completely_even_if_the_controlplane_ends() -
         "sock.sendall(encode(DataPlaneHealth(1, 0, 0, 0, 0))); time.sleep(60)",
     ],
 )
+@pytest.mark.variants
 async def test_a_control_plane_that_fails_in_any_way_is_restarted(ending: str) -> None:
     hello = "first = read()\nsock.sendall(encode(Seeds((str(first.controlplane_starts),))))\n"
     supervised = Supervised(f"{hello}{ending}")

@@ -69,14 +69,10 @@ MISTAKES = {
     "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Actions.decide_later, "no node answers"),
 }
 """The phase and the result of a row, the action that it loses, and words of the broken promise."""
-FOUND_EARLY = ("an owner does not answer", "an owner writes no record", "a stand-in does not answer")
 
 
-@pytest.mark.parametrize(
-    ("phase", "result", "action", "words"),
-    [case if name in FOUND_EARLY else extended(*case) for name, case in MISTAKES.items()],
-    ids=MISTAKES,
-)
+@pytest.mark.parametrize(("phase", "result", "action", "words"), MISTAKES.values(), ids=MISTAKES)
+@pytest.mark.variants
 def test_the_search_finds_a_mistake_in_the_table(monkeypatch, phase, result, action, words) -> None:
     row = ROWS[phase, result]
     rest = tuple(each for each in row.actions if each is not action)

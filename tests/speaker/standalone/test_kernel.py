@@ -119,6 +119,7 @@ def test_the_arp_settings_are_set_again_when_they_are_lost() -> None:
 
 
 @pytest.mark.parametrize(("vip", "kind"), [("10.77.0.255", "broadcast"), ("10.77.0.0", "network")])
+@pytest.mark.variants
 def test_an_address_that_no_host_can_have_is_refused(vip: str, kind: str) -> None:
     with lan(["server"]) as (server,):
         code = "import sys; from speaker.standalone.main import main; main(sys.argv[1:])"

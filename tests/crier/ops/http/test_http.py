@@ -176,6 +176,7 @@ async def test_idle_connections_cannot_shut_out_others(
 @pytest.mark.parametrize(
     "request_", [b"nonsense\r\n\r\n", get("/endless"), get("/big"), b"GET /heal", b""], ids=str
 )
+@pytest.mark.variants
 async def test_one_client_cannot_shut_out_another(nursery: trio.Nursery, request_: bytes) -> None:
     """One client has too many connections.  Requests of another client are still answered."""
     port = await serving(nursery)

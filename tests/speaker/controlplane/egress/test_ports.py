@@ -148,6 +148,7 @@ def test_no_flow_loses_its_port_in_any_order_of_events(seed):
 
 
 @pytest.mark.parametrize("count", [2, 3, 20, 60])
+@pytest.mark.variants
 def test_nodes_that_start_together_get_different_ports(count):
     cluster = with_pods(count)
     find_node = cluster.steer()

@@ -27,6 +27,7 @@ from tests.speaker.announcers import (
 
 
 @pytest.mark.parametrize("sender", SENDERS)
+@pytest.mark.variants
 def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Sender) -> None:
     """RFC 5227 section 2.4, rule c: DEFEND_INTERVAL is 10 seconds."""
     announcer = member("a")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.speaker.speaker_simulation import SpeakerSimulation
-from tests.tools.extended import extended
 
 
-@pytest.mark.parametrize("seconds", [0.6, 2.0, 8.0, extended(70.0)])
-@pytest.mark.parametrize("size", [2, 4, extended(6)])
+@pytest.mark.parametrize("seconds", [0.6, 2.0, 8.0, 70.0])
+@pytest.mark.parametrize("size", [2, 4, 6])
+@pytest.mark.variants
 def test_the_owners_from_before_keep_their_vips(size: int, seconds: float) -> None:
     simulation = SpeakerSimulation(seed=size, size=size, vips=6, stand_in_time=300.0, equal=True)
     simulation.run(4.0)

@@ -42,6 +42,7 @@ def at_peace(lan: SpeakerSimulation) -> None:
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize(("loss", "lateness"), [(0.0, 0.0), (0.05, 0.0), (0.0, 0.2), (0.02, 0.05)])
+@pytest.mark.variants
 def test_a_killed_speaker_causes_only_the_outage_until_its_death_is_known(
     seed: int, size: int, loss: float, lateness: float
 ) -> None:
@@ -73,6 +74,7 @@ def test_a_kill_on_busy_machines_causes_one_short_outage(seed: int) -> None:
 
 @seeds
 @pytest.mark.parametrize("take", [1.5, 2.9, 8.0])
+@pytest.mark.variants
 def test_a_returning_speaker_that_joins_slowly_causes_no_outage(seed: int, take: float) -> None:
     """It answers pings at once, but for VIPs only when it has joined.  The old owner must wait for it."""
     lan = SpeakerSimulation(seed=seed, size=3, vips=3)

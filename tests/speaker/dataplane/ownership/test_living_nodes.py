@@ -105,6 +105,7 @@ def test_no_vip_moves_while_one_speaker_runs(seed: int, size: int) -> None:
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize("whole", [False, True], ids=["speakers", "nodes"])
+@pytest.mark.variants
 def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, whole: bool) -> None:
     """A busy speaker gets 0.5 s, because the kernel of its node answers.  A whole node gets 50 ms."""
     rng = random.Random(f"stand still {seed} {size} {whole}")
@@ -124,6 +125,7 @@ def test_no_vip_moves_while_speakers_or_nodes_stand_still(seed: int, size: int, 
 
 @seeds
 @pytest.mark.parametrize(("loss", "lateness"), [(0.0, 0.0), (0.02, 0.0), (0.0, 0.05)])
+@pytest.mark.variants
 def test_a_node_without_power_loses_its_vips_at_once(seed: int, loss: float, lateness: float) -> None:
     story = tell(seed, 3, power=True, loss=loss, lateness=lateness)
     accidents = (*story.killed, *story.powered_off)
@@ -185,6 +187,7 @@ def test_a_living_node_loses_its_vips_in_one_move_when_the_api_says_that_it_leav
 @seeds
 @pytest.mark.parametrize("later", [0.0, 0.02, 0.1])
 @pytest.mark.parametrize("end", [SpeakerSimulation.stop, SpeakerSimulation.crash])
+@pytest.mark.variants
 def test_no_vip_moves_if_a_speaker_starts_while_the_stand_in_stops_or_fails(
     seed: int, later: float, end: Callable[[SpeakerSimulation, str], None]
 ) -> None:

@@ -83,6 +83,7 @@ def test_if_one_node_after_another_loses_power_no_return_moves_a_vip(seed: int) 
 
 @seeds
 @pytest.mark.parametrize("seconds", [0.5, 4.0, 40.0])
+@pytest.mark.variants
 def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, seconds: float) -> None:
     lan = cluster(seed, 5)
     lan.partition(["n0", "n1"], ["n2", "n3", "n4"])
@@ -96,6 +97,7 @@ def test_after_a_partition_the_nodes_of_the_majority_keep_their_vips(seed: int, 
 @seeds
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize("seconds", [0.4, 1.0, 15.0])
+@pytest.mark.variants
 def test_after_a_silence_of_the_switch_each_vip_is_where_it_was(seed: int, size: int, seconds: float) -> None:
     lan = cluster(seed, size)
     before = owners(lan)
