@@ -5,7 +5,7 @@ Tools that render the chart without a cluster get none.
 {{- define "crier.migrationRefusals" }}
 {{- if .Capabilities.APIVersions.Has "metallb.io/v1beta1/AddressPool" }}
 {{- with (lookup "metallb.io/v1beta1" "AddressPool" .Release.Namespace "").items }}
-AddressPool {{ (first .).metadata.name }}: Crier does not read this kind, and the upgrade would delete it; first replace all AddressPools with IPAddressPools and advertisements (docs/migrating.md#before)
+AddressPool {{ (first .).metadata.name }}: Crier does not read this kind, and the upgrade would delete it; first replace all AddressPools with IPAddressPools and advertisements (docs/migrating.md#from-metallb-013)
 {{- end }}
 {{- end }}
 {{- range (lookup "apps/v1" "DaemonSet" .Release.Namespace "").items }}
