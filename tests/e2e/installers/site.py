@@ -100,10 +100,12 @@ class Site:
         `may_delete` returns True for the name of an object that may disappear.
         """
         before = self._list_protected()
-        yield
-        after = self._list_protected()
-        deleted = [name for uid, name in before.items() if uid not in after]
-        assert [name for name in deleted if not may_delete(name)] == []
+        try:
+            yield
+        finally:  # a step that fails must not delete anything either
+            after = self._list_protected()
+            deleted = [name for uid, name in before.items() if uid not in after]
+            assert [name for name in deleted if not may_delete(name)] == []
         assert kubelets.roll_out() >= len(nodes.NAMES) - 1
 
     def _list_protected(self):
