@@ -107,8 +107,10 @@ def _check_speaker(speaker: Workload, snapshot: Snapshot) -> Iterator[ClusterFin
         fix = "turn memberlist on first; see docs/migrating.md#before"
         yield ClusterFinding("warning", title, f"the speakers use no gossip, {two_owners}", fix)
     elif version < (0, 14, 0):
-        cause = f"MetalLB 0.13 derives another gossip key than Crier, {two_owners}"
-        yield ClusterFinding("warning", title, cause, "migrate at a quiet time")
+        cause = (
+            f"if you wrote the gossip Secret yourself, MetalLB 0.13 cannot gossip with Crier, {two_owners}"
+        )
+        yield ClusterFinding("warning", title, cause, "see docs/migrating.md#before")
     if version < (0, 16, 0) and flag_of(speaker.arguments, "port") == "7472":
         cause = "the metrics move from HTTP on port 7472 to HTTPS with authentication on port 9120"
         yield ClusterFinding("warning", title, cause, "if you scrape them, see docs/monitoring.md")

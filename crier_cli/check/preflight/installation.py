@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
@@ -119,14 +120,13 @@ class _Steps:
     def _protect(self) -> Iterator[str]:
         """Annotate the objects that must outlive MetalLB.  Their CRDs protect the custom resources."""
         members = {(each.kind, each.metadata.name) for each in self._snapshot.inventory.members}
-        names = [
-            f"{each.kind.lower()}/{each.name}"
-            for each in self._migration.protected
-            if (each.kind, each.name) in members
-        ]
-        if names:
+        names: dict[str, list[str]] = defaultdict(list)
+        for each in self._migration.protected:
+            if (each.kind, each.name) in members:
+                names[each.namespace or self._namespace].append(f"{each.kind.lower()}/{each.name}")
+        for namespace, of_namespace in names.items():
             annotation = "=".join(PROTECTIONS[self._migration.tool])
-            yield kubectl(self._namespace, "annotate", "--overwrite", *names, annotation)
+            yield kubectl(namespace, "annotate", "--overwrite", *of_namespace, annotation)
 
     def _replace_metallb(self) -> Iterator[str]:
         migration, source = self._migration, self._describe_source()

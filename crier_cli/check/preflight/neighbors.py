@@ -5,7 +5,9 @@ Most clusters have few of them.  A kind that cannot be read is noted, and does n
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -147,34 +149,42 @@ class _Reader:
         self._api = api
         self.unread: list[str] = []
 
-    async def _try(self, what: str, read: Callable[[], Awaitable[T]]) -> T | None:
-        try:
-            return await read()
-        except NotFound:
-            return None
-        except (Forbidden, DecodeError):
-            self.unread.append(what)
-            return None
-
     async def get(
         self, kind: Resource, name: str, namespace: str | None, decode: Callable[[bytes], T]
     ) -> T | None:
-        async def read() -> T:
+        try:
             return decode(await self._api.get(kind, name, namespace=namespace))
-
-        return await self._try(kind.plural, read)
+        except (NotFound, Forbidden, DecodeError) as problem:
+            await self._note(kind, problem)
+            return None
 
     async def list(self, kind: Resource, namespace: str | None) -> tuple[_Object, ...]:
-        async def read() -> tuple[_Object, ...]:
-            pages = self._api.list_pages(kind, namespace=namespace)
-            return tuple([_decode(bytes(item)) async for page in pages for item in page.items])
+        found: tuple[_Object, ...] = ()
+        try:
+            async for page in self._api.list_pages(kind, namespace=namespace):
+                found += tuple(_decode(bytes(item)) for item in page.items)
+        except (NotFound, Forbidden, DecodeError) as problem:
+            await self._note(kind, problem)
+        return found
 
-        return await self._try(kind.plural, read) or ()
+    async def _note(self, kind: Resource, problem: Exception) -> None:
+        # The API server also forbids kinds that it does not have.
+        if not isinstance(problem, NotFound) and await self._may_exist(kind):
+            self.unread.append(kind.plural)
+
+    async def _may_exist(self, kind: Resource) -> bool:
+        try:
+            discovery = await self._api.fetch(kind.path().rpartition("/")[0], headers={})
+        except NotFound:
+            return False
+        except Forbidden:
+            return True
+        return f'"{kind.plural}"'.encode() in discovery
 
     async def read_minor_version(self) -> int | None:
-        async def read() -> int | None:
+        with suppress(NotFound, Forbidden, DecodeError):
             data = await self._api.fetch("/version", headers={})
-            minor = wire.decode(msgspec.json.Decoder(_ServerVersion), data).minor.removesuffix("+")
-            return int(minor) if minor.isascii() and minor.isdigit() and len(minor) < 4 else None
-
-        return await self._try("/version", read)
+            minor = wire.decode(msgspec.json.Decoder(_ServerVersion), data).minor
+            if found := re.fullmatch(r"([0-9]{1,3})\+?", minor):
+                return int(found[1])
+        return None

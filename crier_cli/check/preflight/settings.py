@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -64,9 +65,14 @@ def is_switched_on(settings: Iterable[Setting], name: str) -> bool:
 def read_scheduling(settings: Sequence[Setting]) -> Scheduling:
     """Return the settings that select the nodes.  Of two with one name, the last one counts."""
     fields = {each.name: each.value for each in settings}
+    # `Scheduling` ignores matchFields, whose only key is the node's name.  Here that name counts as a label.
+    affinity = copy.deepcopy(fields.get("affinity", {}))
+    required = affinity.get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution", {})
+    for term in required.get("nodeSelectorTerms", ()):
+        term["matchExpressions"] = [*term.get("matchExpressions", ()), *term.get("matchFields", ())]
     return Scheduling(
         {each.key: each.value for each in settings if each.field == "nodeSelector"},
-        msgspec.convert(fields.get("affinity", {}), Affinity),
+        msgspec.convert(affinity, Affinity),
         msgspec.convert(fields.get("tolerations", ()), tuple[Toleration, ...]),
     )
 
@@ -76,7 +82,7 @@ def find_scheduled(scheduling: Scheduling | None, nodes: Iterable[Node]) -> froz
 
     def fits(node: Node) -> bool:
         taints = (each for each in node.taints if not each.key.startswith(_CONDITION_TAINTS))
-        return scheduling is None or scheduling.fits(node.labels, taints)
+        return scheduling is None or scheduling.fits({**node.labels, "metadata.name": node.name}, taints)
 
     return frozenset(node.name for node in nodes if node.ready and fits(node))
 

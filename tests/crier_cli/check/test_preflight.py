@@ -205,6 +205,13 @@ def test_a_toleration_that_a_service_needs_is_an_error_and_is_carried_over():
     assert "kubectl apply -k crier-migration" in result.installation.steps
 
 
+def test_an_affinity_for_a_nodes_name_holds_before_and_after():
+    terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["n2"]}]}]
+    required = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}
+    (web,) = preflight(WEB, running=installed(pod={"affinity": {"nodeAffinity": required}})).announcements
+    assert web.before.layer2 == web.after.layer2 == ("n2",)
+
+
 @pytest.mark.parametrize("is_edited", [False, True])
 def test_helm_keeps_a_toleration_unless_it_was_added_by_hand(is_edited):
     fields = [INSTALLER, *[editor("kubectl-edit", "tolerations")] * is_edited]
@@ -272,7 +279,7 @@ def test_a_text_cannot_end_the_here_document():
         ({"running": installed("--log-level=debug")}, "warning", "not keep your args[--log-level]"),
         ({"running": installed(container={"command": ["/wrap"]})}, "warning", "command: Crier needs its own"),
         ({"running": installed(container={"env": []})}, "warning", "no gossip"),
-        ({"running": installed(tag="v0.13.12")}, "warning", "another gossip key"),
+        ({"running": installed(tag="v0.13.12")}, "warning", "cannot gossip"),
         ({"running": installed(tag="v0.12.1")}, "error", "too old"),
         ({"running": installed(name="lb")}, "error", "both would run"),
         ({"further_workloads": (workload(name="speaker-dmz"),)}, "error", "a second speaker"),

@@ -140,6 +140,20 @@ def test_the_objects_of_a_parent_chart_are_named(user):
     assert list_errors(user.preflight()) == ["Secret default/mine"]
 
 
+@pytest.mark.long
+def test_a_kind_that_may_not_be_listed_makes_the_result_incomplete(user):
+    user.install_chart(source(metallb.VERSION) / "charts/metallb", {})
+    kinds = user.run("kubectl api-resources --verbs=list --output=name").split()
+    allowed = ",".join(each for each in kinds if each != "secrets")
+    user.run(
+        f"""kubectl create serviceaccount reader
+        kubectl create clusterrole reader --verb=get,list --resource={allowed}
+        kubectl create clusterrolebinding reader --clusterrole=reader --serviceaccount=default:reader"""
+    )
+    finished = crier(user.kube.kubeconfig_of("default", "reader"), "check", "--cluster", "--timeout=60")
+    assert (finished.returncode, "Could not read secrets, so" in finished.stdout) == (6, True)
+
+
 @pytest.mark.parametrize("flags", ["", pytest.param("--server-side", marks=pytest.mark.long)])
 def test_manifests_keep_all_own_settings(user, flags):
     own_pod = {
