@@ -186,7 +186,7 @@ def explain(
             replies += client_path.find_replies(clients or {})
     steps += map(describe_replies, replies)
     senders = find_senders(cluster, service)
-    steps += describe_senders(cluster, service, senders)
+    steps += describe_senders(cluster, service, senders, path.findings)
     conclusion = conclude(Results(path, steps, own, replies))
     events = [each for each in cluster.events if (each.about_kind, each.about) == ("Service", service.key)]
     return Explanation(

@@ -80,8 +80,10 @@ def find_senders(cluster: ClusterState, service: Service) -> tuple[Sender, ...]:
     return tuple(sorted(senders, key=lambda sender: (not sender.problems, sender.node)))
 
 
-def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[Sender]) -> Iterator[Finding]:
-    """Yield the steps for what works or is unknown.  The check `egress` has found the problems."""
+def describe_senders(
+    cluster: ClusterState, service: Service, senders: Sequence[Sender], found: Iterable[Finding]
+) -> Iterator[Finding]:
+    """Yield the steps for what works or is unknown.  The check `egress` has `found` the problems."""
     try:
         request = read_egress(service) if asks_for_egress(cluster, service) else None
     except EgressMistake:
@@ -89,7 +91,10 @@ def describe_senders(cluster: ClusterState, service: Service, senders: Sequence[
     if request is None:
         return
     addresses = ", ".join(filter(None, service.ingress_ips))
-    if sending := [sender for sender in senders if sender.pods and {*sender.problems} <= _STILL_SENDING]:
+    fails = any((each.check, each.severity) == (StepName.EGRESS, "error") for each in found)
+    if sending := [
+        each for each in senders if each.pods and (not fails or {*each.problems} <= _STILL_SENDING)
+    ]:
         destinations = some(map(str, request.destinations)) or "the outside"
         if exceptions := some(map(str, request.exceptions)):
             destinations += f", except {exceptions}"

@@ -48,7 +48,8 @@ def rank(finding: Finding) -> tuple[bool, ...]:
         finding.check == StepName.EGRESS,  # clients come before egress,
         not finding.symptom & Symptom.DOWN,  # a dead node before all that fails with it,
         not finding.remedy.words,  # a finding with a remedy before one without,
-        finding.grade == "possible",  # and a known cause before a symptom or a guess
+        finding.grade == "possible",  # a known cause before a symptom or a guess,
+        {each.kind for each in finding.subjects} == {"Node"},  # and its own fault before one of its node
     )
 
 

@@ -218,6 +218,7 @@ class Search:
     def _call_servers(self, topology: Topology, pods: Sequence[Pod], vip: str) -> list[Outcome]:
         lans = [lan for lan in range(1, topology.lans + 1) if lan not in topology.exempt_lans]
         servers = SERVER[0], NARROW_SERVER[0], *map(server_of, lans)
+        servers = servers[:1] if topology.workload == "calls-to-one-server" else servers
         with ExitStack() as calls:
             expected = {calls.enter_context(Call(pod, server)): vip for pod in pods for server in servers}
             expected |= {calls.enter_context(Call(pod, FAR_POD)): pod.addresses[0] for pod in pods}

@@ -33,7 +33,7 @@ class Topology:
     node_rp_filter: int = 0
     exempt_lans: tuple[int, ...] = ()
     """The LANs in `crier.dev/egress-except`."""
-    workload: Literal["calls", "calls-and-dead-ends", "quiet", "no-pods"] = "calls"
+    workload: Literal["calls", "calls-and-dead-ends", "calls-to-one-server", "quiet", "no-pods"] = "calls"
     """The dead ends are a server that is down, and one-way UDP."""
     gateway: Literal["", "router", "dead"] = ""
     """What the pool names in `crier.dev/gateways`."""
@@ -99,7 +99,7 @@ def _draw_service(rng: random.Random, network: Topology) -> Topology:
         return topology
     if network.platform.plugin != "netfilter" or rng.random() < 0.25:  # the plugin serves only eth0
         return replace(topology, pool="off-subnet")
-    return Topology(
+    on_vlan = Topology(
         platform=network.platform,
         stateful_router=network.stateful_router,
         router_rp_filter=rng.choice((0, 1)),
@@ -108,3 +108,5 @@ def _draw_service(rng: random.Random, network: Topology) -> Topology:
         protocols=topology.protocols,
         pool=rng.choice(("vlan", "unnumbered")),
     )
+    # With one server, only a comparison of the nodes shows that it is not down.
+    return replace(on_vlan, workload="calls-to-one-server") if on_vlan.pool == "vlan" else on_vlan

@@ -142,7 +142,7 @@ def test_each_problem_is_one_finding_with_a_remedy(kind: str) -> None:
     assert step.remedy
     assert (step.grade == "possible") == (kind in ("no_ports", "no_path", "no_replies", "of_a_newer_speaker"))
     (works,) = [step.text for step in egress_steps(state) if step.state == "ok"]
-    assert works.startswith("3 pods" if kind in ("host_network", "two_services") else "1 pod on iris1 sends")
+    assert works.startswith("3 pods" if step.state == "warn" else "1 pod on iris1 sends")
 
 
 def test_a_wrong_annotation_is_a_finding() -> None:

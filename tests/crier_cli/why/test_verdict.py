@@ -17,7 +17,7 @@ from crier_cli.why.client_location import ClientLocation, Machine, find_location
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.command import Explanation, explain
 from crier_cli.why.verdict import RULE, Reach
-from tests.crier.diagnosis.builders import UP, WEB, with_dead_node, with_host, with_sessions
+from tests.crier.diagnosis.builders import TWO_NETWORKS, UP, WEB, with_dead_node, with_host, with_sessions
 from tests.crier_cli.admission_states import limited
 from tests.crier_cli.builders import NODES, change_documents, cluster
 
@@ -168,3 +168,11 @@ def test_bgp_brings_a_shared_address_to_a_node_without_the_pod() -> None:
     }
     state = with_sessions(replace(state, services=shares), **dict.fromkeys(NODES, UP))
     assert "has the policy Local, but no pod on iris2, iris3" in why(state).conclusion
+
+
+def test_a_fault_of_the_address_comes_before_one_of_its_node() -> None:
+    state, routes = off_subnet()
+    strict = {"interfaces": TWO_NETWORKS, "sysctls": {"all": {"rp_filter": 1}}, "rp_filter_drops": 3}
+    assert (
+        "is in no subnet" in why(with_host(state, "iris1", routes=routes, **strict), from_here(0)).conclusion
+    )

@@ -8,6 +8,7 @@ Needs root.  Each seed is one topology.  The exit status is 1 if a verdict is fa
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import sys
 import time
@@ -49,7 +50,9 @@ def main() -> int:
     for seed in range(options.seed, options.seed + options.seeds):
         by_platform[draw_topology(seed).platform].append(seed)
     with ProcessPoolExecutor(options.jobs) as pool:
-        longest_first = sorted(by_platform.values(), key=len, reverse=True)
+        size = math.ceil(options.seeds / options.jobs)  # so that no job has to wait for a long one
+        parts = (seeds[at : at + size] for seeds in by_platform.values() for at in range(0, len(seeds), size))
+        longest_first = sorted(parts, key=len, reverse=True)
         failed = sorted(seed for seeds in pool.map(run_seeds, longest_first) for seed in seeds)
     print(f"failed seeds: {failed}" if failed else f"{options.seeds} topologies have passed")
     return 1 if failed else 0
