@@ -160,9 +160,8 @@ class ClientPath:
         proofs = {sender: each for sender, each in results.items() if not policies[sender]}
         if not proofs:
             why = f"{some(policies.values())} may block the nodes"
-            return step(
-                StepName.CLIENT, "skipped", f"{address} port {port}: not tested from the nodes, because {why}"
-            )
+            text = f"{address} port {port}: not tested from the nodes, because {why}"
+            return step(StepName.CLIENT, "skipped", text)
         text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
         fault = self._fault(port, [node], proofs.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
@@ -252,7 +251,8 @@ class ClientPath:
             return self._explain_no_route_back(fault, nodes, location.source)
         if doubt := f"{policy} may block it" if policy else location.doubt:
             return _skip(result.address, f"{HERE} gets no connection to port {result.port}; {doubt}")
-        fault = replace(fault, symptom=Symptom.CLIENTS if nodes_connect else Symptom.CLIENTS | fault.symptom)
+        is_only_here = nodes_connect and not result.accepted
+        fault = replace(fault, symptom=Symptom.CLIENTS if is_only_here else Symptom.CLIENTS | fault.symptom)
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
             f"the node's route back to {HERE}",
@@ -262,7 +262,7 @@ class ClientPath:
             look = watch_packets(words, HERE, "host", result.address)
             evidence = "it answers frames that bypass the kernel of this machine"
             return replace(fault, remedy=look, evidence=evidence, causes=own_faults)
-        if nodes_connect and not result.accepted:
+        if is_only_here:
             causes = "a firewall that admits only the cluster", *own_faults
             return replace(fault, evidence="other nodes get replies", causes=causes)
         return fault

@@ -49,7 +49,7 @@ def rank(finding: Finding) -> tuple[bool, ...]:
         not finding.symptom & Symptom.DOWN,  # a dead node before all that fails with it,
         not finding.remedy.words,  # a finding with a remedy before one without,
         finding.grade == "possible",  # a known cause before a symptom or a guess,
-        {each.kind for each in finding.subjects} == {"Node"},  # and its own fault before one of its node
+        _is_only_about_nodes(finding),  # and its own fault before one of its node
     )
 
 
@@ -64,8 +64,10 @@ def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
 
 def _can_explain(finding: Finding, step: Finding) -> bool:
     """Return False for a fault of other nodes than those between which a connection has failed."""
-    nodes = {subject for subject in finding.subjects if subject.kind == "Node"}
-    is_elsewhere = (
-        step.check == StepName.CLIENT and nodes and nodes.isdisjoint((*step.subjects, *step.suspects))
-    )
+    is_involved = not {*finding.subjects}.isdisjoint((*step.subjects, *step.suspects))
+    is_elsewhere = step.check == StepName.CLIENT and _is_only_about_nodes(finding) and not is_involved
     return step.is_problem and bool(finding.explains & step.symptom) and not is_elsewhere
+
+
+def _is_only_about_nodes(finding: Finding) -> bool:
+    return {each.kind for each in finding.subjects} == {"Node"}

@@ -131,6 +131,7 @@ def test_the_error_of_a_check_is_the_first_line(name: str, monkeypatch: pytest.M
     assert not found.conclusion.startswith("It works")
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize("subject", [Subject("Service", KEY), Subject("Address", WEB)], ids=str)
 @pytest.mark.parametrize("name", RULES)
 def test_so_is_any_error_that_a_check_may_get(
@@ -142,6 +143,7 @@ def test_so_is_any_error_that_a_check_may_get(
     assert (found.verdict, found.remedy, status) == ("partial", "repair it", Exit.WRONG)
 
 
+@pytest.mark.variants
 @pytest.mark.parametrize("name", RULES)
 def test_an_error_about_others_does_not_appear(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     others = *named("Service", "default/other"), *named("Address", "10.20.30.2"), *named("Node", "iris2")

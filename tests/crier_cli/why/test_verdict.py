@@ -127,7 +127,7 @@ def test_a_dead_node_comes_before_the_connections_to_its_pod(to_pod: tuple[Conne
     found = why(state, from_here(2))
     assert found.conclusion.startswith("It works only in part: iris3: answers on no port: it is down")
     assert found.command == "kubectl describe node iris3"
-    assert not any("tcpdump" in step.remedy for step in found.steps if step.step == "port")
+    assert not any("tcpdump" in step.remedy for step in found.steps)
 
 
 def test_a_dead_node_without_its_pods_does_not_appear() -> None:
