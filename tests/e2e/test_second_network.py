@@ -103,7 +103,7 @@ def warnings(lab, reason):
 
 def why(lab, service):
     tools = Tools(lab.cluster.run.directory / "kubeconfig-nodes")
-    return tools.why(service, lab.lan.host("control-plane").netns)["conclusion"]
+    return tools.ask(lab.lan.host("control-plane").netns, "why", service)["conclusion"]
 
 
 def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
