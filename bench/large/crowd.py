@@ -42,7 +42,7 @@ from memberlist.wire.messages import (
 from memberlist.wire.packet import MAX_PACKET, Wire
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.ownership import messages as handover_messages
-from speaker.dataplane.ownership.messages import MAX_TOLD, Records
+from speaker.dataplane.ownership.messages import MAX_RECORDS_PER_DATAGRAM, Records
 from speaker.dataplane.ownership.record import Record, group, ungroup
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import ABILITIES, MemberMetadata
@@ -145,7 +145,7 @@ class Crowd:
     async def _greet(self, to: Address) -> None:
         """Send the records of each member to a speaker that has joined, as real ones do."""
         for name, records in self._records.items():
-            self._tell(name, dict(islice(records.items(), MAX_TOLD)), to)
+            self._tell(name, dict(islice(records.items(), MAX_RECORDS_PER_DATAGRAM)), to)
             await trio.lowlevel.checkpoint()
 
 

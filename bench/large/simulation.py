@@ -26,7 +26,7 @@ from memberlist.wire.messages import Suspect
 from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.effects import Command, Effect, Effects
 from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
-from speaker.dataplane.ownership.effects import StartAnswering, StopAnswering
+from speaker.dataplane.ownership.effects import StartResponding, StopResponding
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.ipc.messages import Vip
@@ -77,7 +77,7 @@ class LargeCluster(SpeakerSimulation):
         records = {address: Record(2, node, node) for address, node in self.places.items()}
         for name, speaker in self.speakers.items():
             own = {address: Record(1, name, name) for address, node in self.places.items() if node == name}
-            speaker.ownership.learn((records | own).items(), self.now)  # the owner writes the second
+            speaker.ownership.handle_records((records | own).items(), self.now)  # the owner writes the second
             super()._configure(speaker)
             speaker.host.core.has_joined = True  # or each one that a new speaker dials would greet all others
         self.run(1.5)
@@ -111,11 +111,11 @@ class LargeCluster(SpeakerSimulation):
         self.log.clear()
 
     def _perform_on_lan(self, speaker: Speaker, effect: Effect) -> None:
-        if self._is_ready and isinstance(effect, StartAnswering):
+        if self._is_ready and isinstance(effect, StartResponding):
             node = effect.stand_in_for or speaker.name
             if node != self.places[effect.address]:
                 self.places[effect.address], self.taken[effect.address] = node, self.now
-        elif self._is_ready and isinstance(effect, StopAnswering):
+        elif self._is_ready and isinstance(effect, StopResponding):
             self.stopped_at = self.now
         super()._perform_on_lan(speaker, effect)
 

@@ -20,7 +20,7 @@ class Nodes(Protocol):
 
     def works(self, node: str, restriction: int) -> bool: ...
 
-    def can_answer(self, node: str, restriction: int) -> bool: ...
+    def can_respond(self, node: str, restriction: int) -> bool: ...
 
     def judge(self, node: str, restriction: int) -> _Judgement: ...
 
@@ -42,13 +42,13 @@ def find_owner(
     """
     holder = present if present and nodes.works(present, restriction) else None
     # Without a record, a node may have the VIP although its speaker does not run.
-    can_get = nodes.works if present is None else nodes.can_answer
+    can_get = nodes.works if present is None else nodes.can_respond
     if not tiers:  # MetalLB's speakers know none of the tests, and all must elect the same node
         return next((name for name in candidates if name == holder or can_get(name, restriction)), None)
     for tier in split(candidates, tiers):
         if holder and holder in tier and nodes.judge(holder, restriction).verdict is not False:
             first = tier[:1] if moves and tier[0] == candidates[0] else ()
-            return _find_serving(nodes, first, restriction, nodes.can_answer) or holder
+            return _find_serving(nodes, first, restriction, nodes.can_respond) or holder
         if found := _find_serving(nodes, tier, restriction, can_get):
             return found
     # No node is known to serve it, so a move would end connections for nothing.
@@ -71,7 +71,7 @@ def find_speaker(nodes: Nodes, candidates: Iterable[str], restriction: int) -> s
     """
     first: dict[bool | None, str] = {}
     for name in candidates:
-        if nodes.can_answer(name, restriction):
+        if nodes.can_respond(name, restriction):
             verdict = nodes.judge(name, restriction).verdict
             if verdict:
                 return name

@@ -34,9 +34,9 @@ MAX_SHOWN: Final = 6
 GOSSIP: Final = {
     "indirectPing": "ping it for me",
     "SilentSpeaker": "its speaker is silent; check its node",
-    "Unanswered": "its addresses get no answer",
-    "Question": "do you answer for the address?",
-    "Confirmation": "these are my addresses",
+    "AwayNodeUnreachable": "its addresses get no answer",
+    "OwnershipQuery": "do you answer for the address?",
+    "OwnershipReply": "these are my addresses",
     "Records": "who owns which address",
 }
 """Words for the messages of memberlist and of the speakers."""

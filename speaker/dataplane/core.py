@@ -1,13 +1,14 @@
-"""The sans-I/O core of the data plane: gossip's events, away nodes, ownership, self-checks and their timers.
+"""The sans-I/O core of the data plane: gossip's events, away nodes, failover, self-checks and their timers.
 
 `dataplane.py` drives it with sockets and the clock, and the tests' simulation with a virtual LAN.
 
 A method that returns `Effects` is a generator, and does nothing until the driver iterates over it.  The
-driver performs each effect before it takes the next one.  So the gratuitous ARP of a take-over leaves before
+driver performs each effect before it takes the next one.  So the gratuitous ARP of a failover leaves before
 the core does its bookkeeping.  After each input, the driver must read `next_deadline` again.
 
-When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_catch_up` lets
-`Ownership` decide about the first few VIPs, and `_emit` yields their frames.  Further ticks do the rest.
+When a node dies, `handle_gossip_event` only notes that, and makes `tick` due.  There, `_apply_member_changes`
+lets `Ownership` decide about the first batch of VIPs, and `_emit` yields `StartResponding` for each, followed
+by `Command.FLUSH_GRATUITOUS`.  Further ticks handle the remaining batches.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from speaker.dataplane.effects import (
     Effects,
     MarkNodesLost,
     PublishMetadata,
-    QueryNode,
+    ResolveNode,
     SendSelfCheck,
     SetMemberMacs,
     SetPacketFilter,
@@ -34,10 +35,16 @@ from speaker.dataplane.effects import (
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.own_state import OwnState
-from speaker.dataplane.ownership.core import SLICE, Ownership
-from speaker.dataplane.ownership.dialogue import Dialogue
-from speaker.dataplane.ownership.effects import Announce, CheckAnswers, NoteAnswer, ReportEvent, Send
+from speaker.dataplane.ownership.core import BATCH_SIZE, Ownership
+from speaker.dataplane.ownership.effects import (
+    CheckVipReplies,
+    NoteVipReply,
+    ReportEvent,
+    SendGossip,
+    SendGratuitous,
+)
 from speaker.dataplane.ownership.effects import Effect as OwnershipEffect
+from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import AT_ONCE
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import Target
@@ -50,7 +57,8 @@ from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState, Vip
 
 _FLUSH_FIRST: Final = 16
-"""Number of effects after which the first frames are sent, so that they do not wait for all effects."""
+"""Number of effects after which the first gratuitous ARP is sent, so that it does not wait for all effects.
+"""
 _MEMBER_EVENTS: Final = {
     Joined: "member_joined",
     Left: "member_left",
@@ -62,6 +70,10 @@ _MEMBER_EVENTS: Final = {
 
 
 class DataPlaneCore:
+    """Makes all decisions of the data plane.  It takes events and the time, and yields effects for the
+    driver.
+    """
+
     def __init__(
         self,
         settings: DataPlaneSettings,
@@ -69,7 +81,9 @@ class DataPlaneCore:
         now: float,
         rng: random.Random,
     ) -> None:
-        """`look_up` returns a member as gossip knows it now.  It is None if gossip is disabled."""
+        """Start without VIPs.  `look_up` returns a member as gossip knows it now; it is None if gossip is
+        disabled.
+        """
         me = settings.node_name
         self._settings, self._has_gossip = settings, look_up is not None
         self.own = OwnState()
@@ -78,12 +92,17 @@ class DataPlaneCore:
             me, membership=self._has_gossip, policy=settings.conflict_policy, probe_time=settings.probe_time
         )
         self.peers = Peers(me, look_up or (lambda _: None), settings.stand_in_time, balances=settings.balance)
-        self.dialogue = Dialogue(self.ownership, self.peers, rng)
+        self.peer_protocol = PeerProtocol(self.ownership, self.peers, rng)
         self.failover = FailoverTimes(settings.failover_time, self.ownership.has_vips)
         # `rng` may cost a system call for each number, and the self-checks shuffle all VIPs.
         fast_rng = random.Random(rng.getrandbits(64))
         self.self_checks = SelfChecks(
-            self.ownership, self.peers, self.dialogue, settings.self_check_interval, now=now, rng=fast_rng
+            self.ownership,
+            self.peers,
+            self.peer_protocol,
+            settings.self_check_interval,
+            now=now,
+            rng=fast_rng,
         )
         self.leaves_gossip = False
         """True if the driver must announce that this member leaves.  `stop` sets it."""
@@ -103,7 +122,7 @@ class DataPlaneCore:
         if self.peers.is_outdated:
             return AT_ONCE
         return min(
-            self.ownership.count_at,
+            self.ownership.frame_count_due_at,
             self.peers.kernels.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
             self.ownership.next_deadline(),
@@ -112,12 +131,12 @@ class DataPlaneCore:
 
     def tick(self, now: float) -> Effects:
         """Do the work that is due.  Facts come first, so that `Ownership` decides with the newest ones."""
-        if now >= self.ownership.count_at:
+        if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
-        yield from self._catch_up(now)
+        yield from self._apply_member_changes(now)
         if now >= self.peers.kernels.next_deadline():
-            yield from map(QueryNode, self.peers.tick(now))
-            yield from self._catch_up(now)
+            yield from map(ResolveNode, self.peers.tick(now))
+            yield from self._apply_member_changes(now)
         if now >= self.own.interfaces.carrier.next_deadline():
             yield Command.READ_LINKS
         if now >= self.ownership.next_deadline():
@@ -135,24 +154,24 @@ class DataPlaneCore:
         yield from self._update_queried_nodes()  # first, or the packet filter would drop the replies
         yield from map(SendSelfCheck, queries)
         yield from dict.fromkeys(
-            QueryNode(node, each.interfaces) for each in queries for node in each.control
+            ResolveNode(node, each.interfaces) for each in queries for node in each.control
         )
         self.self_checks.schedule_round(now)
 
-    def announce_all(self) -> Effects:
-        """Announce each VIP of this node once.  Yields checkpoints."""
+    def send_all_gratuitous(self) -> Effects:
+        """Send one gratuitous ARP for each VIP that this node owns.  Yields checkpoints."""
         for number, address in enumerate(tuple(self.ownership.addresses()), 1):
             if self.ownership.owns(address):
-                yield Announce(address, 1)
-            if number % SLICE == 0:
+                yield SendGratuitous(address, 1)
+            if number % BATCH_SIZE == 0:
                 yield Command.CHECKPOINT
 
     def stop(self, now: float) -> Effects:
-        """Let other speakers answer for all VIPs.  The process may end when `ownership.answering` is False.
+        """Hand all VIPs over to peers.  The process may exit when `ownership.is_responding` is False.
 
         If the node is leaving too, other nodes take the VIPs over.  If only this speaker stops, the node
-        keeps its traffic: the other speakers answer with this node's MAC address.  In that case this
-        speaker does not leave gossip, so that the others treat it as after a crash.
+        keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
+        speaker does not leave gossip, so that its peers treat it as after a crash.
         """
         staying = self.peers.kernels.vips_can_stay and self._settings.node_name not in self.peers.leaving
         self.own.stopping, self.leaves_gossip = staying, not staying
@@ -163,7 +182,7 @@ class DataPlaneCore:
 
     def apply_desired_state(self, state: DecodedState, clock: Callable[[], float]) -> Effects:
         """Apply a new desired state.  Yields checkpoints."""
-        before, self.desired, self.dialogue.texts = self.desired.blocks, state, state.texts
+        before, self.desired, self.peer_protocol.texts = self.desired.blocks, state, state.texts
         if state.blocks != before:
             yield SetPacketFilter(state.blocks, self._queried_nodes)
         # Meanwhile the metadata must hold for old and new VIPs.  If it described only the new ones, a node
@@ -185,7 +204,7 @@ class DataPlaneCore:
             wanted = state.entries.get(address, ())
             if self.ownership.entries(address) != wanted:
                 changes[address] = wanted
-            if number % SLICE == 0:
+            if number % BATCH_SIZE == 0:
                 yield from self._emit(self.ownership.apply_changes(changes, clock(), more=True), clock())
                 changes = {}
                 yield Command.CHECKPOINT
@@ -211,7 +230,7 @@ class DataPlaneCore:
         yield from self._publish_metadata(now)
 
     def set_minimum_members(self, minimum: int, now: float) -> Effects:
-        """Answer for no VIP while fewer members are reachable, this one included."""
+        """Respond for no VIP while fewer members are reachable, including this speaker."""
         if self.peers.minimum != minimum:
             self.peers.minimum = minimum
             yield from self._refresh_peers(now)
@@ -219,43 +238,43 @@ class DataPlaneCore:
     # ----------------------------------------------------------------------------------- from gossip
 
     def handle_gossip_open(self, now: float) -> Effects:
-        self.ownership.open(now)
+        self.ownership.handle_gossip_start(now)
         for name in (self._settings.node_name, *self.peers.view.members):
             self.peers.notice(name)
-        yield from self._catch_up(now)
+        yield from self._apply_member_changes(now)
 
     def handle_joined(self, now: float) -> Effects:
-        """Handle the first list of members.  This speaker may answer now, if its BPF program is ready."""
+        """Handle the first list of members.  This speaker may respond now, if its BPF program is ready."""
         self.own.knows_members = True
-        yield from self._catch_up(now)
+        yield from self._apply_member_changes(now)
         if self.own.bpf_program.ready:
-            yield from self._emit(self.ownership.joined(now), now)
+            yield from self._emit(self.ownership.handle_first_contact(now), now)
         else:
-            self.ownership.wait(now)
+            self.ownership.wait_for_bpf_program(now)
         yield Snapshot.MEMBERS
 
     def handle_gossip_event(self, event: Event, now: float, unix_time: float) -> Effects:
-        """Handle an event of memberlist.  Raises BadHandoverMessage if it is an invalid message."""
-        # Report the event before its consequences: the time between them is the time of a take-over.
+        """Handle an event of memberlist.  Raises BadPeerMessage if it is an invalid message."""
+        # Report the event before its consequences: the time between them is the duration of a takeover.
         if isinstance(event, UserMessage | Lagged):
             yield from self._reply_to_pending()
         elif isinstance(event, Conflict):
             yield ReportEvent("name_conflict", event.node.name, "another member uses this name")
         elif what := _MEMBER_EVENTS.get(type(event)):
             yield ReportEvent(what, event.node.name, f"{event.node.address}:{event.node.port}")
-        yield from self._emit(self.dialogue.handle(event, now, unix_time), now)
+        yield from self._emit(self.peer_protocol.handle(event, now, unix_time), now)
 
     def merge_state(self, state: bytes, clock: Callable[[], float], unix_time: float) -> Effects:
-        """Handle the records of a push/pull.  Yields checkpoints.  Raises BadHandoverMessage."""
+        """Handle the records of a push/pull.  Yields checkpoints.  Raises BadPeerMessage."""
         yield from self._reply_to_pending()
-        for effects in self.dialogue.merge_state(state, clock, unix_time):
+        for effects in self.peer_protocol.merge_state(state, clock, unix_time):
             yield from self._emit(effects, clock())
             yield Command.CHECKPOINT
             yield from self._reply_to_pending()
 
     def _reply_to_pending(self) -> Effects:
-        """Reply to the requests that have arrived, before another speaker's message makes this node stop."""
-        if self.ownership.answering:
+        """Reply to the ARP requests that have arrived, before a peer's message makes this speaker stop."""
+        if self.ownership.is_responding:
             yield Command.REPLY_TO_PENDING
 
     # ---------------------------------------------------------------------------------- from layer 2
@@ -264,7 +283,7 @@ class DataPlaneCore:
         """Handle an ARP or NDP frame in which another sender uses a VIP."""
         if use is Use.ANSWERED:
             self.self_checks.monitor.answered(vip, sender)
-        yield from self._emit(self.ownership.heard(vip, sender, now, probing=use is Use.PROBED), now)
+        yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
     def handle_node_reply(self, target: Target, interface: str) -> None:
         self.peers.kernels.answered(target, interface)
@@ -275,7 +294,7 @@ class DataPlaneCore:
 
     def handle_frame_count(self, frames: int, now: float) -> None:
         """Handle the number of frames that this node has received from the LANs with VIPs."""
-        self.ownership.count_frames(frames, now)
+        self.ownership.handle_frame_count(frames, now)
 
     def set_node_addresses(
         self, addresses: Mapping[str, str], now: float, *, has_lost_gossip_address: bool = False
@@ -284,7 +303,7 @@ class DataPlaneCore:
         self.own.addresses = addresses
         if self._has_gossip:
             self.peers.is_disabled, self.peers.is_outdated = has_lost_gossip_address, True
-        yield from self._emit(self.ownership.node_addresses(addresses, now), now)
+        yield from self._emit(self.ownership.update_node_addresses(addresses, now), now)
         yield Snapshot.ADDRESSES
 
     def set_links(self, interfaces: LinkState, now: float) -> Effects:
@@ -310,16 +329,16 @@ class DataPlaneCore:
             self.own.metadata = metadata
             yield PublishMetadata(member_metadata.encode(metadata))
             self.peers.set_own(metadata)
-            yield from self._catch_up(now)
+            yield from self._apply_member_changes(now)
 
     def _refresh_peers(self, now: float) -> Effects:
         """Let `Ownership` decide again, because something other than gossip has changed the peers."""
         self.peers.is_outdated = True
-        yield from self._catch_up(now)
+        yield from self._apply_member_changes(now)
 
-    def _catch_up(self, now: float) -> Effects:
+    def _apply_member_changes(self, now: float) -> Effects:
         if self.peers.is_outdated:
-            yield from self._emit(self.dialogue.catch_up(now), now)
+            yield from self._emit(self.peer_protocol.apply_member_changes(now), now)
 
     def _emit(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Yield the effects of a decision and all that follows from it, the most urgent first."""
@@ -335,32 +354,32 @@ class DataPlaneCore:
 
     def _route(self, effects: Sequence[OwnershipEffect], now: float) -> Effects:
         """Pass each effect to the driver or to the self-checks.  Frames leave before gossip messages do."""
-        for number, effect in enumerate(self.dialogue.address(effects, now), 1):
+        for number, effect in enumerate(self.peer_protocol.route_effects(effects, now), 1):
             match effect:
-                case Send():
-                    yield Command.FLUSH
+                case SendGossip():
+                    yield Command.FLUSH_GRATUITOUS
                     yield effect
-                case CheckAnswers(address, speaker):
+                case CheckVipReplies(address, speaker):
                     yield from self.self_checks.handle_unheard(address, speaker, now)
-                case NoteAnswer(address):
+                case NoteVipReply(address):
                     self.self_checks.own_node.handle_heard(address)
                 case _:
                     yield effect
             if number == _FLUSH_FIRST:
-                yield Command.FLUSH
-        yield Command.FLUSH
+                yield Command.FLUSH_GRATUITOUS
+        yield Command.FLUSH_GRATUITOUS
 
     def _report_decisions(self) -> Effects:
         generation = self.own.generation if self.ownership.changing else self._next_generation
         if (generation, self.ownership.decided) != (self.own.generation, self._reported_decisions):
             self.own.generation, self._reported_decisions = generation, self.ownership.decided
             yield Snapshot.VIPS
-        if self.ownership.may_answer and not self._reported_joined:  # also if it has reached no other member
+        if self.ownership.may_respond and not self._reported_joined:  # also if it has reached no other member
             self._reported_joined = True
             yield Snapshot.MEMBERS
 
     def _follow_peers(self, now: float) -> Effects:
-        """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after a take-over."""
+        """Adapt to a new view of the peers.  This takes 0.3 ms, so it comes after the gratuitous ARP."""
         before, view = self._seen, self.peers.view
         self._seen = view
         self._update_failover_time()

@@ -26,7 +26,7 @@ from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
-from speaker.dataplane.ownership.messages import BadHandoverMessage
+from speaker.dataplane.ownership.messages import BadPeerMessage
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
@@ -160,7 +160,7 @@ class DataPlane:
     def _on_gossip_event(self, event: Event) -> None:
         try:
             self._perform(self.core.handle_gossip_event(event, trio.current_time(), time.time()))
-        except BadHandoverMessage as problem:
+        except BadPeerMessage as problem:
             log.debug("handover_message_unreadable", why=str(problem))
 
     def reconnecting(self, address: str) -> None:
@@ -174,12 +174,12 @@ class DataPlane:
         return self.core.failover.for_member(node)
 
     def get_state(self, *, join: bool) -> bytes:
-        return self.core.dialogue.get_state(join=join)
+        return self.core.peer_protocol.get_state(join=join)
 
     async def merge_state(self, state: bytes) -> None:
         try:
             await self._perform_in_slices(self.core.merge_state(state, trio.current_time, time.time()))
-        except BadHandoverMessage as problem:
+        except BadPeerMessage as problem:
             log.debug("handover_message_unreadable", why=str(problem))
 
     # ---------------------------------------------------------------------------------- from layer 2
@@ -250,7 +250,7 @@ class DataPlane:
         """Announce all VIPs of this node every `interval` seconds, plus or minus 10 %.  Never returns."""
         while True:
             await trio.sleep(interval * rng.uniform(0.9, 1.1))
-            await self._perform_in_slices(self.core.announce_all())
+            await self._perform_in_slices(self.core.send_all_gratuitous())
 
     async def leave(self) -> None:
         """Let other speakers answer for all VIPs, and wait until they confirm it, or for a timeout."""
@@ -258,5 +258,5 @@ class DataPlane:
         async with trio.open_nursery() as nursery:
             if self.gossip is not None and self.core.leaves_gossip:
                 nursery.start_soon(self.gossip.leave)
-            while self.ownership.answering:
+            while self.ownership.is_responding:
                 await self._performed.wait()

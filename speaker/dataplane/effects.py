@@ -19,7 +19,7 @@ from speaker.dataplane.self_check.monitor import Query
 class Command(Enum):
     """The effects without arguments."""
 
-    FLUSH = auto()
+    FLUSH_GRATUITOUS = auto()
     """Send the gratuitous ARP and NDP frames that are due."""
     REPLY_TO_PENDING = auto()
     """Reply to the ARP and NDP requests that wait in the sockets."""
@@ -46,7 +46,7 @@ class PublishMetadata(Struct, frozen=True):
     encoded: bytes
 
 
-class QueryNode(Struct, frozen=True):
+class ResolveNode(Struct, frozen=True):
     """Send a unicast ARP or NDP request to another node.  Pass the reply to `handle_node_reply`."""
 
     target: Target
@@ -54,7 +54,9 @@ class QueryNode(Struct, frozen=True):
 
 
 class SendSelfCheck(Struct, frozen=True):
-    """Ask the LAN which hosts have a VIP.  Call `handle_self_check_sent` if a frame has left."""
+    """Send an ARP request for a VIP, to see which hosts respond.  Call `handle_self_check_sent` if a frame
+    has left.
+    """
 
     query: Query
 
@@ -65,7 +67,7 @@ class SetPacketFilter(Struct, frozen=True):
     vip_blocks: Mapping[int, AbstractSet[int]]
     """See `DecodedState.blocks`."""
     queried_nodes: frozenset[bytes]
-    """The IP addresses of the nodes that get a `QueryNode`."""
+    """The IP addresses of the nodes that get a `ResolveNode`."""
 
 
 class SetMemberMacs(Struct, frozen=True):
@@ -85,7 +87,7 @@ Effect: TypeAlias = (
     | Command
     | Snapshot
     | PublishMetadata
-    | QueryNode
+    | ResolveNode
     | SendSelfCheck
     | SetPacketFilter
     | SetMemberMacs

@@ -15,7 +15,7 @@ from speaker.dataplane.effects import (
     Effect,
     MarkNodesLost,
     PublishMetadata,
-    QueryNode,
+    ResolveNode,
     SendSelfCheck,
     SetMemberMacs,
     SetPacketFilter,
@@ -25,14 +25,14 @@ from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
-    Announce,
-    QueryVip,
     ReportEvent,
-    Send,
+    ResolveVip,
+    SendGossip,
+    SendGratuitous,
     SendProbe,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
@@ -40,6 +40,8 @@ from speaker.dataplane.reports.snapshots import StatusReports
 
 
 class Performer(msgspec.Struct, frozen=True):
+    """Translates each effect into a call of the layer 2 driver, of gossip, or of the reports."""
+
     core: DataPlaneCore
     l2: Layer2Driver
     gossip: Gossip | None
@@ -51,8 +53,8 @@ class Performer(msgspec.Struct, frozen=True):
 
     def perform(self, effect: Effect) -> None:
         match effect:
-            case StartAnswering():
-                self._start_answering(effect)
+            case StartResponding():
+                self._start_responding(effect)
             case ReportEvent(what, subject, why, mac):
                 self.reports.events.report(what, subject, why, mac)
             case Command():
@@ -61,7 +63,7 @@ class Performer(msgspec.Struct, frozen=True):
                 self.reports.outbox.mark(effect.value)
             case MarkNodesLost(names) if self.lost_nodes is not None:
                 self.lost_nodes.add(names)
-            case Send(speakers, payload) if self.gossip is not None:
+            case SendGossip(speakers, payload) if self.gossip is not None:
                 self.gossip.send(speakers, payload)
             case PublishMetadata(encoded) if self.gossip is not None:
                 self.gossip.set_metadata(encoded)
@@ -70,17 +72,17 @@ class Performer(msgspec.Struct, frozen=True):
             case _:
                 self._perform_on_lan(effect)
 
-    def _start_answering(self, effect: StartAnswering) -> None:
+    def _start_responding(self, effect: StartResponding) -> None:
         owner_macs = None
         if effect.stand_in_for is None:
             self.on_answering(effect.address, True)
         else:
             owner_macs = self.core.peers.view.away_macs.get(effect.stand_in_for, {})
-        self.l2.start_answering(pack(effect.address), effect.interfaces, owner_macs)
+        self.l2.start_responding(pack(effect.address), effect.interfaces, owner_macs)
 
     def _run(self, command: Command) -> None:
         match command:
-            case Command.FLUSH:
+            case Command.FLUSH_GRATUITOUS:
                 self.l2.flush()
             case Command.REPLY_TO_PENDING:
                 self.l2.answer_waiting()
@@ -91,18 +93,18 @@ class Performer(msgspec.Struct, frozen=True):
 
     def _perform_on_lan(self, effect: Effect) -> None:
         match effect:
-            case QueryNode(target, interfaces):
+            case ResolveNode(target, interfaces):
                 self.l2.query_node(target.address, target.mac, interfaces)
-            case StopAnnouncing(address):
-                self.l2.stop_announcing(pack(address))
-            case StopAnswering(address):
-                self.l2.stop_answering(pack(address))
+            case StopGratuitous(address):
+                self.l2.stop_gratuitous(pack(address))
+            case StopResponding(address):
+                self.l2.stop_responding(pack(address))
                 self.on_answering(address, False)
-            case Announce(address, rounds):
+            case SendGratuitous(address, rounds):
                 self.l2.announce(pack(address), rounds)
             case SendProbe(address, interfaces):
                 self.l2.probe(pack(address), interfaces)
-            case QueryVip(address, interfaces):
+            case ResolveVip(address, interfaces):
                 self.l2.query(pack(address), interfaces)
             case SendSelfCheck(query):
                 if self.l2.query(pack(query.address), query.interfaces):

@@ -111,7 +111,7 @@ class Availability:
 
     # ------------------------------------------------------------------------------ does a node work?
 
-    def can_answer(self, node: str, restriction: int) -> bool:
+    def can_respond(self, node: str, restriction: int) -> bool:
         """Return whether the node's speaker runs, and no interface has failed for this `Vip.restriction`."""
         return self.is_reachable(node) and node != self.stopping and self.has_interface(node, restriction)
 
@@ -119,7 +119,7 @@ class Availability:
         """Return whether a node can get the packets for a VIP, with or without its speaker."""
         if node in self.away:
             return self.has_interface(node, restriction)
-        return self.can_answer(node, restriction)
+        return self.can_respond(node, restriction)
 
     def is_reachable(self, node: str) -> bool:
         return self.reachable is None or node in self.reachable

@@ -196,7 +196,7 @@ class Standalone:
 
     async def _decide(self) -> None:
         """Update ranks and desired state."""
-        if not self.dataplane.ownership.may_answer:
+        if not self.dataplane.ownership.may_respond:
             return  # other machines may be found soon
         election, others = self._election, tuple(self._machines())
         passing = {vip.address for vip in self._vips} - self._failures.keys()
@@ -264,7 +264,7 @@ class Standalone:
         return StandaloneDocument(
             node=self._node,
             version=__version__,
-            joined=self.dataplane.ownership.may_answer,
+            joined=self.dataplane.ownership.may_respond,
             majority=Majority(
                 reachable=self._election.reachable,
                 needed=self._election.minimum,

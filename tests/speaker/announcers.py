@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import Effect, QueryVip, ReportEvent, TellRecord
-from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.effects import Effect, ReportEvent, ResolveVip, SendRecord
+from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import PeerView
@@ -74,18 +74,18 @@ def member(
     `abilities`: those of the other speakers.
     """
     announcer = Ownership(me, membership=True, policy=policy)
-    announcer.open(now - 1.0)
+    announcer.handle_gossip_start(now - 1.0)
     sees(announcer, set(others), now - 1.0, speakers=dict.fromkeys(others, abilities))
-    announcer.joined(now - 1.0)
+    announcer.handle_first_contact(now - 1.0)
     apply(announcer, desired(*(candidates or (me,)), tiers=tiers), now)
     return announcer
 
 
 def take(announcer: Ownership, speaker: str, now: float, address: str = VIP) -> list[Effect]:
     """Let `Ownership` learn that another speaker answers for the VIP."""
-    before = record(announcer, address) or NOBODY
+    before = record(announcer, address) or NO_RECORD
     after = Record(before.version + 1, speaker, speaker)
-    return announcer.learn([(address, after)], now, speaker)
+    return announcer.handle_records([(address, after)], now, speaker)
 
 
 def record(announcer: Ownership, address: str = VIP) -> Record | None:
@@ -95,12 +95,12 @@ def record(announcer: Ownership, address: str = VIP) -> Record | None:
 
 def acts(effects: Iterable[Effect]) -> list[Effect]:
     """Leave out the reported events, the records, and the queries that only speakers of MetalLB need."""
-    return [effect for effect in effects if not isinstance(effect, ReportEvent | QueryVip | TellRecord)]
+    return [effect for effect in effects if not isinstance(effect, ReportEvent | ResolveVip | SendRecord)]
 
 
 def told(effects: Iterable[Effect]) -> list[str | None]:
     """Return the speakers that get the record of the VIP; None stands for all."""
-    return [effect.speaker for effect in effects if isinstance(effect, TellRecord)]
+    return [effect.speaker for effect in effects if isinstance(effect, SendRecord)]
 
 
 def reported(effects: Iterable[Effect]) -> list[tuple[str, str]]:

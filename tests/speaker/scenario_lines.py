@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from speaker.dataplane.ownership.effects import (
-    AskSuccessor,
     Effect,
+    QuerySuccessor,
     ReportEvent,
-    StartAnswering,
-    StopAnswering,
-    TellRecord,
+    SendRecord,
+    StartResponding,
+    StopResponding,
 )
 from speaker.dataplane.ownership.record import Record
 
@@ -20,14 +20,14 @@ def describe(effects: Sequence[Effect], written: Record | None) -> Iterator[str]
     why = next((effect.why for effect in effects if isinstance(effect, ReportEvent)), "it gives no reason")
     for effect in effects:
         match effect:
-            case StartAnswering(_, _, away):
+            case StartResponding(_, _, away):
                 who = f"in place of {away}'s speaker" if away else "with its own MAC address"
                 yield f"answers {who}: {why}"
-            case StopAnswering():
+            case StopResponding():
                 yield f"stops answering: {why}"
-            case AskSuccessor(_, other):
+            case QuerySuccessor(_, other):
                 yield f"asks {other} to answer"
-            case TellRecord(_, None) if written is not None:
+            case SendRecord(_, None) if written is not None:
                 yield f"writes the record: {_render(written)}"
 
 

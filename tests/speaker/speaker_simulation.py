@@ -27,7 +27,7 @@ from speaker.dataplane.effects import (
     Command,
     Effect,
     PublishMetadata,
-    QueryNode,
+    ResolveNode,
     SendSelfCheck,
     SetPacketFilter,
 )
@@ -38,11 +38,11 @@ from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.respond import Use
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
-    Announce,
-    Send,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
+    SendGossip,
+    SendGratuitous,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import LIST_TIMEOUT
@@ -104,7 +104,7 @@ class Speaker(Delegate):
         return self.core.failover.for_member(node)
 
     def local_state(self, join: bool) -> bytes:
-        return self.core.dialogue.get_state(join=join)
+        return self.core.peer_protocol.get_state(join=join)
 
     def merge_remote_state(self, state: bytes, join: bool) -> None:
         self._simulation.at(0.0, partial(self._simulation.merge, self, state))
@@ -228,7 +228,7 @@ class SpeakerSimulation(Simulation):
         self._end_if_stopped(speaker)
 
     def _end_if_stopped(self, speaker: Speaker) -> None:
-        if speaker.stops and not speaker.ownership.answering and speaker.host.running:
+        if speaker.stops and not speaker.ownership.is_responding and speaker.host.running:
             self.crash(speaker.name)
 
     def set_fault(self, name: str, fault: Serving) -> None:
@@ -431,7 +431,7 @@ class SpeakerSimulation(Simulation):
     def _perform_effect(self, speaker: Speaker, effect: Effect) -> None:
         host = speaker.host
         match effect:
-            case Send(names, payload) if host.running:
+            case SendGossip(names, payload) if host.running:
                 self._perform(host, host.core.send_user(names, payload))
             case PublishMetadata(encoded):
                 speaker.metadata = encoded
@@ -447,20 +447,20 @@ class SpeakerSimulation(Simulation):
 
     def _perform_on_lan(self, speaker: Speaker, effect: Effect) -> None:
         match effect:
-            case StartAnswering(vip, _, away):
+            case StartResponding(vip, _, away):
                 if not away and speaker.answering.get(vip) != speaker.name:
                     speaker.announcements.start(vip, self.now)
                 speaker.answering[vip] = away or speaker.name
-            case StopAnnouncing(vip):
+            case StopGratuitous(vip):
                 speaker.announcements.stop(vip)
-            case StopAnswering(vip):
+            case StopResponding(vip):
                 speaker.answering.pop(vip, None)
                 speaker.announcements.stop(vip)
-            case Announce(vip, rounds):
+            case SendGratuitous(vip, rounds):
                 speaker.announcements.start(vip, self.now, rounds or ROUNDS)
-            case Command.FLUSH:
+            case Command.FLUSH_GRATUITOUS:
                 self._announce(speaker)
-            case QueryNode(target):
+            case ResolveNode(target):
                 self._query_node(speaker, target)
             case SendSelfCheck(query):
                 speaker.core.handle_self_check_sent(query, self.now)

@@ -27,7 +27,7 @@ from tests.speaker.scenario_lines import describe
 from tests.speaker.speaker_simulation import Speaker, SpeakerSimulation
 
 SCENARIOS = sorted(Path(__file__).with_name("scenarios").glob("*.txt"))
-SETTLED = 12.0
+CONVERGENCE_TIME = 12.0
 """Seconds after an input in which the cluster becomes steady."""
 
 
@@ -49,7 +49,7 @@ class Scenario(SpeakerSimulation):
             has_isolated_ports="isolated ports" in setup,
         )
         self.has_second_lan = "a second LAN" in setup
-        self.run(SETTLED)
+        self.run(CONVERGENCE_TIME)
         self.lines.clear()
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
@@ -59,13 +59,13 @@ class Scenario(SpeakerSimulation):
     def _launch(self, name: str) -> Speaker:
         """Describe the speaker's effects before its records and questions are encoded."""
         speaker = super()._launch(name)
-        address = speaker.core.dialogue.address
+        address = speaker.core.peer_protocol.route_effects
 
         def describe_and_address(effects: Sequence[Effect], now: float) -> Iterator[Effect]:
             self._describe(speaker, effects)
             return address(effects, now)
 
-        speaker.core.dialogue.address = describe_and_address
+        speaker.core.peer_protocol.route_effects = describe_and_address
         return speaker
 
     def _describe(self, speaker: Speaker, effects: Sequence[Effect]) -> None:
@@ -80,7 +80,7 @@ class Scenario(SpeakerSimulation):
         for pattern, action in self._inputs.items():
             if found := re.fullmatch(pattern, what):
                 action(*found.groups())
-                self.run(SETTLED)
+                self.run(CONVERGENCE_TIME)
                 return [*self.lines, *map(self._state, self.sides)]
         raise ValueError(f"unknown input: {what}")
 

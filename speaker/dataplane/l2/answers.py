@@ -136,7 +136,7 @@ class Layer2:
         self._queried_nodes.clear()
         self._queried_nodes.update(addresses)
 
-    def start_answering(
+    def start_responding(
         self,
         address: bytes,
         interfaces: Interfaces,
@@ -162,7 +162,7 @@ class Layer2:
             self._add_answer(interface, address, interfaces, now, effects)
         return effects
 
-    def stop_answering(self, address: bytes) -> list[LinkEffect]:
+    def stop_responding(self, address: bytes) -> list[LinkEffect]:
         """Stop answering and probing for an address."""
         effects: list[LinkEffect] = []
         self._answered.pop(address, None)
@@ -172,7 +172,7 @@ class Layer2:
             self._remove_answer(interface, address, effects)
         return effects
 
-    def stop_announcing(self, address: bytes) -> None:
+    def stop_gratuitous(self, address: bytes) -> None:
         """Stop announcing a VIP, but continue to answer for it."""
         for index in self._interfaces:
             self._schedule.stop((address, index))

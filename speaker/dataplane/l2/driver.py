@@ -134,15 +134,15 @@ class Layer2Driver:
                 log.warning("filter_not_set", interface=sockets.link.name, error=problem)
                 self._open(sockets.link)
 
-    def start_answering(
+    def start_responding(
         self, address: bytes, interfaces: Interfaces, owner: Mapping[str, bytes] | None = None
     ) -> None:
-        """Answer for a VIP; see `Layer2.start_answering`."""
-        self._apply(self.layer2.start_answering(address, interfaces, trio.current_time(), owner))
+        """Answer for a VIP; see `Layer2.start_responding`."""
+        self._apply(self.layer2.start_responding(address, interfaces, trio.current_time(), owner))
         self._wake_announcements.set()
 
-    def stop_answering(self, address: bytes) -> None:
-        self._apply(self.layer2.stop_answering(address))
+    def stop_responding(self, address: bytes) -> None:
+        self._apply(self.layer2.stop_responding(address))
 
     def answer_waiting(self) -> None:
         """Answer the queries that have arrived, before another speaker's message ends the answers for a VIP.
@@ -160,8 +160,8 @@ class Layer2Driver:
         names = {name for lan in self.lans for name in self.subnets.interfaces.get(lan, ())}
         return count_received(names or {link.name for link in self.lan_links})
 
-    def stop_announcing(self, address: bytes) -> None:
-        self.layer2.stop_announcing(address)
+    def stop_gratuitous(self, address: bytes) -> None:
+        self.layer2.stop_gratuitous(address)
 
     def announce(self, address: bytes, rounds: int | None) -> None:
         self.layer2.announce(address, rounds, trio.current_time())

@@ -1,49 +1,61 @@
-"""Decides which speaker answers for each VIP.  Does no I/O.
+"""Layer 2 failover: decides which speaker responds to ARP and NDP for each VIP.  Does no I/O.
 
-Read `decision` first: it has the theory of operation, and the rules for one VIP.  `core` applies them to all
-VIPs, and `docs/ownership.md` has the map.  These are the details.
+Read `decision` first: it has the theory of operation, and the rules for one VIP.  `core` applies the rules to
+all VIPs, and `docs/ownership.md` has the map.  In this package, "gratuitous ARP" includes the unsolicited
+neighbor advertisement of IPv6, and "ARP request" includes the neighbor solicitation.
 
-Records.  If a speaker must stop and no other one answers, it *releases* the VIP: it writes a record without a
-speaker.  The owner that remains after a partition announces the VIP again.  All speakers learn all records.
+From a node's death to the gratuitous ARP:
 
-A speaker that starts answers for nothing until it has reached another one and has had 0.2 s to get the
-records; if it reaches none, it waits for 3 s.  So a node that returns does not take its VIPs back.
+    PeerProtocol.apply_member_changes   gossip has reported the node as unreachable
+    Ownership.update_members            queues the node's VIPs
+    machine.advance                     collects the facts about one VIP, and gets `Result.RESPOND`
+    Actions.start_responding            requests the effect `StartResponding`, which schedules gratuitous ARP
+    Command.FLUSH_GRATUITOUS            sends the frames, before any gossip message
 
-A take-over is *provisional* if the new owner has no majority or gets no frame from the LAN, because it may be
-the one that is cut off (`provisional`).  It hands the VIP over to the first candidate when that one returns.
-The take-over becomes final after the first frame, with a delay as long as the silence was: at least 0.5 s, at
-most 3 s.  A silence that ends in the moment of the take-over is too short for this rule, so the VIP can move
-then.
+Start-up.  A starting speaker responds for no VIP until it has reached a peer and has had 0.2 s to get the
+ownership records.  If it reaches no peer, it waits for 3 s.  So a node that returns does not take its VIPs
+back.
 
-A speaker sends a record:
-- to all when it has written it: three times within 0.3 s, because datagrams can be lost,
-- to a speaker that joins gossip or returns, that announces one of its VIPs, or that sends a lower record,
-- twice a second to a speaker that must answer or hand over.  Only ten witnesses of the VIP do that.
+Provisional takeovers.  A new owner that has no majority, or receives no frame from the LAN, may itself be the
+node that is cut off (`provisional`).  It hands the VIP over to the first candidate when that candidate
+returns.  The takeover becomes final after the first frame, with a delay as long as the silence was: at least
+0.5 s, at most 3 s.  A silence that ends at the moment of the takeover is too short for this rule, so the VIP
+can move then.
 
-A speaker that finds its own name in a record answers if its node is a candidate, and releases the VIP
-otherwise.  A second owner that stops sends the record of the first one to all.  Then the first one announces
-the VIP again.  No other VIP is announced when a speaker returns.
+Records.  All speakers learn all records.  A speaker sends a record:
 
-Hand-overs.  The new node is the first candidate whose speaker runs.  If that speaker hangs meanwhile, the
-next one is asked, and keeps the VIP. If the first one wakes, it ignores the old question, provided that the
-new record reaches it within 10 ms.  Otherwise both answer until they have compared their records (rule 4).  A
-speaker that starts agrees only when its kernel can find the open connections.  There are six reasons for a
-hand-over:
+- to all peers when it has written the record: three times within 0.3 s, because datagrams can be lost,
+- to a peer that joins gossip or returns, that sends gratuitous ARP for a local VIP, or that sends a lower
+  record,
+- twice a second to a peer that must respond or hand over.  Only the ten witnesses of the VIP do that.
 
-- The owner is no candidate any more.
+A speaker that must stop while no peer responds *releases* the VIP: it writes a record without a responder.  A
+speaker that finds its own name in a record responds if its node is a candidate, and releases the VIP
+otherwise.
+
+Split brain.  The losing owner broadcasts the winner's record, and the winner then repeats its gratuitous ARP.
+No other VIP gets gratuitous ARP when a speaker returns.
+
+Handovers.  The successor is the first candidate whose speaker runs.  If the successor hangs, the next
+candidate is queried, and keeps the VIP.  When the hung speaker wakes, it ignores the old query, provided that
+the new record reaches it within 10 ms.  Otherwise both respond until they have compared their records.  A
+starting speaker accepts a handover only when its BPF program can find the open connections.  A handover has
+one of six reasons:
+
+- The owner is no longer a candidate.
 - The owner cannot serve the VIP, and another candidate can (`Availability.judge`).
 - Another node has become the first candidate, or a node of a better tier works again.
 - The VIP had no record, and its first candidate runs now.  When a whole cluster boots, the first speaker
   takes all VIPs.
-- The owner's speaker is back, so the stand-in asks this one.
-- The speaker stops.  It waits for a second at most, and does so also if it is alone: another speaker may just
-  be starting, and must learn which node has the VIPs.
+- The owner's speaker is back, so its stand-in (which does proxy ARP for it) returns the VIP.
+- The responder stops.  It waits for a second at most, even if it is alone: a peer may just be starting, and
+  must learn which node has the VIPs.
 
-Address conflicts.  If another host answers a probe, the node reports that; with `--conflict-policy=yield` it
-also leaves the address to this host.  By default, an owner answers each foreign announcement with its own, at
-most every 10 s (`conflicts`).  An address counts as a node's if the kubelet reports it, or if one speaker
-publishes it and another one finds that the node answers for it.  One speaker's word is not enough, because a
-stolen token could silence any VIP then.
+Address conflicts.  If another host replies to an ARP probe, the node reports the conflict; with
+`--conflict-policy=yield` it also leaves the address to that host.  By default, an owner defends its VIP
+against foreign gratuitous ARP, at most every 10 s (`conflicts`).  An address counts as a node's own if the
+kubelet reports it, or if one speaker publishes it and a second speaker sees that node reply for it.  One
+speaker's word is not enough, because a stolen token could then silence any VIP.
 
 `tests/speaker/scenarios` has short examples.
 """

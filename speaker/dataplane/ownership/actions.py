@@ -4,38 +4,38 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from speaker.dataplane.ownership import without_records
+from speaker.dataplane.ownership import legacy_speakers
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL, find_delay
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Result
 from speaker.dataplane.ownership.effects import (
-    Announce,
-    AskPredecessor,
-    AskSuccessor,
     Effect,
-    QueryVip,
+    QueryPredecessor,
+    QuerySuccessor,
     ReportEvent,
+    ResolveVip,
+    SendGratuitous,
     SendProbe,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
-    TellRecord,
+    SendRecord,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
 from speaker.dataplane.ownership.facts import Facts
-from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, NO_TIMEOUT, Questions
-from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, NO_TIMEOUT, PendingQueries
+from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.dataplane.ownership.state import (
     IDLE,
-    Answering,
     HandingOver,
     Idle,
     InUse,
     NextProbe,
-    NextQuestion,
+    NextQuery,
     Overdue,
     Owned,
     Phase,
     Probing,
+    Responding,
     StandingIn,
     VipState,
     Waiting,
@@ -44,7 +44,7 @@ from speaker.dataplane.ownership.timers import NEVER
 
 
 class Step(NamedTuple):
-    """One decision about a VIP, and what it was made from."""
+    """One decision about a VIP, with the phase and the facts that it was made from."""
 
     vip: VipState
     before: Phase
@@ -53,7 +53,7 @@ class Step(NamedTuple):
 
 
 class Actions:
-    """The actions for one input, which arrives at the time `now`.  They append to `effects`."""
+    """Performs the actions for one input, which arrives at the time `now`.  They append to `effects`."""
 
     def __init__(self, context: Context, now: float, effects: list[Effect]) -> None:
         self._context, self._now, self._effects = context, now, effects
@@ -67,8 +67,8 @@ class Actions:
     def remove(self, vip: VipState) -> None:
         """End all work for a VIP that is no longer in the desired state."""
         if not isinstance(vip.phase, (Idle, Waiting)):
-            self._effects.append(StopAnswering(vip.address))
-        if vip.answering:
+            self._effects.append(StopResponding(vip.address))
+        if vip.is_responding:
             self._effects.append(ReportEvent("withdrew", vip.address, "removed from the desired state"))
         self._enter(vip, IDLE)
 
@@ -77,9 +77,9 @@ class Actions:
         if kind is Idle:
             return IDLE
         if kind is Waiting:
-            return Waiting(Questions(decision.asks, decision.until))
+            return Waiting(PendingQueries(decision.queried, decision.until))
         if kind is HandingOver:
-            assert isinstance(before, Answering)
+            assert isinstance(before, Responding)
             return HandingOver(interfaces=before.interfaces, why=before.why, node=vip.stand_in_for)
         interfaces = self._context.select_own(vip)
         if kind is Probing:
@@ -97,34 +97,38 @@ class Actions:
 
     # ------------------------------------------------------------------------------------------ the LAN
 
-    def start_answering(self, step: Step) -> None:
+    def start_responding(self, step: Step) -> None:
+        """Start to reply to ARP requests.  For an owner, this also schedules the gratuitous ARP of a
+        failover.
+        """
         vip = step.vip
-        assert isinstance(vip.phase, Answering)
-        self._context.repeats.stop(vip.address)
-        self._effects.append(StartAnswering(vip.address, vip.phase.interfaces, vip.stand_in_for))
+        assert isinstance(vip.phase, Responding)
+        self._context.retransmitter.stop(vip.address)
+        self._effects.append(StartResponding(vip.address, vip.phase.interfaces, vip.stand_in_for))
 
-    def stop_answering(self, step: Step) -> None:
-        """End the answers or the probes, if there were any."""
+    def stop_responding(self, step: Step) -> None:
+        """End the ARP replies or the ARP probes, if there were any."""
         if not isinstance(step.before, (Idle, Waiting)):
-            self._effects.append(StopAnswering(step.vip.address))
+            self._effects.append(StopResponding(step.vip.address))
 
     def update_interfaces(self, step: Step) -> None:
         vip, phase = step.vip, step.vip.phase
-        assert isinstance(phase, (Probing, Answering))
+        assert isinstance(phase, (Probing, Responding))
         before, phase.interfaces = phase.interfaces, self._context.select_own(vip)
-        if vip.answering and phase.interfaces != before:
-            self._effects.append(StartAnswering(vip.address, phase.interfaces, vip.stand_in_for))
+        if vip.is_responding and phase.interfaces != before:
+            self._effects.append(StartResponding(vip.address, phase.interfaces, vip.stand_in_for))
 
-    def announce_again(self, step: Step) -> None:
-        """Announce a VIP for which this node has answered with its own MAC address before.
+    def repeat_gratuitous(self, step: Step) -> None:
+        """Send gratuitous ARP after a cancelled handover.
 
-        Layer 2 announces only new answers, and another node may have announced the VIP meanwhile.
+        `StartResponding` sends it only on new interfaces, but the successor may have attracted the clients
+        meanwhile.
         """
         if isinstance(step.before, HandingOver) and step.before.node is None:
-            self._effects.append(Announce(step.vip.address, None))
+            self._effects.append(SendGratuitous(step.vip.address, None))
 
     def start_probes(self, step: Step) -> None:
-        """Send the first probe, or send it soon if there are many new addresses."""
+        """Send the first ARP probe, or delay it if many new addresses are being probed."""
         vip = step.vip
         assert isinstance(vip.phase, Probing)
         if delay := find_delay(self._timers.count(NextProbe)):
@@ -140,44 +144,44 @@ class Actions:
     def probe_later(self, step: Step) -> None:
         self._timers.set(step.vip.address, self._now + RETRY_INTERVAL, NextProbe())
 
-    # ---------------------------------------------------------------------------------------- questions
+    # ------------------------------------------------------------------------------------------ queries
 
-    def ask_predecessors(self, step: Step) -> None:
+    def query_predecessors(self, step: Step) -> None:
         assert isinstance(step.vip.phase, Waiting)
-        self.ask(step.vip, step.vip.phase.questions)
+        self.send_queries(step.vip, step.vip.phase.queries)
 
-    def drop_questions(self, step: Step) -> None:
-        """Wait only for the replies that the decision still needs."""
+    def drop_queries(self, step: Step) -> None:
+        """Wait only for the ownership replies that the decision still needs."""
         assert isinstance(step.vip.phase, Waiting)
-        step.vip.phase.questions.speakers &= step.decision.asks
+        step.vip.phase.queries.speakers &= step.decision.queried
 
-    def ask_successor(self, step: Step) -> None:
-        """Ask the successor to answer, unless this speaker does so already."""
+    def query_successor(self, step: Step) -> None:
+        """Offer the VIP to the successor with an ownership query, unless such a query is already open."""
         vip, phase, leaving = step.vip, step.vip.phase, self._election.leaving
         assert isinstance(phase, HandingOver)
-        successor = next(iter(step.decision.asks), None)
-        # A speaker that must stop now needs a timeout, also for a hand-over that began earlier.
-        is_asking = phase.questions is not None and not (leaving and phase.questions.until == NEVER)
-        if is_asking and phase.successor == successor:
+        successor = next(iter(step.decision.queried), None)
+        # A speaker that must stop now needs a timeout, also for a handover that began earlier.
+        is_querying = phase.queries is not None and not (leaving and phase.queries.until == NEVER)
+        if is_querying and phase.successor == successor:
             return
-        # The successor may wait for the API server.  But the kubelet kills a process that does not end.
+        # The successor may wait for the API server.  But the kubelet kills a process that does not exit.
         timeout = HANDOVER_TIMEOUT if leaving else NO_TIMEOUT
-        is_mute = successor is not None and without_records.is_mute(self._election, successor)
-        if successor is not None and is_mute:
-            timeout = min(timeout, without_records.find_timeout(self._election, successor, self._now))
-        elif successor is not None and not without_records.is_older(self._election, successor):
-            self.tell(vip, successor)  # it must write a higher record
-        phase.successor, phase.questions = successor, Questions(step.decision.asks, self._now + timeout)
-        self._effects.append(StopAnnouncing(vip.address))  # or the clients would come back
-        self.ask(vip, phase.questions)
-        if is_mute:
-            self._effects.append(QueryVip(vip.address, phase.interfaces))
+        ignores_queries = successor is not None and legacy_speakers.ignores_queries(self._election, successor)
+        if successor is not None and ignores_queries:
+            timeout = min(timeout, legacy_speakers.find_timeout(self._election, successor, self._now))
+        elif successor is not None and not legacy_speakers.is_legacy(self._election, successor):
+            self.send_record(vip, successor)  # the successor must write a higher record
+        phase.successor, phase.queries = successor, PendingQueries(step.decision.queried, self._now + timeout)
+        self._effects.append(StopGratuitous(vip.address))  # or the clients would return to this node
+        self.send_queries(vip, phase.queries)
+        if ignores_queries:
+            self._effects.append(ResolveVip(vip.address, phase.interfaces))
 
-    def ask(self, vip: VipState, questions: Questions) -> None:
-        """Ask other speakers whether they answer for the VIP, and set the timer for the next question."""
-        self._timers.set(vip.address, questions.count(self._now), NextQuestion())
-        ask = AskSuccessor if isinstance(vip.phase, HandingOver) else AskPredecessor
-        self._effects.extend(ask(vip.address, speaker) for speaker in sorted(questions.speakers))
+    def send_queries(self, vip: VipState, queries: PendingQueries) -> None:
+        """Send an ownership query to each of the peers, and set the timer for the next query."""
+        self._timers.set(vip.address, queries.count(self._now), NextQuery())
+        query = QuerySuccessor if isinstance(vip.phase, HandingOver) else QueryPredecessor
+        self._effects.extend(query(vip.address, speaker) for speaker in sorted(queries.speakers))
 
     # ------------------------------------------------------------------------------ notes for later decisions
 
@@ -185,66 +189,70 @@ class Actions:
         if step.decision.until < NEVER:
             self._timers.set(step.vip.address, step.decision.until, Overdue())
 
-    def note_take_over(self, step: Step) -> None:
-        """Remember from which node this one takes the VIP without a hand-over."""
+    def note_takeover(self, step: Step) -> None:
+        """Remember the node from which this node takes the VIP in a failover."""
         vip, node = step.vip, step.facts.record.node
-        assert isinstance(vip.phase, Answering)
+        assert isinstance(vip.phase, Responding)
         if node not in ("", self._me) and not self._election.reaches(node, vip.entry, vip.phase.interfaces):
             vip.taken_from = node
-            self._election.note_take_over(vip.address, node, vip.phase.interfaces, self._now)
+            self._election.note_takeover(vip.address, node, vip.phase.interfaces, self._now)
 
-    def note_place(self, step: Step) -> None:
-        """Remember that the API names the owner.  If it names the former node again, the VIP moves."""
+    def note_placement(self, step: Step) -> None:
+        """Remember that the API names the owner as first candidate.  If it names the former node again, the
+        VIP moves.
+        """
         if step.vip.owner == step.vip.entry.candidates[0]:
             step.vip.first_candidate_at_takeover = step.vip.owner
 
     # ------------------------------------------------------------------------------------------ records
 
     def write_record(self, step: Step) -> None:
-        """Write that this speaker answers."""
+        """Write a record with this speaker as the responder."""
         self.write(step.vip, step.vip.stand_in_for or self._me, self._me, was_alone=_is_lone_owner(step))
 
-    def outbid_record(self, step: Step) -> None:
-        """Write a higher record than the rival's, and win back the hosts that have heard the rival."""
+    def reassert_record(self, step: Step) -> None:
+        """Outbid the rival's record, and win back the hosts that have received the rival's gratuitous ARP."""
         self.write_record(step)
         if step.facts.record.speaker != self._me:
-            step.vip.insisted_at = self._now
-            self._effects.append(Announce(step.vip.address, None))
+            step.vip.reasserted_at = self._now
+            self._effects.append(SendGratuitous(step.vip.address, None))
 
-    def mark_record(self, step: Step) -> None:
-        """Note in the record that this speaker is alone.  It may have lost the last other one only now."""
+    def mark_record_alone(self, step: Step) -> None:
+        """Note in the record that this speaker is alone.  It may have lost its last peer only now."""
         if _is_lone_owner(step):
             step.vip.replace(Record(step.facts.record.version, self._me, self._me, was_alone=True))
 
     def release_record(self, step: Step) -> None:
-        """Write that this speaker does not answer, unless the kernel does, because it has the address.
+        """Write a record without a responder, unless this node's kernel responds because it has the address.
 
-        If this speaker was a stand-in, the other node keeps the VIP.
+        If this speaker was a stand-in, the away node remains the owner.
         """
         if step.vip.address not in self._context.node_addresses:
             node = step.facts.record.node
             self.write(step.vip, node if node != self._me else "", "")
 
-    def appoint_owner(self, step: Step) -> None:
+    def assign_owner(self, step: Step) -> None:
         assert step.decision.owner is not None
         self.write(step.vip, step.decision.owner, step.decision.owner)
 
-    def spread_record(self, step: Step) -> None:
-        """Send the record to all.  Its speaker must announce the VIP again, or may have forgotten it."""
-        self._context.repeats.tell_all(step.vip.address, self._now, self._effects)
+    def broadcast_record(self, step: Step) -> None:
+        """Send the record to all peers.  Its responder must repeat its gratuitous ARP, or may have forgotten
+        the VIP.
+        """
+        self._context.retransmitter.broadcast(step.vip.address, self._now, self._effects)
 
     def write(self, vip: VipState, node: str, speaker: str, *, was_alone: bool = False) -> None:
-        """Replace the record, and tell it to the other speakers."""
+        """Replace the record by the next version, and broadcast it."""
         is_first = vip.record is None
-        vip.replace(Record((vip.record or NOBODY).version + 1, node, speaker, was_alone))
+        vip.replace(Record((vip.record or NO_RECORD).version + 1, node, speaker, was_alone))
         if is_first:  # the first candidate has not failed, but starts later, and gets the VIP then
             vip.first_candidate_at_takeover = node
         if self._election.membership:
             vip.written_at = self._now
-            self._context.repeats.tell_all(vip.address, self._now, self._effects)
+            self._context.retransmitter.broadcast(vip.address, self._now, self._effects)
 
-    def tell(self, vip: VipState, speaker: str) -> None:
-        self._effects.append(TellRecord(vip.address, speaker))
+    def send_record(self, vip: VipState, speaker: str) -> None:
+        self._effects.append(SendRecord(vip.address, speaker))
 
     # ------------------------------------------------------------------------------------------- events
 

@@ -1,16 +1,16 @@
-"""Deals with other hosts that use a VIP: probes before this node answers, and defences afterwards.
+"""Address conflict detection: ARP probes before this node uses a VIP, and its defence afterwards.
 
-The probes are those of RFC 5227 section 2.1.1 and RFC 4862 section 5.4, but with less time.  RFC 5227 takes 4
+The probes are those of RFC 5227 section 2.1.1 and RFC 4862 section 5.4, but take less time.  RFC 5227 takes 4
 to 9 seconds, because a switch port may still be blocked by the spanning tree, and wireless hosts may sleep.
-Here the interfaces have been up for a long time, hosts on a LAN answer within milliseconds, and the user
-waits for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
+Here the interfaces have been up for a long time, hosts on a LAN reply within milliseconds, and the user waits
+for the new Service.  So the same three probes are sent within 600 ms (`--probe-time`).
 
-The node probes addresses that appear after the first desired state.  After a restart or a failure, it probes
+The node probes addresses that appear after the first desired state.  After a restart or a failover, it probes
 only untried addresses (`Vip.untried`) that have no record yet, because no client uses those.
 
-Switches and hosts use the last announcement that they received.  So the owner announces the VIP
-again, at most once every `DEFEND_INTERVAL`.  It never stops answering, because any host can forge an
-announcement (RFC 5227 section 2.4, rule c).
+Switches and hosts believe the last gratuitous ARP that they received.  So the owner defends its VIP with
+gratuitous ARP of its own, at most once every `DEFEND_INTERVAL`.  It never stops responding, because any host
+can forge gratuitous ARP (RFC 5227 section 2.4, rule c).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from speaker.dataplane.ownership.effects import Announce, Effect, ReportEvent
+from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGratuitous
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 
@@ -27,7 +27,7 @@ PROBES: Final = 3
 RETRY_INTERVAL: Final = 10.0
 """Seconds until the next probes for an address that another host has."""
 MAX_KNOWN: Final = 65536
-"""Largest number of addresses that are remembered.  The node answers for further addresses without probes."""
+"""Largest number of addresses that are remembered.  Further addresses are used without probes."""
 
 _GROUP: Final = 64
 _GROUP_INTERVAL: Final = 0.02
@@ -35,10 +35,12 @@ _GROUP_INTERVAL: Final = 0.02
 
 
 class NewAddresses:
-    """Knows which addresses need probes."""
+    """Remembers the addresses that have been in the desired state, because only new addresses need ARP
+    probes.
+    """
 
     def __init__(self, duration: float) -> None:
-        """`duration`: seconds for all probes of an address; 0 disables them."""
+        """Spread the probes of an address over `duration` seconds; 0 disables them."""
         self.interval = duration / PROBES
         self._known: set[str] = set()
 
@@ -51,19 +53,25 @@ class NewAddresses:
 
 
 def find_delay(probing: int) -> float:
-    """Return the seconds until the first probe for an address, while so many others are being probed."""
+    """Return the seconds until the first probe for an address, while `probing` other addresses are being
+    probed.
+    """
     return probing // _GROUP * _GROUP_INTERVAL
 
 
 DEFEND_DELAY: Final = 0.2
-"""Seconds from a conflicting announcement to the defence.  The sender may be the new owner: a node that has
-just returned, which gossip has not reported yet.  An immediate defence would take the VIP back from it."""
+"""Seconds from a conflicting gratuitous ARP to the defence.  The sender may be the new owner: a node that has
+just returned, which gossip has not reported yet.  An immediate defence would take the VIP back from that
+node.
+"""
 DEFEND_INTERVAL: Final = 10.0
 """Shortest time in seconds between two defences of a VIP (RFC 5227 section 1.1)."""
 
 
 def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Effect]:
-    """Report a conflict, and announce the VIP again unless the policy is `REPORT`."""
+    """Report a conflict, and send gratuitous ARP.  With the policy `REPORT`, send none against a foreign
+    host.
+    """
     if sender.speaker:
         yield ReportEvent("contradicted", address, f"speaker {sender.speaker} also announced it", sender.mac)
     else:
@@ -71,4 +79,4 @@ def defend(address: str, sender: Sender, policy: ConflictPolicy) -> Iterator[Eff
         mac = f", MAC address {sender.mac}," if sender.mac else ""
         yield ReportEvent("conflict", address, f"{host}{mac} also announced it", sender.mac)
     if not sender.is_other_host or policy is not ConflictPolicy.REPORT:
-        yield Announce(address, 1)
+        yield SendGratuitous(address, 1)

@@ -9,69 +9,75 @@ from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
-from speaker.dataplane.ownership.record_repeats import RecordRepeats
+from speaker.dataplane.ownership.retransmits import RecordRetransmitter
 from speaker.dataplane.ownership.state import Owned, Timer, VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER, TimerQueue, Timers
 from speaker.ipc.messages import Vip
 from speaker.settings import ConflictPolicy
 
 RETURN_DELAY: Final = 0.2
-"""Seconds until an owner announces a VIP again that had a second owner, for the hosts near that one."""
+"""Seconds after a split brain until the winner repeats its gratuitous ARP, for the hosts near the loser."""
 
 
 class Context:
+    """Holds what the state machines of all VIPs share: the election, the timers and the local interfaces."""
+
     def __init__(self, election: OwnerElection, policy: ConflictPolicy, probe_interval: float) -> None:
         self.election = election
         self.policy = policy
         self.probe_interval = probe_interval
-        """Seconds between two probes for a new VIP."""
-        self.may_answer = not election.membership
-        """True if this node may answer for VIPs.  See `Ownership.may_answer`."""
+        """Seconds between two ARP probes for a new VIP."""
+        self.may_respond = not election.membership
+        """See `Ownership.may_respond`."""
         self.listens_until = NEVER if election.membership else LONG_AGO
-        """The time until which the other speakers may still send records to this one, which has started."""
+        """Until when peers may still send their records to this speaker, which has just started."""
         self.subnets = Subnets()
         self.node_addresses: Mapping[str, str] = {}
         """The addresses that this node has itself, with their interfaces."""
         self.timers: Timers[Timer] = Timers(get_args(Timer))
-        self.repeats = RecordRepeats()
-        self.announce_again = TimerQueue()
-        """For each VIP that had a second owner, the time of the next announcement."""
-        self.answered: dict[str, None] = {}
-        """The VIPs for which this speaker answers."""
+        self.retransmitter = RecordRetransmitter()
+        self.repeat_gratuitous = TimerQueue()
+        """For each VIP that had a split brain, the time of the next gratuitous ARP."""
+        self.responding: dict[str, None] = {}
+        """The VIPs for which this speaker responds."""
         self.unsettled: dict[str, None] = {}
-        """The VIPs for which no speaker answers.  Each change of the members can affect them."""
+        """The VIPs that have no responder.  Each change of the members can affect them."""
         self.decided = 0
         """Number of decisions until now.  It also grows if only the name of an owner changes."""
 
     def next_deadline(self) -> float:
-        return min(self.timers.next(), self.repeats.due.next(), self.announce_again.next())
+        return min(self.timers.next(), self.retransmitter.due.next(), self.repeat_gratuitous.next())
 
-    def announce_later(self, vip: VipState, now: float) -> None:
-        """Announce a VIP of this node again, because it may have had a second owner."""
-        if isinstance(vip.phase, Owned) and vip.address not in self.announce_again:
-            self.announce_again.set(vip.address, now + RETURN_DELAY)
+    def schedule_gratuitous(self, vip: VipState, now: float) -> None:
+        """Schedule gratuitous ARP for a VIP of this node, because it may have had a second owner."""
+        if isinstance(vip.phase, Owned) and vip.address not in self.repeat_gratuitous:
+            self.repeat_gratuitous.set(vip.address, now + RETURN_DELAY)
 
     def is_untried(self, vip: VipState) -> bool:
-        """Return whether the VIP's Services get another address if a probe finds a host at this one."""
+        """Return whether the VIP's Services get another address if an ARP probe finds a host with this
+        address.
+        """
         return vip.record is None and self.probe_interval > 0 and all(entry.untried for entry in vip.entries)
 
-    def may_begin(self, vip: VipState) -> bool:
-        """Return whether this node may answer for the VIP if it is its turn."""
+    def may_start(self, vip: VipState) -> bool:
+        """Return whether this speaker may respond for the VIP when it is its turn."""
         me = self.election.me
         return (
-            self.may_answer
+            self.may_respond
             and me in vip.entry.candidates
-            and self.election.can_answer(me, vip.entry)
+            and self.election.can_respond(me, vip.entry)
             and vip.address not in self.node_addresses
         )
 
     def select_own(self, vip: VipState) -> Interfaces:
-        """Return the interfaces on which this node answers for the VIP."""
+        """Return the interfaces on which this speaker responds for the VIP."""
         own = [one for one in vip.entries if self.election.me in one.candidates]
         return self.select_interfaces(own or vip.entries)
 
     def select_interfaces(self, entries: Iterable[Vip]) -> Interfaces:
-        """Return the interfaces on which this node answers, or would answer, for a VIP with these entries."""
+        """Return the interfaces on which this speaker responds, or would respond, for a VIP with these
+        entries.
+        """
         entries = tuple(entries)
         allowed = [entry.interfaces for entry in entries]  # None: all interfaces
         names = None if None in allowed else frozenset(name for names in allowed for name in names or ())

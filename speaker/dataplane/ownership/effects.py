@@ -10,44 +10,45 @@ from speaker.dataplane.l2.links import Interfaces
 
 
 @dataclass(frozen=True, slots=True)
-class StartAnswering:
-    """Answer for the VIP on these interfaces.  Announce it on the interfaces that are new."""
+class StartResponding:
+    """Respond to ARP and NDP for the VIP on these interfaces.  Schedule gratuitous ARP on the new ones."""
 
     address: str
     interfaces: Interfaces
     stand_in_for: str | None = None
-    """The owner, if its speaker does not run and this node answers in its place; otherwise None.  Such
-    answers contain the owner's MAC address, and nothing is announced."""
+    """The owner, if its speaker is away and this speaker stands in; otherwise None.  A stand-in's replies
+    contain the owner's MAC address (proxy ARP), and it sends no gratuitous ARP.
+    """
 
 
 @dataclass(frozen=True, slots=True)
-class StopAnnouncing:
-    """Stop announcing the VIP, but continue to answer for it, because a hand-over has begun."""
+class StopGratuitous:
+    """Send no more gratuitous ARP for the VIP, but keep responding, because a handover has begun."""
 
     address: str
 
 
 @dataclass(frozen=True, slots=True)
-class StopAnswering:
-    """Stop answering and probing for the VIP."""
+class StopResponding:
+    """Stop responding and probing for the VIP."""
 
     address: str
 
 
 @dataclass(frozen=True, slots=True)
-class Announce:
-    """Repeat the announcements of a VIP that this node answers for."""
+class SendGratuitous:
+    """Repeat the gratuitous ARP of a VIP that this node owns."""
 
     address: str
     rounds: int | None
-    """Number of announcements.  If None, as many as after a take-over."""
+    """Number of frames on each interface.  If None, as many as after a takeover."""
 
 
 @dataclass(frozen=True, slots=True)
 class SendProbe:
-    """Ask whether another host has the address.
+    """Send an ARP probe, to detect another host with the address.
 
-    Report answers and probes of other hosts until `StartAnswering` or `StopAnswering`.
+    Report the replies and probes of other hosts until `StartResponding` or `StopResponding`.
     """
 
     address: str
@@ -55,32 +56,32 @@ class SendProbe:
 
 
 @dataclass(frozen=True, slots=True)
-class QueryVip:
-    """Ask the LAN which host answers for the VIP, because its new owner never confirms that by gossip."""
+class ResolveVip:
+    """Send an ARP request for the VIP, because its successor never confirms the handover by gossip."""
 
     address: str
     interfaces: Interfaces
 
 
 @dataclass(frozen=True, slots=True)
-class AskSuccessor:
-    """Ask another speaker by gossip whether it answers for the VIP, so that this one can stop."""
+class QuerySuccessor:
+    """Send an ownership query to the successor, so that this speaker can stop responding."""
 
     address: str
     successor: str
 
 
 @dataclass(frozen=True, slots=True)
-class AskPredecessor:
-    """Ask another speaker by gossip whether it answers for the VIP, because this one wants to begin."""
+class QueryPredecessor:
+    """Send an ownership query to a peer that may respond, because this speaker wants to start."""
 
     address: str
     predecessor: str
 
 
 @dataclass(frozen=True, slots=True)
-class TellRecord:
-    """Send the record of the VIP to a speaker."""
+class SendRecord:
+    """Send the record of the VIP to a peer."""
 
     address: str
     speaker: str | None = None
@@ -88,24 +89,24 @@ class TellRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
-    """Send a message to these speakers by gossip."""
+class SendGossip:
+    """Send an encoded message to these peers."""
 
     speakers: Collection[str]
     payload: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class CheckAnswers:
-    """Ask the LAN for the VIP, because this speaker has reported that answers for it are missing."""
+class CheckVipReplies:
+    """Send ARP requests for the VIP, because `speaker` has reported that it gets no replies."""
 
     address: str
     speaker: str
 
 
 @dataclass(frozen=True, slots=True)
-class NoteAnswer:
-    """Tell the tests of this node that another speaker gets answers for the VIP."""
+class NoteVipReply:
+    """Tell this node's self-check that a peer gets ARP replies for the VIP."""
 
     address: str
 
@@ -121,17 +122,17 @@ class ReportEvent:
 
 
 Effect: TypeAlias = (
-    StartAnswering
-    | StopAnnouncing
-    | StopAnswering
-    | Announce
+    StartResponding
+    | StopGratuitous
+    | StopResponding
+    | SendGratuitous
     | SendProbe
-    | QueryVip
-    | AskSuccessor
-    | AskPredecessor
-    | TellRecord
-    | Send
-    | CheckAnswers
-    | NoteAnswer
+    | ResolveVip
+    | QuerySuccessor
+    | QueryPredecessor
+    | SendRecord
+    | SendGossip
+    | CheckVipReplies
+    | NoteVipReply
     | ReportEvent
 )

@@ -1,4 +1,4 @@
-"""Knows which speakers and nodes work, and finds the node that should have a VIP."""
+"""Tracks which speakers and nodes work, and elects the node that should own a VIP."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from crier.election.owner import find_owner, find_speaker
 from crier.ops.text import some
 from speaker.dataplane.l2.links import Interfaces
 from speaker.dataplane.ownership.lan_activity import LanActivity
-from speaker.dataplane.ownership.partitions import SETTLED, NodeHistory, is_on_lan
-from speaker.dataplane.ownership.provisional import ProvisionalTakeOvers
+from speaker.dataplane.ownership.partitions import CONVERGENCE_TIME, NodeHistory, is_on_lan
+from speaker.dataplane.ownership.provisional import ProvisionalTakeovers
 from speaker.dataplane.ownership.state import VipState
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.dataplane.peers.metadata import Ability
@@ -22,7 +22,8 @@ from speaker.ipc.connectivity import Connectivity, Side
 from speaker.ipc.messages import Vip
 
 WITNESSES: Final = 10
-"""Number of speakers that look after a VIP: they check it after a move, and remind the one that must act."""
+"""Number of speakers that look after a VIP: they check it after a move, and remind the speaker that must act.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +35,7 @@ class MembershipChange:
     other_interfaces: AbstractSet[str]
     """Nodes whose working interfaces have changed."""
     silent: AbstractSet[str]
-    """Nodes that had kept their VIPs without their speaker, and have lost them now."""
+    """Away nodes whose kernel has stopped replying, so that they lose their VIPs."""
     other_results: AbstractSet[str] = frozenset()
     """Nodes for which `Availability.judge` may have changed for other reasons."""
     forgotten: AbstractSet[str] = frozenset()
@@ -65,25 +66,29 @@ class MembershipChange:
 
 
 class OwnerElection:
+    """Holds this speaker's view of its peers, and finds the owner and the responder of a VIP in that view."""
+
     def __init__(self, me: str, *, membership: bool) -> None:
-        """`membership`: False if gossip is disabled.  Then every candidate counts as reachable."""
+        """Start without peers.  If `membership` is False, gossip is disabled, and every candidate counts as
+        reachable.
+        """
         self.me = me
         self.membership = membership
         self.leaving = False
-        """True if this speaker is about to stop.  Then it answers for no VIP."""
+        """True if this speaker is about to stop.  Then it takes no further VIP."""
         self.staying = False
         """True if this node keeps its VIPs while `leaving` is True."""
-        self.provisional = ProvisionalTakeOvers()
+        self.provisional = ProvisionalTakeovers()
         self.lan_activity = LanActivity()
         self.peers = PeerView(frozenset({me}) if membership else None)
         self.history = NodeHistory(me)
-        self._last_take_over: tuple[str | None, Interfaces] = None, None
-        """The node from which this one has taken a VIP last, and the interfaces of this VIP."""
-        self._alone_until = LONG_AGO
+        self._last_takeover: tuple[str | None, Interfaces] = None, None
+        """The node from which this node last took a VIP over, and the interfaces of that VIP."""
+        self._isolated_until = LONG_AGO
         """See `stays_out_until`."""
 
     def update(self, peers: PeerView, now: float) -> MembershipChange:
-        """Store which members are available."""
+        """Store a new view of the peers, and return how it differs from the last view."""
         before = self.peers
         none: frozenset[str] = frozenset()
         if before.reachable is None or peers.reachable is None:
@@ -94,11 +99,11 @@ class OwnerElection:
         for name in lost | returned | (was_away - away) | other_lans:
             interfaces = peers.away_macs.get(name, ())
             self.history.note(name, now, speaker_runs=name in peers.reachable, interfaces=interfaces)
-        self._hold_back(peers.connectivity, now, has_grown=bool(returned))
+        self._update_isolation(peers.connectivity, now, has_grown=bool(returned))
         self._set(peers)
         if (lost or was_away - away) and peers.reachable == {self.me}:
             self.lan_activity.start(now)
-        # Without a new decision, no node would answer for the VIPs that this speaker has stayed out of.
+        # Without a new decision, no speaker would respond for the VIPs that this speaker has stayed out of.
         may_take_more = _is_cut_off(before.connectivity) and not _is_cut_off(peers.connectivity)
         return MembershipChange(
             lost=lost,
@@ -109,16 +114,17 @@ class OwnerElection:
             forgotten=before.abilities.keys() - peers.abilities.keys() if may_take_more else none,
         )
 
-    def _hold_back(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
-        """Take no VIP while this speaker is alone in a large cluster, nor while the others return."""
+    def _update_isolation(self, connectivity: Connectivity, now: float, *, has_grown: bool) -> None:
+        """Block takeovers while this speaker is alone in a large cluster, and while its peers return."""
         if connectivity.is_large and connectivity.side is Side.ALONE:
-            self._alone_until = NEVER
-        elif now < self._alone_until and (has_grown or not connectivity.is_large):
-            # The others return one by one.  It must not take the VIPs of those that are still missing.
-            self._alone_until = now + SETTLED
+            self._isolated_until = NEVER
+        elif now < self._isolated_until and (has_grown or not connectivity.is_large):
+            # Peers return one by one.  This speaker must not take the VIPs of the peers that are still
+            # missing.
+            self._isolated_until = now + CONVERGENCE_TIME
 
     def leave(self, *, staying: bool) -> None:
-        """Let this speaker answer for no further VIP.  `staying`: True if its node keeps the VIPs."""
+        """Let this speaker take no further VIP.  `staying`: True if its node keeps its VIPs."""
         self.leaving, self.staying = True, staying
         self._set(self.peers)
 
@@ -129,14 +135,14 @@ class OwnerElection:
             )
         self.peers = peers
 
-    def note_take_over(self, address: str, node: str, interfaces: Interfaces, now: float) -> None:
-        """Note that this node takes a VIP from one that it does not reach."""
-        self._last_take_over = node, interfaces
+    def note_takeover(self, address: str, node: str, interfaces: Interfaces, now: float) -> None:
+        """Note that this node takes a VIP over from a node that it does not reach."""
+        self._last_takeover = node, interfaces
         self.provisional.add(address, now)
 
     def had_majority(self, now: float) -> bool:
-        """Return whether this speaker is on the larger side, if a partition has caused its last take-over."""
-        node, interfaces = self._last_take_over
+        """Return whether this speaker is on the larger side, if a partition has caused its last takeover."""
+        node, interfaces = self._last_takeover
         return self.history.count_side(self.peers.abilities, node, interfaces, now).side is Side.MAJORITY
 
     def can(self, speaker: str, ability: Ability) -> bool:
@@ -146,12 +152,12 @@ class OwnerElection:
         """Return whether a node has come back on these interfaces only a moment ago, or does not work."""
         return self.history.find_gap(node, interfaces).is_recent(now)
 
-    def can_answer(self, speaker: str, vip: Vip) -> bool:
+    def can_respond(self, speaker: str, vip: Vip) -> bool:
         """Return whether a speaker runs, and an interface of its node works for the VIP."""
-        return self.peers.can_answer(speaker, vip.restriction)
+        return self.peers.can_respond(speaker, vip.restriction)
 
     def reaches(self, node: str, vip: Vip, interfaces: Interfaces) -> bool:
-        """Return whether a node's speaker can answer for the VIP, or its kernel works on these interfaces."""
+        """Return whether a node's speaker can respond for the VIP, or its kernel replies on `interfaces`."""
         if not self.peers.works(node, vip.restriction):
             return False
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
@@ -167,18 +173,20 @@ class OwnerElection:
         return any(self.peers.has_interface(self.me, entry.restriction) for entry in entries)
 
     def list_speakers(self, vip: Vip, without: str | None = None) -> Iterator[str]:
-        """Yield the candidates whose speaker can answer for the VIP."""
-        return (name for name in vip.candidates if name != without and self.can_answer(name, vip))
+        """Yield the candidates whose speaker can respond for the VIP."""
+        return (name for name in vip.candidates if name != without and self.can_respond(name, vip))
 
     def stays_out_until(self, vip: Vip) -> float:
-        """Return the time before which this speaker must not take a VIP, being cut off from a large cluster.
+        """Return the time before which this speaker must not take a VIP, because it is cut off from a large
+        cluster.
 
-        At its return, the owner would defend the VIP, and tell all speakers.  While it reaches less than a
-        tenth, it takes only the VIPs whose first candidates it belongs to.  While it reaches no other
-        speaker, it takes none, until a moment after the last one has returned.
+        After the partition, each VIP that it took would have a split brain, and cost a broadcast.  While this
+        speaker reaches less than a tenth of the cluster, it takes only the VIPs for which it is among the
+        first `WITNESSES` candidates.  While it reaches no peer, it takes no VIP, until a moment after the
+        last peer has returned.
         """
         is_left_out = _is_cut_off(self.peers.connectivity) and self.me not in vip.candidates[:WITNESSES]
-        return NEVER if is_left_out else self._alone_until
+        return NEVER if is_left_out else self._isolated_until
 
     def is_witness(self, vip: Vip) -> bool:
         """Return whether this speaker is one of the `WITNESSES` of a VIP.  In a small cluster, all are."""
@@ -188,17 +196,17 @@ class OwnerElection:
         )
 
     def find_speaker(self, vip: Vip, without: str | None = None) -> str | None:
-        """Return the candidate whose speaker should answer for the VIP; None if none can."""
+        """Return the candidate whose speaker should respond for the VIP; None if none can."""
         if not vip.tiers:  # MetalLB's election
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
         return find_speaker(self.peers, others, vip.restriction)
 
     def find_desired_node(self, state: VipState) -> str | None:
-        """Return the node that should have a VIP; None if none can.
+        """Return the node that should own a VIP; None if none can.
 
-        The first candidate replaces the node in the record if the API has named it since, or if this node has
-        the VIP only provisionally.
+        The first candidate replaces the owner in the record if the API has named it since the takeover, or if
+        this node's takeover is only provisional.
         """
         vip, node = state.entry, state.record.node if state.record is not None else None
         moves = vip.candidates[0] != state.first_candidate_at_takeover or (

@@ -1,6 +1,6 @@
-"""Handles the frames, questions, replies and timers of one VIP.
+"""Handles the frames, ownership queries, ownership replies and timers of one VIP.
 
-They never change its phase.  They cause a message or a frame, or return a reason to decide (`decision`).
+An input never changes the VIP's phase.  It causes a message or a frame, or returns a `Cause` for `decision`.
 """
 
 from __future__ import annotations
@@ -11,63 +11,64 @@ from speaker.dataplane.ownership.actions import Actions
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL, defend
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.effects import Effect, ReportEvent
-from speaker.dataplane.ownership.handover import OFFER_TIME, Questions
-from speaker.dataplane.ownership.older_replies import OlderReplies
+from speaker.dataplane.ownership.handover import OFFER_DELAY, PendingQueries
+from speaker.dataplane.ownership.legacy_replies import LegacyReplies
+from speaker.dataplane.ownership.legacy_speakers import is_legacy
 from speaker.dataplane.ownership.state import (
-    Answering,
-    Asked,
-    Decide,
+    Cause,
     Defence,
+    ForeignFrame,
     HandingOver,
-    Heard,
+    HandoverOffer,
     Input,
     InUse,
     NextProbe,
-    NextQuestion,
-    Offer,
+    NextQuery,
     Overdue,
     Owned,
     Probing,
-    Replied,
+    QueryReceived,
+    ReplyReceived,
+    Responding,
     Trigger,
     VipState,
     Waiting,
 )
-from speaker.dataplane.ownership.without_records import is_older
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 
 CONFLICT_INTERVAL: Final = 1.0
-"""Shortest time in seconds between two messages to another speaker because of its announcements.  Any host
-can forge these."""
+"""Shortest time in seconds between two messages to a peer because of its gratuitous ARP, which any host can
+forge.
+"""
 
 
 class Inputs:
-    """The reactions to one input, which arrives at the time `now`.  They append to `effects`."""
+    """Reacts to one input, which arrives at the time `now`.  The reactions append to `effects`."""
 
     def __init__(self, context: Context, now: float, effects: list[Effect]) -> None:
         self._context, self._now, self._effects = context, now, effects
         self._election, self._timers = context.election, context.timers
-        self._do = Actions(context, now, effects)
-        self._older = OlderReplies(context, self._do, now)
+        self._actions = Actions(context, now, effects)
+        self._legacy = LegacyReplies(context, self._actions, now)
 
-    def handle(self, vip: VipState, event: Input) -> Decide | None:
-        """React to an input.  Return a reason to decide, if there is one."""
+    def handle(self, vip: VipState, event: Input) -> Cause | None:
+        """React to an input.  Return the cause for a new decision, if one is needed."""
         match event:
-            case Heard():
-                return self._heard(vip, event)
-            case Asked():
-                self._asked(vip, event)
-            case Replied():
-                return self._replied(vip, event)
+            case ForeignFrame():
+                return self._handle_frame(vip, event)
+            case QueryReceived():
+                self._handle_query(vip, event)
+            case ReplyReceived():
+                return self._handle_reply(vip, event)
             case Overdue():
-                return Decide(f"{vip.owner} does not answer")
-            case Offer(speaker, record) if record == vip.record:
-                return Decide(f"{speaker} hands it over", Trigger.OFFER)
-            case Offer(speaker):  # the question is out of date, and to begin would make two nodes answer
-                return Decide(f"{speaker} keeps it")
-            case NextQuestion():
-                return self._ask_again(vip)
+                return Cause(f"{vip.owner} does not answer")
+            case HandoverOffer(speaker, record) if record == vip.record:
+                return Cause(f"{speaker} hands it over", Trigger.OFFER)
+            case HandoverOffer(speaker):  # the offer is out of date, and to start would cause a split brain
+                return Cause(f"{speaker} keeps it")
+            case NextQuery():
+                return self._repeat_query(vip)
             case NextProbe():
                 return self._probe_again(vip)
             case Defence(sender) if isinstance(vip.phase, Owned):
@@ -75,45 +76,46 @@ class Inputs:
                 self._effects.extend(defend(vip.address, sender, self._context.policy))
         return None
 
-    def confirms(self, vip: VipState, question: Asked) -> bool:
-        """Return whether this node tells another speaker that it answers for the VIP."""
+    def confirms(self, vip: VipState, query: QueryReceived) -> bool:
+        """Return whether the ownership reply says that this speaker responds for the VIP."""
         if vip.address in self._context.node_addresses:
             return True
-        if isinstance(vip.phase, HandingOver):  # if both want to stop, one must answer until a third one does
-            speaker = question.speaker
-            return vip.phase.successor != speaker if question.takes_over else self._election.me < speaker
-        return vip.answering
+        # if both want to stop, one must respond until a third speaker does
+        if isinstance(vip.phase, HandingOver):
+            speaker = query.speaker
+            return vip.phase.successor != speaker if query.takes_over else self._election.me < speaker
+        return vip.is_responding
 
     # ------------------------------------------------------------------------------------------- frames
 
-    def _heard(self, vip: VipState, frame: Heard) -> Decide | None:
+    def _handle_frame(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender, phase = frame.sender, vip.phase
         if sender.is_other_host and (isinstance(phase, Probing) or not frame.probing):
             vip.claimed_by, vip.claimed_at = sender.mac, self._now
         if isinstance(phase, Probing):
-            return self._heard_while_probing(vip, frame)
-        if frame.probing or not isinstance(phase, Answering):
+            return self._handle_frame_while_probing(vip, frame)
+        if frame.probing or not isinstance(phase, Responding):
             return None
         if isinstance(phase, Owned):
             self._plan_defence(vip, phase, sender)
-        if not (isinstance(phase, HandingOver) and self._older.is_successor(vip, phase, sender)):
-            self._question_announcer(vip, phase, sender.speaker)
+        if not (isinstance(phase, HandingOver) and self._legacy.is_successor(vip, phase, sender)):
+            self._resolve_split_brain(vip, phase, sender.speaker)
         return None
 
-    def _heard_while_probing(self, vip: VipState, frame: Heard) -> Decide | None:
+    def _handle_frame_while_probing(self, vip: VipState, frame: ForeignFrame) -> Cause | None:
         sender = frame.sender
         # Without gossip, all speakers agree on the owner of a new VIP, so no other one uses it.
         if not (sender.is_other_host or (sender.speaker is None and not self._election.membership)):
-            # A speaker is no address conflict.  The records decide which of both goes on.
-            return None if frame.probing else Decide("another speaker has it", Trigger.PROBES_ENDED)
+            # A peer is no address conflict.  The records decide which speaker continues.
+            return None if frame.probing else Cause("another speaker has it", Trigger.PROBES_ENDED)
         how = "also probes for it" if frame.probing else "has it already"
         why = f"a host that is not a speaker, MAC address {sender.mac}, {how}"
         is_untried = self._context.is_untried(vip)
         self._effects.append(ReportEvent("taken" if is_untried else "conflict", vip.address, why, sender.mac))
         if is_untried or self._context.policy is ConflictPolicy.YIELD:
-            return Decide(why, Trigger.ADDRESS_IN_USE)
+            return Cause(why, Trigger.ADDRESS_IN_USE)
         why = "another host has the address, but the conflict policy is not yield"
-        return Decide(why, Trigger.PROBES_ENDED)
+        return Cause(why, Trigger.PROBES_ENDED)
 
     def _plan_defence(self, vip: VipState, phase: Owned, sender: Sender) -> None:
         if not self._timers.has(vip.address, Defence):
@@ -123,63 +125,67 @@ class Inputs:
         elif sender.is_other_host:  # a speaker's frame must not hide a real conflict from the report
             self._timers.replace(vip.address, Defence(sender))
 
-    def _question_announcer(self, vip: VipState, phase: Answering, speaker: str | None) -> None:
-        """Settle by gossip which of two speakers answers.  The frame may be forged, so it stops neither."""
+    def _resolve_split_brain(self, vip: VipState, phase: Responding, speaker: str | None) -> None:
+        """Settle by gossip which of two speakers responds.  The frame may be forged, so it stops neither
+        speaker.
+        """
         if speaker is None or self._now < phase.replied_at + CONFLICT_INTERVAL:
             return
-        if is_older(self._election, speaker):
-            self._older.ask_announcer(vip, phase, speaker)
+        if is_legacy(self._election, speaker):
+            self._legacy.query_announcer(vip, phase, speaker)
         else:
             phase.replied_at = self._now
-            self._do.tell(vip, speaker)
+            self._actions.send_record(vip, speaker)
 
-    def _probe_again(self, vip: VipState) -> Decide | None:
+    def _probe_again(self, vip: VipState) -> Cause | None:
         if not isinstance(vip.phase, Probing):
-            return Decide("the other host may have gone", Trigger.NEW_ADDRESS)
+            return Cause("the other host may have gone", Trigger.NEW_ADDRESS)
         if not vip.phase.left:
-            return Decide("no other host has it", Trigger.PROBES_ENDED)
-        self._do.probe(vip, vip.phase)
+            return Cause("no other host has it", Trigger.PROBES_ENDED)
+        self._actions.probe(vip, vip.phase)
         return None
 
-    # ---------------------------------------------------------------------------------------- questions
+    # ------------------------------------------------------------------------------------------ queries
 
-    def _asked(self, vip: VipState, question: Asked) -> None:
+    def _handle_query(self, vip: VipState, query: QueryReceived) -> None:
         election = self._election
-        if vip.answering:
-            if not is_older(election, question.speaker):
-                self._do.tell(vip, question.speaker)  # it has missed the record, and would never stop asking
+        if vip.is_responding:
+            if not is_legacy(election, query.speaker):
+                self._actions.send_record(
+                    vip, query.speaker
+                )  # the peer has missed the record, and would repeat its query forever
             return
-        if question.takes_over or isinstance(vip.phase, InUse) or not self._context.may_begin(vip):
+        if query.takes_over or isinstance(vip.phase, InUse) or not self._context.may_start(vip):
             return
-        # Both must agree.  If they know different candidates, the VIP would move back and forth.
+        # Both speakers must agree.  If they know different candidates, the VIP would move back and forth.
         if election.me in (election.find_desired_node(vip), election.find_speaker(vip.entry)):
-            self._timers.set(vip.address, self._now + OFFER_TIME, Offer(question.speaker, vip.record))
+            self._timers.set(vip.address, self._now + OFFER_DELAY, HandoverOffer(query.speaker, vip.record))
 
-    def _replied(self, vip: VipState, reply: Replied) -> Decide | None:
-        questions = _find_questions(vip)
-        if questions is None or reply.speaker not in questions.speakers:
-            return None  # it replies to a question that has no effect now
-        if is_older(self._election, reply.speaker):
-            return self._older.handle(vip, questions, reply)
-        if not reply.answers:  # it may have missed a record
-            self._do.tell(vip, reply.speaker)
+    def _handle_reply(self, vip: VipState, reply: ReplyReceived) -> Cause | None:
+        queries = _find_queries(vip)
+        if queries is None or reply.speaker not in queries.speakers:
+            return None  # the reply belongs to a query that no longer matters
+        if is_legacy(self._election, reply.speaker):
+            return self._legacy.handle(vip, queries, reply)
+        if not reply.responds:  # the peer may have missed a record
+            self._actions.send_record(vip, reply.speaker)
         return None
 
-    def _ask_again(self, vip: VipState) -> Decide | None:
-        phase, questions = vip.phase, _find_questions(vip)
-        if questions is not None and self._now < questions.until:
-            self._do.ask(vip, questions)
+    def _repeat_query(self, vip: VipState) -> Cause | None:
+        phase, queries = vip.phase, _find_queries(vip)
+        if queries is not None and self._now < queries.until:
+            self._actions.send_queries(vip, queries)
         elif isinstance(phase, Waiting):
-            # A speaker that never replies must not leave the VIP without an answer.
-            silent, phase.questions.speakers = ", ".join(sorted(phase.questions.speakers)), frozenset()
-            return Decide(f"no reply from {silent}" if silent else "no other speaker has it")
+            # A peer that never replies must not leave the VIP without a responder.
+            silent, phase.queries.speakers = ", ".join(sorted(phase.queries.speakers)), frozenset()
+            return Cause(f"no reply from {silent}" if silent else "no other speaker has it")
         elif isinstance(phase, HandingOver):
             who = f"{phase.successor} did not confirm" if phase.successor else "no other speaker confirmed"
-            return self._older.leave_to(vip, phase.successor, f"{who} that it answers")
-        elif isinstance(phase, Answering):
-            phase.questions = None
+            return self._legacy.leave_to(vip, phase.successor, f"{who} that it answers")
+        elif isinstance(phase, Responding):
+            phase.queries = None
         return None
 
 
-def _find_questions(vip: VipState) -> Questions | None:
-    return vip.phase.questions if isinstance(vip.phase, (Waiting, Answering)) else None
+def _find_queries(vip: VipState) -> PendingQueries | None:
+    return vip.phase.queries if isinstance(vip.phase, (Waiting, Responding)) else None

@@ -1,7 +1,7 @@
-"""Finds out whether the LAN still reaches this node after its speaker has lost all others.
+"""Finds out whether the LAN still reaches this node after its speaker has lost all peers.
 
-If two owners were both alone, a count cannot tell which one was cut off.  The frame counter can: a node
-behind a blocked switch port receives nothing until the partition ends.
+If both owners in a split brain were alone, counting the sides cannot tell which owner was cut off.  The frame
+counter can: a node behind a blocked switch port receives nothing until the partition ends.
 """
 
 from __future__ import annotations
@@ -12,17 +12,20 @@ from speaker.dataplane.ownership.provisional import MAX_WAIT, find_reading_inter
 from speaker.dataplane.ownership.timers import NEVER
 
 MIN_LEAD: Final = 0.25
-"""Shortest time in seconds by which the first frame must precede the other speaker's return.  A later frame
-may only be the end of the partition.  Gossip takes longer to reconnect after a long silence, so the time
-grows to half of the silence, up to `MAX_WAIT`."""
+"""Shortest time in seconds by which the first frame must precede the rival's return.  A later frame may only
+be the end of the partition.  Gossip takes longer to reconnect after a long silence, so the time grows to half
+of the silence, up to `MAX_WAIT`.
+"""
 
 
 class LanActivity:
+    """Watches the counter of received frames for proof that the LAN reaches this node during a partition."""
+
     def __init__(self) -> None:
         self.due_at = NEVER
         """The time at which to call `count`."""
         self.proven_at = NEVER
-        """If the other speaker returns after this time, the LAN has reached this node in the partition."""
+        """If the rival returns after this time, the LAN has reached this node during the partition."""
         self._since = 0.0
         self._frames: int | None = None
 

@@ -1,32 +1,34 @@
-"""Moves one VIP from phase to phase: collects the facts, decides, and follows `table`."""
+"""Runs the state machine of one VIP: collects the facts, decides, and follows `table`."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from speaker.dataplane.ownership import without_records
+from speaker.dataplane.ownership import legacy_speakers
 from speaker.dataplane.ownership.actions import Actions, Step
 from speaker.dataplane.ownership.context import Context
 from speaker.dataplane.ownership.decision import Decision, Result, decide
-from speaker.dataplane.ownership.effects import Effect, TellRecord
+from speaker.dataplane.ownership.effects import Effect, SendRecord
 from speaker.dataplane.ownership.facts import Facts, collect_facts
-from speaker.dataplane.ownership.state import Decide, Idle, Owned, VipState
+from speaker.dataplane.ownership.state import Cause, Idle, Owned, VipState
 from speaker.dataplane.ownership.table import ROWS
 
 MAX_STEPS: Final = 3
-"""Number of decisions for one event.  A stand-in may insist, take the VIP of its node, and hand it over."""
+"""Number of decisions for one event.  A stand-in may reassert, take over from the owner, and hand the VIP
+over.
+"""
 
 
-def advance(context: Context, vip: VipState, cause: Decide, now: float, effects: list[Effect]) -> None:
-    """Decide about a VIP and act.  Append to `effects`."""
+def advance(context: Context, vip: VipState, cause: Cause, now: float, effects: list[Effect]) -> None:
+    """Decide about a VIP, change its phase, and append the resulting effects to `effects`."""
     context.decided += 1
     election, actions = context.election, Actions(context, now, effects)
     was_owned, returned = isinstance(vip.phase, Owned), cause.returned
     vip.entry = election.choose_entry(vip.entries)
     for _ in range(MAX_STEPS):
-        facts = without_records.adapt_facts(election, vip, collect_facts(context, vip, now), now)
+        facts = legacy_speakers.adapt_facts(election, vip, collect_facts(context, vip, now), now)
         decision = decide(vip, facts, cause, now)
-        decision = without_records.adapt_decision(election, vip, facts, cause, decision, now)
+        decision = legacy_speakers.adapt_decision(election, vip, facts, cause, decision, now)
         step = Step(vip, vip.phase, facts, decision)
         _remember(step, now)
         row = ROWS[type(vip.phase), decision.result]
@@ -36,22 +38,22 @@ def advance(context: Context, vip: VipState, cause: Decide, now: float, effects:
             action(actions, step)
         if not _is_halfway(facts, decision, has_new_record=vip.record not in (None, facts.record)):
             break
-        cause = Decide(cause.why)
-    context.repeats.wait_for(vip.address, _find_awaited(context, vip, facts), now)
-    is_followed = facts.holder_runs and isinstance(vip.phase, Idle)
-    _mark(context.answered, vip.address, vip.answering)
-    _mark(context.unsettled, vip.address, not (vip.answering or is_followed))
-    if returned and vip.answering:
-        effects += [TellRecord(vip.address, name) for name in sorted(returned)]
-        if was_owned and _may_have_answered(context, vip, returned):
-            context.announce_later(vip, now)
+        cause = Cause(cause.why)
+    context.retransmitter.wait_for(vip.address, _find_awaited(context, vip, facts), now)
+    is_followed = facts.responder_runs and isinstance(vip.phase, Idle)
+    _mark(context.responding, vip.address, vip.is_responding)
+    _mark(context.unsettled, vip.address, not (vip.is_responding or is_followed))
+    if returned and vip.is_responding:
+        effects += [SendRecord(vip.address, name) for name in sorted(returned)]
+        if was_owned and _may_have_responded(context, vip, returned):
+            context.schedule_gratuitous(vip, now)
 
 
 def remove(context: Context, vip: VipState, now: float, effects: list[Effect]) -> None:
-    """Stop answering for a VIP that is no longer in the desired state."""
+    """Stop responding for a VIP that is no longer in the desired state."""
     context.decided += 1
-    context.repeats.stop(vip.address)
-    context.answered.pop(vip.address, None)
+    context.retransmitter.stop(vip.address)
+    context.responding.pop(vip.address, None)
     context.unsettled.pop(vip.address, None)
     Actions(context, now, effects).remove(vip)
 
@@ -72,30 +74,30 @@ def _mark(addresses: dict[str, None], address: str, belongs: bool) -> None:
         addresses.pop(address, None)
 
 
-def _may_have_answered(context: Context, vip: VipState, returned: frozenset[str]) -> bool:
-    """Return whether one of these speakers may have answered during a partition, and does not say so."""
-    older = {name for name in returned if without_records.is_older(context.election, name)}
-    return vip.taken_from in returned or not older.isdisjoint(vip.entry.candidates)
+def _may_have_responded(context: Context, vip: VipState, returned: frozenset[str]) -> bool:
+    """Return whether a returned peer may have responded during a partition, and will not report it."""
+    legacy = {name for name in returned if legacy_speakers.is_legacy(context.election, name)}
+    return vip.taken_from in returned or not legacy.isdisjoint(vip.entry.candidates)
 
 
 def _is_halfway(facts: Facts, decision: Decision, *, has_new_record: bool) -> bool:
-    """Return whether a step has only put the record in order, so that the VIP may have to move on."""
-    if decision.result is Result.ANSWER:
+    """Return whether a step has only corrected the record, so that the VIP may have to move on."""
+    if decision.result is Result.RESPOND:
         return has_new_record and decision.owner != facts.desired_node
-    return decision.result in (Result.INSIST, Result.APPOINT)
+    return decision.result in (Result.REASSERT, Result.ASSIGN)
 
 
 def _find_awaited(context: Context, vip: VipState, facts: Facts) -> str | None:
-    """Return the speaker that must answer for the VIP, or hand it over to this one, if one must."""
+    """Return the peer that must respond for the VIP, or hand it over to this speaker, if there is one."""
     election = context.election
     if not isinstance(vip.phase, Idle) or not facts.has_joined:
         return None
-    if facts.holder_runs:
-        # It may have restarted and forgotten the VIP.  Then it would never hand it over.
+    if facts.responder_runs:
+        # The responder may have restarted and forgotten the VIP.  Then it would never hand the VIP over.
         speaker = facts.record.speaker if facts.desired_node == facts.me else None
     else:
-        # It may have missed the last record.  Reminders from all speakers would flood it.
+        # The next responder may have missed the last record.  Reminders from all speakers would flood it.
         speaker = election.find_speaker(vip.entry) if election.is_witness(vip.entry) else None
-    if speaker is None or speaker == facts.me or without_records.is_older(election, speaker):
+    if speaker is None or speaker == facts.me or legacy_speakers.is_legacy(election, speaker):
         return None
     return speaker

@@ -1,7 +1,9 @@
 """Encodes and decodes the messages that speakers send each other by gossip.
 
-ARP and neighbor messages could be forged, but gossip is encrypted and authenticated with the cluster's key.
-Each question has a random number that the answer repeats, so a recorded answer has no effect.
+ARP and NDP messages could be forged, but gossip is encrypted and authenticated with the cluster's key.  Each
+ownership query has a random number that its reply repeats, so a replayed reply has no effect.
+
+The wire has the tag and the order of the fields, not their names.
 """
 
 from __future__ import annotations
@@ -16,8 +18,9 @@ from speaker.dataplane.peers.metadata import AwayNode
 
 MAX_ADDRESSES: Final = 64
 """Largest number of VIPs in one message, so that it fits into a datagram."""
-MAX_TOLD: Final = 32
-"""The same for records, which contain names."""
+MAX_RECORDS_PER_DATAGRAM: Final = 32
+"""Largest number of records in one datagram.  Records are longer than addresses, because they contain names.
+"""
 MAX_SIZE: Final = 32 * MAX_RECORDS
 """Largest size of the records of a push/pull in bytes.  Other messages have at most `MAX_DATAGRAM`."""
 MAX_DATAGRAM: Final = 32 * 1024
@@ -32,42 +35,42 @@ _Addresses: TypeAlias = Annotated[
 ]
 
 
-class BadHandoverMessage(Exception):
+class BadPeerMessage(Exception):
     """Raised by `decode` for an invalid message.  It raises no other exception."""
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """The sender asks another speaker which of these VIPs it answers for."""
+class OwnershipQuery(msgspec.Struct, frozen=True, array_like=True, tag=1):
+    """Asks a peer for which of these VIPs it responds."""
 
     number: int
     sender: str
     """Member name of the sender."""
     addresses: _Addresses
     takes_over: bool = False
-    """False if the sender answers for the VIPs and wants to stop; True if it wants to begin."""
+    """False if the sender responds for the VIPs and wants to stop; True if it wants to start."""
 
 
-class Confirmation(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The sender answers for these VIPs, and for no other VIP in the question."""
+class OwnershipReply(msgspec.Struct, frozen=True, array_like=True, tag=2):
+    """Lists the VIPs of an `OwnershipQuery` for which the sender responds."""
 
     number: int
     addresses: _Addresses
 
 
-class Unanswered(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The sender's queries for the VIPs of a node get no answer.  The speaker of this node does not run."""
+class AwayNodeUnreachable(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """Reports that ARP requests for the VIPs of `owner`, whose speaker is away, get no reply."""
 
     owner: str
 
 
 class SilentSpeaker(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The sender gets no answer from a speaker, and asks the receiver to check whether its node works."""
+    """Reports that a speaker does not ack pings.  The receiver should check by ARP whether its node works."""
 
     name: str
 
 
 class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The sender knows these records."""
+    """Carries ownership records that the sender knows."""
 
     sender: str
     """Member name of the sender; "" in a push/pull, which needs no reply."""
@@ -76,30 +79,42 @@ class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Nodes that work without their speakers: those in the records, or all in a push/pull."""
 
 
-class Unheard(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """To the owner of a VIP: the sender's queries get no answer.  To others: send queries, too."""
+class VipRepliesMissing(msgspec.Struct, frozen=True, array_like=True, tag=6):
+    """Reports that the sender's ARP requests for a VIP get no reply.  Peers other than the owner then test
+    the VIP, too.
+    """
 
     sender: str
     address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
 
 
-class Heard(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The reply to `Unheard` if the sender's query for the VIP gets an answer.  Older speakers send none."""
+class VipRepliesArrive(msgspec.Struct, frozen=True, array_like=True, tag=7):
+    """Contradicts `VipRepliesMissing`: the sender's ARP request for the VIP gets a reply.  Earlier releases
+    do not send it.
+    """
 
     address: Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)]
 
 
-HandoverMessage: TypeAlias = Question | Confirmation | Unanswered | SilentSpeaker | Records | Unheard | Heard
+PeerMessage: TypeAlias = (
+    OwnershipQuery
+    | OwnershipReply
+    | AwayNodeUnreachable
+    | SilentSpeaker
+    | Records
+    | VipRepliesMissing
+    | VipRepliesArrive
+)
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_decoder: Final[msgspec.msgpack.Decoder[HandoverMessage]] = msgspec.msgpack.Decoder(HandoverMessage)
+_decoder: Final[msgspec.msgpack.Decoder[PeerMessage]] = msgspec.msgpack.Decoder(PeerMessage)
 
 
-def encode(message: HandoverMessage) -> bytes:
+def encode(message: PeerMessage) -> bytes:
     return _MAGIC + _encoder.encode(message)
 
 
-def decode(payload: bytes, limit: int = MAX_DATAGRAM) -> HandoverMessage | None:
+def decode(payload: bytes, limit: int = MAX_DATAGRAM) -> PeerMessage | None:
     """Decode a user message of gossip; None if another program sent it.
 
     Raises BadHandoverMessage if it is invalid, or has more than `limit` bytes or `MAX_RECORDS` records.
@@ -107,11 +122,11 @@ def decode(payload: bytes, limit: int = MAX_DATAGRAM) -> HandoverMessage | None:
     if not payload.startswith(_MAGIC):
         return None
     if len(payload) > limit:
-        raise BadHandoverMessage(f"{len(payload)} bytes, at most {limit} allowed")
+        raise BadPeerMessage(f"{len(payload)} bytes, at most {limit} allowed")
     try:
         message = _decoder.decode(payload[len(_MAGIC) :])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
-        raise BadHandoverMessage(str(problem)) from None
+        raise BadPeerMessage(str(problem)) from None
     if isinstance(message, Records) and sum(len(each.vips) for each in message.groups) > MAX_RECORDS:
-        raise BadHandoverMessage(f"more than {MAX_RECORDS} records")
+        raise BadPeerMessage(f"more than {MAX_RECORDS} records")
     return message

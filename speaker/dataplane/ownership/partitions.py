@@ -1,9 +1,10 @@
-"""Remembers when this speaker has missed which node, and counts its side of a partition.  Does no I/O.
+"""Remembers when this speaker lost and regained each node, and counts its side of a partition.  Does no I/O.
 
-When a partition has ended, both sides reach all speakers again.  So only the past shows which was larger.
+When a partition has ended, both sides reach all speakers again.  So only the history shows which side was
+larger, and wins the split brain.
 
 The count is about the LAN of one VIP.  A node whose speaker is away counts as reached, but only if its kernel
-answers on that LAN.  A node that has lost its cable may still hear all kernels on a second one.
+replies to ARP on that LAN.  A node that has lost its cable may still reach all kernels on a second LAN.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from speaker.dataplane.l2.links import Interfaces, is_selected
 from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
 from speaker.ipc.connectivity import Connectivity
 
-SETTLED: Final = 1.0
+CONVERGENCE_TIME: Final = 1.0
 """Seconds in which a speaker notices all losses of one partition, or all returns after it."""
 MAX_CHANGES: Final = 8
 """Number of changes that are remembered for each node."""
@@ -24,7 +25,7 @@ MAX_NODES: Final = 8192
 
 
 class Gap(NamedTuple):
-    """The last time in which this speaker did not reach a node."""
+    """The last period in which this speaker did not reach a node."""
 
     began: float
     """`LONG_AGO` if this speaker had never reached it before."""
@@ -33,26 +34,30 @@ class Gap(NamedTuple):
 
     def is_recent(self, now: float) -> bool:
         """Return whether the node has come back only a moment ago, or not at all."""
-        return now < self.ended + SETTLED
+        return now < self.ended + CONVERGENCE_TIME
 
 
 class _Change(NamedTuple):
     at: float
     speaker_runs: bool
     interfaces: tuple[str, ...]
-    """The interfaces of this node on which the other kernel answers while its speaker does not run."""
+    """The local interfaces on which the node's kernel replies while its speaker is away."""
 
 
-def is_on_lan(answering: Iterable[str], interfaces: Interfaces) -> bool:
-    """Return whether one of the interfaces on which a kernel answers is one of a VIP."""
-    return any(is_selected(name, interfaces) for name in answering)
+def is_on_lan(replying: Iterable[str], interfaces: Interfaces) -> bool:
+    """Return whether a kernel that replies on the interfaces `replying` is on the LAN of a VIP with
+    `interfaces`.
+    """
+    return any(is_selected(name, interfaces) for name in replying)
 
 
 class NodeHistory:
+    """Keeps the last changes of each node's reachability."""
+
     def __init__(self, me: str) -> None:
         self._me = me
         self._changes: dict[str, tuple[_Change, ...]] = {}
-        """The node that has changed last stands last."""
+        """The changes by node.  The node that has changed last stands last."""
 
     def note(self, name: str, now: float, *, speaker_runs: bool, interfaces: Iterable[str]) -> None:
         """Store how this speaker reaches a node from now on."""
@@ -62,7 +67,7 @@ class NodeHistory:
             del self._changes[next(iter(self._changes))]
 
     def find_gap(self, name: str, interfaces: Interfaces) -> Gap:
-        """Return the last time in which a node was missing on these interfaces."""
+        """Return the last period in which a node was missing on these interfaces."""
         began, ended = LONG_AGO, NEVER
         for change in self._changes.get(name, ()):
             if change.speaker_runs or (change.interfaces and is_on_lan(change.interfaces, interfaces)):
@@ -74,10 +79,11 @@ class NodeHistory:
     def count_side(
         self, speakers: Collection[str], rival: str | None, interfaces: Interfaces, now: float
     ) -> Connectivity:
-        """Count this speaker's side, among those that lived when the partition began.
+        """Count this speaker's side, among the nodes that were alive when the partition began.
 
-        It began with the loss of `rival`, which was on the other side; if that is None, with the last loss.
-        A node that had failed before belongs to no side.  If it counted, both halves would be minorities.
+        The partition began with the loss of `rival`, which was on the other side; if that is None, with the
+        last loss.  A node that had failed before belongs to no side.  If it counted, both halves would be
+        minorities.
         """
         gaps = {name: self.find_gap(name, interfaces) for name in speakers if name not in (self._me, rival)}
         missed = [gap for gap in gaps.values() if gap.is_recent(now)]
@@ -87,5 +93,5 @@ class NodeHistory:
             parted = self.find_gap(rival, interfaces)
             began = parted.began if parted.is_recent(now) else now
         own_side = 1 + len(gaps) - len(missed)
-        other_side = sum(gap.ended < NEVER or gap.began >= began - SETTLED for gap in missed)
+        other_side = sum(gap.ended < NEVER or gap.began >= began - CONVERGENCE_TIME for gap in missed)
         return Connectivity(own_side, own_side + other_side + (rival is not None))

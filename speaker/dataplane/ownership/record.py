@@ -1,7 +1,7 @@
-"""The record that says which node has a VIP, and its form in gossip.
+"""The ownership record, which says which node has a VIP, and its form in gossip.
 
-Each speaker has a copy of all records.  Only the speaker that answers for a VIP, or begins to, writes a new
-one.  The highest record counts everywhere.
+Each speaker has a copy of all records.  A new record usually comes from the speaker that starts or stops
+responding for the VIP.  The highest record wins everywhere.
 """
 
 from __future__ import annotations
@@ -14,47 +14,50 @@ import msgspec
 MAX_RECORDS: Final = 65_536
 """Largest number of records in one message."""
 
-FIRST_LIMIT: Final = 1 << 32
-"""A version may be this high, plus the Unix time in milliseconds.  No speaker counts that fast.  The limit
-grows, so speakers can exceed each version that a faulty one sends."""
+VERSION_LIMIT_BASE: Final = 1 << 32
+"""A valid version is at most this number plus the Unix time in milliseconds.  No speaker counts that fast.
+Because the limit grows, healthy speakers can always exceed a version that a faulty speaker has sent.
+"""
 
 _Name = Annotated[str, msgspec.Meta(max_length=253)]
 _Count = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 
 class Record(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Says who has a VIP.  Records are compared by their fields, in this order."""
+    """Says which node owns a VIP, and which speaker responds for it.  Records compare by their fields, in
+    this order.
+    """
 
     version: int
-    """Number of changes until now."""
+    """Grows by one with each change, like the term of an election."""
     node: str
-    """The node that gets the packets; "" if none does."""
+    """The owner: the node that gets the packets; "" if there is none."""
     speaker: str
-    """The node whose speaker answers: `node`, or its stand-in; "" if none does."""
+    """The responder: the owner's own speaker, or its stand-in; "" if there is none."""
     was_alone: bool = False
-    """True if the speaker has lost all others while it answered.  Older speakers drop this mark."""
+    """True if the responder lost all its peers while it responded.  Earlier releases drop this mark."""
 
     def release(self) -> Record:
         """Return the next record, which says that no node has the VIP."""
         return Record(self.version + 1, "", "")
 
 
-NOBODY: Final = Record(0, "", "")
+NO_RECORD: Final = Record(0, "", "")
 """Stands for a record that does not exist."""
 
 
 class RecordGroup(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """The records with the same names."""
+    """The wire format of all records that have the same owner and responder."""
 
     node: _Name
     speaker: _Name
     vips: tuple[tuple[Annotated[bytes, msgspec.Meta(min_length=4, max_length=16)], _Count], ...]
-    """Address and `version` of each."""
+    """The packed address and the version of each record."""
     was_alone: bool = False
 
 
 def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
-    """Combine the records of these addresses for a message."""
+    """Convert records, given by packed address, to their wire format."""
     groups: dict[tuple[str, str, bool], list[tuple[bytes, int]]] = {}
     for address, record in records.items():
         groups.setdefault((record.node, record.speaker, record.was_alone), []).append(
@@ -66,31 +69,33 @@ def group(records: Mapping[bytes, Record]) -> tuple[RecordGroup, ...]:
 
 
 def ungroup(groups: Iterable[RecordGroup], unix_time: float) -> Iterator[tuple[bytes, Record]]:
-    """Yield the address and the record of each VIP, unless it is no IP address or the version is too high."""
-    highest = FIRST_LIMIT + int(1000 * unix_time)
+    """Yield the packed address and the record of each VIP.  Skip invalid addresses and versions that are too
+    high.
+    """
+    highest = VERSION_LIMIT_BASE + int(1000 * unix_time)
     for one in groups:
         for address, version in one.vips:
             if len(address) in (4, 16) and version <= highest:
                 yield address, Record(version, one.node, one.speaker, one.was_alone)
 
 
-SPARE_RECORD_TTL: Final = 60.0
+UNKNOWN_VIP_TTL: Final = 60.0
 """Seconds for which the record of an unknown VIP is kept."""
 
 
-class SpareRecords:
+class UnknownVipRecords:
     """Keeps the newest record of each VIP that is not in the desired state.
 
-    Gossip can be faster than the API.  And a VIP can vanish for a moment, for example with its only endpoint.
-    Its next record must be higher than the last one, which other speakers may still have.
+    Gossip can be faster than the API.  A VIP can also vanish for a moment, for example with its only
+    endpoint.  Its next record must then be higher than its last one, which peers may still have.
     """
 
     def __init__(self) -> None:
         self._records: dict[str, tuple[Record, float]] = {}
-        """For each address its record and when it came.  The oldest stands first."""
+        """The record of each address and its time of arrival, the oldest first."""
 
     def put(self, address: str, record: Record, now: float) -> None:
-        """Keep a record, unless there is a newer one or there are too many."""
+        """Keep a record, unless a higher one is known or the table is full."""
         self._drop_expired(now)
         if (known := self._records.pop(address, None)) is not None:
             record = max(record, known[0])
@@ -101,13 +106,13 @@ class SpareRecords:
         return self._records.get(address, (None,))[0]
 
     def pop(self, address: str, now: float) -> Record | None:
-        """Return and forget the record of a VIP that is known from now on."""
+        """Return and forget the record of a VIP that has entered the desired state."""
         self._drop_expired(now)
         return self._records.pop(address, (None,))[0]
 
     def _drop_expired(self, now: float) -> None:
         while self._records:
             address, (_, since) = next(iter(self._records.items()))
-            if now < since + SPARE_RECORD_TTL:
+            if now < since + UNKNOWN_VIP_TTL:
                 break
             del self._records[address]

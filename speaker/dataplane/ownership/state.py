@@ -1,6 +1,7 @@
-"""The state of a VIP on one node, its phases, and the inputs that they handle.
+"""The state of a VIP on this node: its phases, and the inputs that the phases handle.
 
-Entering a phase makes a new object and stops all timers of the VIP.  So no phase finds values of another.
+Entering a phase creates a new object and stops all timers of the VIP.  So no phase sees values of an earlier
+phase.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from enum import Enum, auto
 from typing import Final, TypeAlias
 
 from speaker.dataplane.l2.links import Interfaces
-from speaker.dataplane.ownership.handover import Questions
+from speaker.dataplane.ownership.handover import PendingQueries
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.timers import LONG_AGO
 from speaker.dataplane.peers.sender import Sender
@@ -19,7 +20,7 @@ from speaker.ipc.messages import Vip
 
 @dataclass(frozen=True, slots=True)
 class Idle:
-    """This node does not answer."""
+    """This speaker does not respond for the VIP."""
 
 
 IDLE: Final = Idle()
@@ -27,14 +28,16 @@ IDLE: Final = Idle()
 
 @dataclass(slots=True)
 class Waiting:
-    """No record says who has the VIP.  This node waits for one, and asks the speakers that keep none."""
+    """This speaker has just started, or no record names an owner.  It waits for a record, and queries the
+    legacy speakers, which send none.
+    """
 
-    questions: Questions
+    queries: PendingQueries
 
 
 @dataclass(slots=True)
 class Probing:
-    """The VIP is new.  This node asks whether another host has the address."""
+    """The VIP is new.  This speaker sends ARP probes, to detect another host with the address (RFC 5227)."""
 
     interfaces: Interfaces
     left: int
@@ -43,45 +46,45 @@ class Probing:
 
 @dataclass(slots=True)
 class InUse:
-    """Another host has the address.  This node probes again later."""
+    """Another host has the address.  This speaker probes again later."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Answering:
-    """The common part of the three phases in which this node answers for the VIP."""
+class Responding:
+    """The common fields of the three phases in which this speaker responds to ARP and NDP for the VIP."""
 
     interfaces: Interfaces
     why: str
-    """Why this node has begun to answer."""
-    questions: Questions | None = None
-    """The questions to another speaker whether it answers, too."""
+    """The reason for which this speaker has started to respond, for logs."""
+    queries: PendingQueries | None = None
+    """The open ownership queries: to the successor, or to a legacy speaker that may respond, too."""
     replied_at: float = LONG_AGO
-    """The time of the last message to another speaker because of its announcements."""
+    """When this speaker last sent a gossip message in reaction to a peer's gratuitous ARP."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Owned(Answering):
-    """This node has the VIP and answers."""
+class Owned(Responding):
+    """This node owns the VIP, and its speaker responds."""
 
     defended_at: float = LONG_AGO
-    """The time at which this node last announced the VIP because of another sender."""
+    """When this speaker last defended the VIP against another sender."""
 
 
 @dataclass(slots=True, kw_only=True)
-class StandingIn(Answering):
-    """The speaker of the VIP's node is away.  This node answers with that node's MAC address."""
+class StandingIn(Responding):
+    """The owner's speaker is away.  This speaker responds with the owner's MAC address (proxy ARP)."""
 
     node: str
 
 
 @dataclass(slots=True, kw_only=True)
-class HandingOver(Answering):
-    """Another speaker must answer.  This one goes on until that one does."""
+class HandingOver(Responding):
+    """A peer must take the VIP.  This speaker keeps responding until the peer does."""
 
     node: str | None
-    """The away node with whose MAC address this one answers; None for its own."""
+    """The away node whose MAC address is in the replies; None for this node's own."""
     successor: str | None = None
-    """The speaker that must answer; None if it needs no question, or if none runs yet."""
+    """The speaker that must respond next; None if no query is needed, or if no peer runs yet."""
 
 
 Phase: TypeAlias = Idle | Waiting | Probing | InUse | Owned | StandingIn | HandingOver
@@ -91,88 +94,88 @@ class Trigger(Enum):
     """The kind of event that causes a decision."""
 
     CHANGE = auto()
-    """The members, the candidates or the record have changed, or a time is over."""
+    """The members, the candidates or the record have changed, or a timer has expired."""
     NEW_ADDRESS = auto()
-    """Probably no speaker has announced the address yet."""
+    """Probably no speaker has responded for the address yet, so it needs ARP probes."""
     PROBES_ENDED = auto()
-    """The probes have found no host to which this node must leave the address."""
+    """The ARP probes have found no host to which this node must leave the address."""
     ADDRESS_IN_USE = auto()
-    """They have found one."""
+    """The ARP probes have found such a host."""
     OFFER = auto()
-    """The speaker that answers asks this one to begin."""
+    """The responder offers the VIP to this speaker in a handover."""
     LET_GO = auto()
-    """This speaker cannot wait for the next record: it must end, or the next speaker writes none."""
+    """This speaker cannot wait for the next record: it must exit, or the successor writes no records."""
 
 
 @dataclass(frozen=True, slots=True)
-class Decide:
-    """A reason to decide about a VIP."""
+class Cause:
+    """The reason for a decision about a VIP."""
 
     why: str
     trigger: Trigger = Trigger.CHANGE
     returned: frozenset[str] = frozenset()
-    """The speakers that have become reachable.  They may not know the record."""
+    """The peers that have become reachable.  They may not know the record."""
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
-    """Another sender has announced or used the VIP in an ARP or neighbor message."""
+class ForeignFrame:
+    """Another sender has used the VIP in an ARP or NDP message, such as gratuitous ARP."""
 
     sender: Sender
     probing: bool
-    """True if the sender only asks whether another host has the address (RFC 5227 section 2.1.1)."""
+    """True if the frame is only an ARP probe (RFC 5227 section 2.1.1)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
-    """Another speaker asks whether this one answers."""
+class QueryReceived:
+    """A peer's ownership query: does this speaker respond for the VIP?"""
 
     speaker: str
     takes_over: bool
-    """False if the other speaker wants to stop answering, True if it wants to begin."""
+    """False if the peer wants to stop responding, True if it wants to start."""
 
 
 @dataclass(frozen=True, slots=True)
-class Replied:
-    """Another speaker says whether it answers."""
+class ReplyReceived:
+    """A peer's ownership reply, which says whether the peer responds for the VIP."""
 
     speaker: str
-    answers: bool
+    responds: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Overdue:
-    """Timer: the speaker that should answer has had enough time."""
+    """Timer: the peer that should respond has had enough time."""
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
-    """Timer: another speaker has asked this one to answer, and has had time to change its mind."""
+class HandoverOffer:
+    """Timer: a peer has offered the VIP to this speaker, and has had time to withdraw the offer."""
 
     speaker: str
     record: Record | None
-    """The record at the time of the question."""
+    """The record at the time of the offer."""
 
 
 @dataclass(frozen=True, slots=True)
-class NextQuestion:
-    """Timer: ask the other speakers again, or give up."""
+class NextQuery:
+    """Timer: repeat the ownership queries, or give up."""
 
 
 @dataclass(frozen=True, slots=True)
 class NextProbe:
-    """Timer: send the next probe, or begin to answer after the last one."""
+    """Timer: send the next ARP probe, or start to respond after the last probe."""
 
 
 @dataclass(frozen=True, slots=True)
 class Defence:
-    """Timer: react to the announcement of another sender."""
+    """Timer: defend the VIP against another sender's gratuitous ARP."""
 
     sender: Sender
 
 
-Timer: TypeAlias = Offer | Overdue | NextQuestion | NextProbe | Defence
-Input: TypeAlias = Heard | Asked | Replied | Timer
+Timer: TypeAlias = HandoverOffer | Overdue | NextQuery | NextProbe | Defence
+Input: TypeAlias = ForeignFrame | QueryReceived | ReplyReceived | Timer
 
 
 @dataclass(slots=True)
@@ -183,39 +186,41 @@ class VipState:
     entries: tuple[Vip, ...]
     """The VIP's entries in the desired state."""
     entry: Vip
-    """The one of `entries` whose candidates count."""
+    """The entry whose candidates count (`OwnerElection.choose_entry`)."""
     record: Record | None = None
     """The highest record that this speaker knows."""
     first_candidate_at_takeover: str | None = None
-    """The first candidate when the VIP came to its node.  If the API names another one, the VIP moves."""
+    """The first candidate when the owner got the VIP.  If the API names another first candidate, the VIP
+    moves.
+    """
     written_at: float = LONG_AGO
-    """The time at which this speaker last changed the record."""
-    insisted_at: float = LONG_AGO
-    """The time at which it last wrote a record above that of another speaker, to go on answering."""
-    told_at: float = LONG_AGO
-    """The time at which the speaker in the record has sent it itself, before gossip reached this speaker."""
+    """When this speaker last wrote the record."""
+    reasserted_at: float = LONG_AGO
+    """When this speaker last outbid a peer's record to keep the VIP."""
+    self_reported_at: float = LONG_AGO
+    """When the responder itself sent the record, while gossip still counted the responder as unreachable."""
     owner: str | None = None
     """The node that has the VIP, or will have it soon; None if no candidate works.  `machine` sets it."""
     missed_since: float | None = None
-    """The time since which this speaker misses the one that should answer."""
+    """Since when this speaker has waited for the peer that should respond."""
     taken_from: str | None = None
-    """The node that had the VIP before this one, if it had failed."""
+    """The failed node from which this node has taken the VIP over."""
     claimed_by: str = ""
     """MAC address of the last other host that used the address."""
     claimed_at: float = LONG_AGO
     phase: Phase = IDLE
 
     def replace(self, record: Record) -> None:
-        """Replace the record."""
+        """Replace the record, and note the first candidate if the owner changes."""
         if self.record is None or self.record.node != record.node:
             self.first_candidate_at_takeover = self.entry.candidates[0]
         self.record = record
 
     @property
-    def answering(self) -> bool:
-        return isinstance(self.phase, Answering)
+    def is_responding(self) -> bool:
+        return isinstance(self.phase, Responding)
 
     @property
     def stand_in_for(self) -> str | None:
-        """The away node with whose MAC address this node answers; None if there is none."""
+        """The away node whose MAC address is in this speaker's replies; None if there is none."""
         return self.phase.node if isinstance(self.phase, (StandingIn, HandingOver)) else None

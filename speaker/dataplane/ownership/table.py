@@ -23,6 +23,8 @@ from speaker.dataplane.ownership.state import (
 
 
 class Row(NamedTuple):
+    """A transition: in one of `phases`, one of `results` leads to `next_phase`, and runs `actions`."""
+
     phases: tuple[type[Phase], ...]
     results: tuple[Result, ...]
     next_phase: type[Phase] | None
@@ -32,29 +34,29 @@ class Row(NamedTuple):
     """The failure that this row prevents."""
 
 
-_SILENT: Final = (Idle, Waiting, Probing, InUse)
-_ANSWERING: Final = (Owned, StandingIn, HandingOver)
-_BEGIN: Final = (Actions.note_take_over, Actions.start_answering, Actions.write_record, Actions.report_start)
-_STOP: Final = (Actions.stop_answering, Actions.report_stop)
+_NOT_RESPONDING: Final = (Idle, Waiting, Probing, InUse)
+_RESPONDING: Final = (Owned, StandingIn, HandingOver)
+_BEGIN: Final = (Actions.note_takeover, Actions.start_responding, Actions.write_record, Actions.report_start)
+_STOP: Final = (Actions.stop_responding, Actions.report_stop)
 
 # fmt: off
 TABLE: Final = (
-    # ---- This speaker does not answer.
-    Row(_SILENT, (Result.FOLLOW, Result.STAY_OUT, Result.AWAIT_TURN), Idle,
-        (Actions.stop_answering, Actions.decide_later),
-        "Two nodes answer, or all wait for a speaker that never begins."),
-    Row(_SILENT, (Result.RELEASE,), Idle,
-        (Actions.stop_answering, Actions.release_record),
-        "All others follow a speaker that runs, but does not answer."),
-    Row(_SILENT, (Result.APPOINT,), Idle,
-        (Actions.stop_answering, Actions.appoint_owner),
+    # ---- This speaker does not respond.
+    Row(_NOT_RESPONDING, (Result.FOLLOW, Result.STAY_OUT, Result.AWAIT_TURN), Idle,
+        (Actions.stop_responding, Actions.decide_later),
+        "Split brain, or all speakers wait for a peer that never starts."),
+    Row(_NOT_RESPONDING, (Result.RELEASE,), Idle,
+        (Actions.stop_responding, Actions.release_record),
+        "All peers follow a speaker that runs, but does not respond."),
+    Row(_NOT_RESPONDING, (Result.ASSIGN,), Idle,
+        (Actions.stop_responding, Actions.assign_owner),
         "The VIP leaves a node whose speaker runs."),
     Row((Idle,), (Result.AWAIT_RECORD,), Waiting,
-        (Actions.ask_predecessors,),
+        (Actions.query_predecessors,),
         "A node that returns takes its VIPs back."),
     Row((Waiting,), (Result.AWAIT_RECORD,), None,
-        (Actions.drop_questions,),
-        "A speaker that has failed delays the take-over."),
+        (Actions.drop_queries,),
+        "A speaker that has failed delays the failover."),
 
     # ---- The address is new.
     Row((Idle, Waiting, InUse), (Result.PROBE,), Probing,
@@ -64,53 +66,53 @@ TABLE: Final = (
         (Actions.update_interfaces,),
         "Each change of the members starts the probes again."),
     Row((Probing,), (Result.YIELD,), InUse,
-        (Actions.stop_answering, Actions.probe_later),
+        (Actions.stop_responding, Actions.probe_later),
         "The other host loses its address, or the Service never gets it."),
     Row((InUse,), (Result.YIELD,), None,
         (),
         "Each change of the members delays the next probes."),
 
-    # ---- It begins to answer.
-    Row((Idle, Waiting, Probing, StandingIn), (Result.ANSWER,), Owned,
+    # ---- This speaker starts to respond.
+    Row((Idle, Waiting, Probing, StandingIn), (Result.RESPOND,), Owned,
         _BEGIN,
         "No node gets the packets."),
     Row((Idle, Waiting, Probing, HandingOver), (Result.STAND_IN,), StandingIn,
         _BEGIN,
-        "The restart of a speaker moves a VIP, or leaves it without answers."),
-    Row((HandingOver,), (Result.ANSWER,), Owned,
-        (*_BEGIN, Actions.announce_again),
-        "A successor that is no longer wanted begins later, or keeps the clients."),
+        "The restart of a speaker moves a VIP, or leaves it without ARP replies."),
+    Row((HandingOver,), (Result.RESPOND,), Owned,
+        (*_BEGIN, Actions.repeat_gratuitous),
+        "A successor that is no longer wanted starts later, or keeps the clients."),
 
-    # ---- It goes on.
-    Row((Owned,), (Result.ANSWER,), None,
-        (Actions.update_interfaces, Actions.note_place, Actions.mark_record),
-        "A node that was alone keeps the VIPs of the others."),
+    # ---- This speaker keeps responding.
+    Row((Owned,), (Result.RESPOND,), None,
+        (Actions.update_interfaces, Actions.note_placement, Actions.mark_record_alone),
+        "A node that was alone keeps the VIPs of its peers."),
     Row((StandingIn,), (Result.STAND_IN,), None,
-        (Actions.update_interfaces, Actions.note_place),
-        "A new interface gets no answers."),
-    Row(_ANSWERING, (Result.AWAIT_TURN,), None,
+        (Actions.update_interfaces, Actions.note_placement),
+        "A new interface gets no ARP replies."),
+    Row(_RESPONDING, (Result.AWAIT_TURN,), None,
         (Actions.decide_later,),
-        "It stops for a speaker that has failed."),
-    Row(_ANSWERING, (Result.INSIST,), None,
-        (Actions.outbid_record,),
+        "This speaker yields to a rival that has failed."),
+    Row(_RESPONDING, (Result.REASSERT,), None,
+        (Actions.reassert_record,),
         "The VIP ends on the side of a partition that had no clients."),
 
-    # ---- It stops.
+    # ---- This speaker stops responding.
     Row((Owned, StandingIn), (Result.HAND_OVER,), HandingOver,
-        (Actions.ask_successor,),
+        (Actions.query_successor,),
         "A move leaves a gap."),
     Row((HandingOver,), (Result.HAND_OVER,), None,
-        (Actions.ask_successor,),
-        "It waits for a successor that has failed."),
+        (Actions.query_successor,),
+        "This speaker waits for a successor that has failed."),
     Row((HandingOver,), (Result.FOLLOW,), Idle,
         (*_STOP, Actions.decide_later),
-        "Two nodes answer after a hand-over."),
+        "Split brain after a handover."),
     Row((Owned, StandingIn), (Result.FOLLOW,), Idle,
-        (Actions.spread_record, *_STOP, Actions.decide_later),
-        "Two nodes answer after a partition, or hosts keep the loser's MAC address."),
-    Row(_ANSWERING, (Result.RELEASE,), Idle,
+        (Actions.broadcast_record, *_STOP, Actions.decide_later),
+        "Split brain after a partition, or hosts keep the loser's MAC address."),
+    Row(_RESPONDING, (Result.RELEASE,), Idle,
         (*_STOP, Actions.release_record),
-        "All others follow a speaker that cannot answer."),
+        "All peers follow a speaker that cannot respond."),
 )
 # fmt: on
 

@@ -20,7 +20,7 @@ from speaker.dataplane.l2.links import Subnet
 from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.state import Answering, Owned, VipState
+from speaker.dataplane.ownership.state import Owned, Responding, VipState
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.peers.mac_table import MacTable
 from speaker.dataplane.reports.event_log import EventLog
@@ -101,7 +101,7 @@ class VipReport:
 
     def _status(self, vip: VipState) -> VipStatus:
         address = pack(vip.address)
-        interfaces = self._layer2.interfaces(address) if vip.answering else ()
+        interfaces = self._layer2.interfaces(address) if vip.is_responding else ()
         counters = self._layer2.counters.get(address)
         monitor: VipMonitor | None = self._monitor
         if self._monitor.blames_former_owner(vip.address, vip.owner):
@@ -111,7 +111,7 @@ class VipReport:
         return VipStatus(
             address=vip.address,
             owner=vip.owner,
-            answering=vip.answering,
+            answering=vip.is_responding,
             interfaces=interfaces,
             missing_interfaces=isinstance(vip.phase, Owned) and not interfaces,
             requests_received=counters.requests_received if counters else 0,
@@ -124,12 +124,12 @@ class VipReport:
             is_isolated=monitor is not None and monitor.is_isolated(vip.address),
             stand_in_for=vip.stand_in_for or "",
             announces=self._announced_services(vip),
-            why=vip.phase.why if isinstance(vip.phase, Answering) else "",
+            why=vip.phase.why if isinstance(vip.phase, Responding) else "",
         )
 
     def _announced_services(self, vip: VipState) -> tuple[str, ...]:
         me = self._ownership.me
-        if not vip.answering or vip.owner != me:
+        if not vip.is_responding or vip.owner != me:
             return ()
         return tuple(service for entry in vip.entries if me in entry.candidates for service in entry.services)
 
@@ -221,7 +221,7 @@ class StatusReports:
         )
 
     async def _members(self) -> Members:
-        peers, joined = self._ownership.peers, self._ownership.may_answer
+        peers, joined = self._ownership.peers, self._ownership.may_respond
         members, macs = self._member_report.make(peers, self._own.metadata)
         problem = self._gossip.problem if self._gossip is not None else ""
         return Members(members, joined, joined or self._own.knows_members, macs, problem, peers.connectivity)

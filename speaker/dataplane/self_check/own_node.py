@@ -11,7 +11,7 @@ from collections.abc import Set as AbstractSet
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import Effect, ReportEvent, Send
+from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGossip
 from speaker.dataplane.peers.metadata import MAX_UNHEARD
 from speaker.dataplane.self_check import cut_off, unheard
 from speaker.dataplane.self_check.cut_off import CutOffTest
@@ -47,7 +47,7 @@ class OwnNodeTests:
             for address, asked in self._cut_off.got_no_answer(query.address, self._speakers, now).items():
                 effects += self._report_unheard(asked, address)
         for address, askers in self._cut_off.take_replies(now).items():
-            effects.append(Send(askers, messages.encode(messages.Heard(pack(address)))))
+            effects.append(SendGossip(askers, messages.encode(messages.VipRepliesArrive(pack(address)))))
         return effects + self._decide(now)
 
     def _decide(self, now: float) -> list[Effect]:
@@ -64,7 +64,7 @@ class OwnNodeTests:
         return effects
 
     def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
-        """Handle `messages.Unheard`.  The caller must query the VIP soon."""
+        """Handle `messages.VipRepliesMissing`.  The caller must query the VIP soon."""
         if not self._ownership.owns(address):
             if speaker in self._speakers:
                 self._cut_off.asked(address, speaker, now)
@@ -73,9 +73,9 @@ class OwnNodeTests:
         return self._report_unheard(self._unheard.reported(address, speaker, self._speakers, now), address)
 
     def handle_heard(self, address: str) -> None:
-        """Handle `messages.Heard`."""
+        """Handle `messages.VipRepliesArrive`."""
         self._cut_off.other_got_answer(address)
 
     def _report_unheard(self, speakers: Collection[str], address: str) -> list[Effect]:
-        message = messages.Unheard(self._ownership.me, pack(address))
-        return [Send(speakers, messages.encode(message))] if speakers else []
+        message = messages.VipRepliesMissing(self._ownership.me, pack(address))
+        return [SendGossip(speakers, messages.encode(message))] if speakers else []

@@ -9,8 +9,8 @@ from typing import Final
 
 from speaker.dataplane.l2.subnets import Subnets
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.dialogue import Dialogue
 from speaker.dataplane.ownership.effects import Effect, ReportEvent
+from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.timers import NEVER
 from speaker.dataplane.peers.view import Peers
 from speaker.dataplane.self_check.control import choose_control
@@ -28,14 +28,14 @@ class SelfChecks:
         self,
         ownership: Ownership,
         peers: Peers,
-        dialogue: Dialogue,
+        peer_protocol: PeerProtocol,
         interval: float,
         *,
         now: float,
         rng: random.Random,
     ) -> None:
         """`interval`: seconds in which each VIP is queried once.  With 0, no round is ever due."""
-        self._ownership, self._peers, self._dialogue = ownership, peers, dialogue
+        self._ownership, self._peers, self._peer_protocol = ownership, peers, peer_protocol
         self._is_enabled = interval > 0
         self.monitor = VipMonitor(ownership.me, interval or NEVER, rng)
         self.own_node = OwnNodeTests(ownership, self.monitor)
@@ -56,11 +56,11 @@ class SelfChecks:
         for finding in self.monitor.evaluate(now, self._expected_owner):
             effects.append(ReportEvent(finding.result.value, finding.address, finding.why, finding.mac))
             if finding.result is CheckResult.UNANSWERED and (owner := self._expected_owner(finding.address)):
-                effects += self._dialogue.report_unanswered(owner)
+                effects += self._peer_protocol.report_unreachable(owner)
         for query in self.monitor.heard:
             if self._peers.is_only_assumed(query.owner, query.interfaces):
                 # This node hears the stand-in, so the ports are not isolated.  The owner has lost that LAN.
-                effects += self._dialogue.report_unanswered(query.owner)
+                effects += self._peer_protocol.report_unreachable(query.owner)
         return effects + self.own_node.evaluate(now)
 
     def finish_requests(self, now: float) -> bool:
@@ -72,7 +72,7 @@ class SelfChecks:
 
     def choose_queries(self, subnets: Subnets, now: float) -> list[Query]:
         self._check_moved(now)
-        if not self._ownership.may_answer:
+        if not self._ownership.may_respond:
             return []
         speakers = len(self._ownership.peers.reachable or ()) or 1
         chosen = self.monitor.choose(self._ownership.addresses(), now, speakers, self._ownership.is_witness)
@@ -86,7 +86,7 @@ class SelfChecks:
     # ------------------------------------------------------------------------- reasons to check a VIP soon
 
     def handle_unheard(self, address: str, speaker: str, now: float) -> list[Effect]:
-        """Handle `ownership.messages.Unheard`."""
+        """Handle `ownership.messages.VipRepliesMissing`."""
         if not self._is_enabled:
             return []
         effects = self.own_node.handle_unheard(address, speaker, now)

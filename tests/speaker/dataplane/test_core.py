@@ -6,7 +6,7 @@ import pytest
 
 from memberlist import State
 from speaker.dataplane.effects import Snapshot
-from speaker.dataplane.ownership.core import LONGEST_WAIT
+from speaker.dataplane.ownership.core import BPF_READY_TIMEOUT
 from speaker.ipc.availability import Serving
 from tests.speaker.speaker_simulation import SpeakerSimulation
 
@@ -56,7 +56,7 @@ def test_a_stand_in_notices_within_its_deadlines_that_the_owner_has_lost_power()
     assert lan.owners(lan.vip) == {lan.second}
 
 
-@pytest.mark.parametrize(("delay", "wait"), [(2.0, 2.0), (60.0, LONGEST_WAIT)])
+@pytest.mark.parametrize(("delay", "wait"), [(2.0, 2.0), (60.0, BPF_READY_TIMEOUT)])
 def test_a_new_speaker_waits_for_its_bpf_program_but_not_for_ever(delay: float, wait: float) -> None:
     lan = Cluster()
     lan.crash(lan.owner)

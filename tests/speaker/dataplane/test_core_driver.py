@@ -37,7 +37,7 @@ async def plane(members, nursery, autojump_clock) -> DataPlane:
     plane = DataPlane(settings, Config.local(name="a"), Excluded(()))
     nursery.start_soon(plane.run_timers)
     await configure(plane)
-    plane.ownership.learn([(VIP, Record(1, "b", "b"))], trio.current_time())
+    plane.ownership.handle_records([(VIP, Record(1, "b", "b"))], trio.current_time())
     plane.gossip._forward_event(Joined(members["b"]))
     await trio.sleep(1.0)
     return plane
@@ -60,7 +60,9 @@ async def test_a_take_over_queries_the_lost_node_and_reads_the_frame_counter(pla
     assert plane.ownership.owns(VIP)
     assert queries == [(ADDRESS, MAC, None)] * FIRST_QUERIES
     await trio.sleep(1.0)
-    assert plane.ownership.count_at == float("inf"), "frames have arrived, so the take-over is final"
+    assert plane.ownership.frame_count_due_at == float("inf"), (
+        "frames have arrived, so the take-over is final"
+    )
 
 
 @pytest.mark.parametrize("is_cordoned", [False, True])
@@ -79,9 +81,9 @@ async def test_a_speaker_that_stops_says_so_or_leaves_gossip(plane, is_cordoned:
 async def test_the_state_of_the_bpf_program_reaches_the_core(plane) -> None:
     await plane.handle(ConnectionRules(ready=False, keeps=False, spreads=False))
     plane.gossip._joined()
-    assert not plane.ownership.may_answer
+    assert not plane.ownership.may_respond
     await plane.handle(ConnectionRules(ready=True, keeps=True, spreads=False))
-    assert plane.ownership.may_answer
+    assert plane.ownership.may_respond
 
 
 async def test_a_request_for_a_self_check_wakes_the_timers(plane) -> None:

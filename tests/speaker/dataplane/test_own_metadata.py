@@ -21,7 +21,7 @@ LAN = 7
 def start() -> DataPlane:
     """Return the data plane of node a, which has no interface."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
-    plane.ownership.joined(trio.current_time())
+    plane.ownership.handle_first_contact(trio.current_time())
     return plane
 
 

@@ -87,7 +87,7 @@ class Told(Input, frozen=True):
     by_push_pull: bool = False
 
 
-class Question(Input, frozen=True):
+class OwnershipQuery(Input, frozen=True):
     """gets a question from {0}"""
 
     sender: str
@@ -145,7 +145,7 @@ class Processes:
         ownership = Ownership(name, membership=True)
         process = Process(name, {other: Seen.UNKNOWN for other in self._names if other != name})
         self._feed(ownership, process, Place(placed), now)
-        ownership.open(now)
+        ownership.handle_gossip_start(now)
         return self._keep(ownership, process)
 
     def react(self, before: Process, event: Input, now: float) -> Reaction:
@@ -159,17 +159,17 @@ class Processes:
             before.name, dict(before.seen), before.answers_with, before.placed, before.is_stopping
         )
         sent, effects = set(), self._feed(ownership, process, event, now)
-        if isinstance(event, Question):
-            answered, effects = ownership.asked([VIP], event.sender, now, takes_over=event.takes_over)
+        if isinstance(event, OwnershipQuery):
+            answered, effects = ownership.handle_query([VIP], event.sender, now, takes_over=event.takes_over)
             sent = set() if answered is None else {(event.sender, Reply(process.name, bool(answered)))}
-        if now >= ownership.count_at:  # the hosts of each side send frames all the time
-            ownership.count_frames(int(now * TICKS), now)
+        if now >= ownership.frame_count_due_at:  # the hosts of each side send frames all the time
+            ownership.handle_frame_count(int(now * TICKS), now)
         for effect in effects:
             sent.update(self._perform(ownership, process, effect))
         vip = ownership.vip(VIP)
         has_written = vip.record != before.record and vip.record != getattr(event, "record", None)
         lines = tuple(describe(effects, vip.record if has_written else None))
-        has_ended = process.is_stopping and not ownership.answering
+        has_ended = process.is_stopping and not ownership.is_responding
         return Reaction(None if has_ended else self._keep(ownership, process), frozenset(sent), lines)
 
     def _feed(self, ownership: Ownership, process: Process, event: Input, now: float) -> list[do.Effect]:
@@ -182,7 +182,9 @@ class Processes:
                 return ownership.update_members(self._make_view(process), now)
             case Join(seen):
                 process.seen = dict(zip(process.seen, seen, strict=True))
-                return ownership.update_members(self._make_view(process), now) + ownership.joined(now)
+                return ownership.update_members(
+                    self._make_view(process), now
+                ) + ownership.handle_first_contact(now)
             case Place(node):
                 process.placed = node
                 candidates = (node, *(name for name in self._names if name != node))
@@ -195,11 +197,11 @@ class Processes:
             case Timer():
                 return ownership.tick(now)
             case Told(sender, record, _, by_push_pull):
-                return ownership.learn([(VIP, record)], now, None if by_push_pull else sender)
+                return ownership.handle_records([(VIP, record)], now, None if by_push_pull else sender)
             case Reply(sender, answers):
-                return ownership.replied([VIP], sender, now, answers=answers)
+                return ownership.handle_reply([VIP], sender, now, responds=answers)
             case Frame(sender):
-                return ownership.heard(VIP, Sender(sender, sender), now)
+                return ownership.handle_frame(VIP, Sender(sender, sender), now)
         return []
 
     def _make_view(self, process: Process) -> PeerView:
@@ -220,26 +222,26 @@ class Processes:
     ) -> Iterator[tuple[str, Input]]:
         me = process.name
         match effect:
-            case do.StartAnswering(_, _, away):
+            case do.StartResponding(_, _, away):
                 if not away and process.answers_with != me:
                     yield from ((other, Frame(me)) for other in process.seen)
                 process.answers_with = away or me
-            case do.StopAnswering():
+            case do.StopResponding():
                 process.answers_with = None
-            case do.Announce():
+            case do.SendGratuitous():
                 yield from ((other, Frame(me)) for other in process.seen)
-            case do.TellRecord(_, speaker):
+            case do.SendRecord(_, speaker):
                 record = ownership.record(VIP)
                 told = Told(me, record, record.node in ownership.peers.away)
                 yield from ((other, told) for other in process.seen if speaker in (None, other))
-            case do.AskSuccessor(_, speaker) | do.AskPredecessor(_, speaker):
-                yield speaker, Question(me, isinstance(effect, do.AskPredecessor))
+            case do.QuerySuccessor(_, speaker) | do.QueryPredecessor(_, speaker):
+                yield speaker, OwnershipQuery(me, isinstance(effect, do.QueryPredecessor))
 
     def _keep(self, ownership: Ownership, process: Process) -> Process:
         key = (_freeze(ownership), tuple(process.seen.values()), process.answers_with)
         if (known := self._known.setdefault(key, process)) is process:
-            vip, deadline = ownership.vip(VIP), min(ownership.next_deadline(), ownership.count_at)
-            process.has_joined, process.record, process.owner = ownership.may_answer, vip.record, vip.owner
+            vip, deadline = ownership.vip(VIP), min(ownership.next_deadline(), ownership.frame_count_due_at)
+            process.has_joined, process.record, process.owner = ownership.may_respond, vip.record, vip.owner
             process.deadline = math.ceil(deadline * TICKS) / TICKS if math.isfinite(deadline) else deadline
             process.pickled = pickle.dumps(ownership)
         return known

@@ -57,15 +57,15 @@ def test_no_longer_story_breaks_a_promise(bounds: Bounds) -> None:
 
 
 MISTAKES = {
-    "an owner does not answer": (Idle, Result.ANSWER, Actions.start_answering, "no node answers"),
-    "an owner writes no record": (Idle, Result.ANSWER, Actions.write_record, "have the VIP"),
-    "a stand-in does not answer": (Idle, Result.STAND_IN, Actions.start_answering, "no node answers"),
-    "a stand-in does not take over": (StandingIn, Result.ANSWER, Actions.start_answering, ""),
-    "the loser of a partition goes on": (Owned, Result.FOLLOW, Actions.stop_answering, "have the VIP"),
-    "a hand-over never ends": (HandingOver, Result.FOLLOW, Actions.stop_answering, "have the VIP"),
-    "the winner of a partition is silent": (Owned, Result.INSIST, Actions.outbid_record, "have the VIP"),
-    "an owner asks no successor": (Owned, Result.HAND_OVER, Actions.ask_successor, "for the owner"),
-    "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Actions.ask_successor, "for the owner"),
+    "an owner does not answer": (Idle, Result.RESPOND, Actions.start_responding, "no node answers"),
+    "an owner writes no record": (Idle, Result.RESPOND, Actions.write_record, "have the VIP"),
+    "a stand-in does not answer": (Idle, Result.STAND_IN, Actions.start_responding, "no node answers"),
+    "a stand-in does not take over": (StandingIn, Result.RESPOND, Actions.start_responding, ""),
+    "the loser of a partition goes on": (Owned, Result.FOLLOW, Actions.stop_responding, "have the VIP"),
+    "a hand-over never ends": (HandingOver, Result.FOLLOW, Actions.stop_responding, "have the VIP"),
+    "the winner of a partition is silent": (Owned, Result.REASSERT, Actions.reassert_record, "have the VIP"),
+    "an owner asks no successor": (Owned, Result.HAND_OVER, Actions.query_successor, "for the owner"),
+    "a stand-in asks no successor": (StandingIn, Result.HAND_OVER, Actions.query_successor, "for the owner"),
     "a speaker follows a lost one for ever": (Idle, Result.FOLLOW, Actions.decide_later, "no node answers"),
 }
 """The phase and the result of a row, the action that it loses, and words of the broken promise."""

@@ -112,7 +112,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
         apply(plane.ownership, desired("a", "b", tiers=(2,)), 0.0)
         plane._perform(plane.core.handle_joined(0.0))
         sees(plane.ownership, {"b"}, 0.0)
-    assert plane.ownership.answering
+    assert plane.ownership.is_responding
     with ours, lans:
         plane.l2._sockets[ETH0.index].arp = ours
         client = "02:00:00:00:00:99"
@@ -120,7 +120,7 @@ async def test_a_query_that_waits_is_answered_before_the_vip_goes_to_another_spe
             bytes(Ether(src=client, dst="ff:ff:ff:ff:ff:ff") / ARP(hwsrc=client, psrc="192.0.2.99", pdst=VIP))
         )
         plane._on_gossip_event(UserMessage(encode(Records("b", group({pack(VIP): Record(9, "b", "b")})))))
-    assert not plane.ownership.answering
+    assert not plane.ownership.is_responding
     assert [Ether(frame).dst for _, frame in fake_sockets.sent].count(client) == 1
 
 
@@ -132,7 +132,7 @@ async def test_announcements_wait_while_an_interface_is_full(
             nursery.start_soon(driver._send_announcements)
             fake_sockets.trouble["eth0"] = Full()
             for number in range(200):
-                driver.start_answering(pack(f"192.0.2.{number}"), None)
+                driver.start_responding(pack(f"192.0.2.{number}"), None)
             for _ in range(5):
                 assert driver.flush() == MAX_SENDS, "what waits is bounded"
             assert fake_sockets.sent == []
@@ -150,7 +150,7 @@ async def test_a_failing_interface_does_not_delay_the_others(
         with driving(nursery, ETH0, ETH1) as (driver, _):
             nursery.start_soon(driver._send_announcements)
             fake_sockets.trouble["eth0"] = OSError(errno.ENETDOWN, "down")
-            driver.start_answering(V4, None)
+            driver.start_responding(V4, None)
             driver.flush()
             assert [name for name, _ in fake_sockets.sent] == ["eth1", "eth1"]
             await trio.sleep(1.0)
@@ -168,7 +168,7 @@ async def test_an_interface_that_cannot_be_opened_is_tried_again(
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, reported):
             nursery.start_soon(driver._reopen_failed)
-            driver.start_answering(V6, None)
+            driver.start_responding(V6, None)
             await trio.sleep(10.0)
             assert reported == ["interface_failed eth0"], "said once"
             del fake_sockets.trouble["open"]

@@ -29,8 +29,8 @@ def due(core: Layer2, now: float) -> list[tuple[str, bytes, int]]:
 def test_a_new_address_is_announced_on_every_link_and_joined() -> None:
     core = Layer2()
     assert core.set_links([ETH0, ETH1], 0.0) == [OpenLink(ETH0), OpenLink(ETH1)]
-    assert core.start_answering(V4, None, 0.0) == []
-    assert core.start_answering(V6, None, 0.0) == [JoinGroup(2, GROUP), JoinGroup(3, GROUP)]
+    assert core.start_responding(V4, None, 0.0) == []
+    assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP), JoinGroup(3, GROUP)]
     assert due(core, 0.0) == [("eth0", V4, 2), ("eth1", V4, 2), ("eth0", V6, 1), ("eth1", V6, 1)]
     assert core.interfaces(V4) == ("eth0", "eth1")
 
@@ -40,14 +40,14 @@ def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_a
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
     for address in (V4, V6):
-        core.start_answering(address, None, 0.0, {"eth0": owner})
+        core.start_responding(address, None, 0.0, {"eth0": owner})
         core.announce(address, None, 0.0)
         assert core.interfaces(address) == ("eth0",), "the owner is not on the other network"
     assert due(core, 10.0) == []
     reply = core.tables(ETH0.index).arp[V4]
     assert (reply[:6], reply[-10:-4]) == (ETH0.mac, owner)
     assert core.tables(ETH0.index).ndp[V6].link_layer == owner
-    core.start_answering(V4, None, 20.0)
+    core.start_responding(V4, None, 20.0)
     assert core.tables(ETH0.index).arp[V4][-10:-4] == ETH0.mac
     assert due(core, 20.0) == [("eth0", V4, 2), ("eth1", V4, 2)], "now this node is the owner"
 
@@ -55,22 +55,22 @@ def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_a
 def test_an_unchanged_vip_is_not_announced_again() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_answering(V4, None, 0.0)
+    core.start_responding(V4, None, 0.0)
     rounds = 0
     while core.next_deadline() != float("inf"):
         now = max(core.next_deadline(), 0.0)
         rounds += len(due(core, now))
     assert rounds == ROUNDS
-    core.start_answering(V4, None, 100.0)
-    core.start_answering(V4, frozenset({"eth0"}), 101.0)
+    core.start_responding(V4, None, 100.0)
+    core.start_responding(V4, frozenset({"eth0"}), 101.0)
     core.set_links([ETH0], 102.0)
     assert core.next_deadline() == float("inf")
 
 
 def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
     core = Layer2()
-    core.start_answering(V4, None, 0.0)
-    core.start_answering(V6, None, 0.0)
+    core.start_responding(V4, None, 0.0)
+    core.start_responding(V6, None, 0.0)
     assert core.interfaces(V4) == ()
     assert core.set_links([ETH0], 5.0) == [OpenLink(ETH0), JoinGroup(2, GROUP)]
     assert due(core, 5.0) == [("eth0", V4, 2), ("eth0", V6, 1)]
@@ -83,7 +83,7 @@ def test_an_interface_that_appears_is_used_and_announced_on_at_once() -> None:
 def test_a_new_hardware_address_is_announced_and_used_in_replies() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_answering(V4, None, 0.0)
+    core.start_responding(V4, None, 0.0)
     core.due(0.0, 10)
     changed = replace(ETH0, mac=b"\2\0\0\0\0\7")
     assert core.set_links([changed], 0.5) == [OpenLink(changed)]
@@ -104,7 +104,7 @@ def oracle_request(target: bytes) -> bytes:
 def test_announcements_wait_for_the_carrier() -> None:
     core = Layer2()
     core.set_links([replace(ETH0, carrier=False)], 0.0)
-    core.start_answering(V4, None, 0.0)
+    core.start_responding(V4, None, 0.0)
     core.announce(V4, None, 0.0)
     assert core.due(0.0, 10) == []
     assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
@@ -115,30 +115,30 @@ def test_announcements_wait_for_the_carrier() -> None:
 def test_a_vip_is_answered_on_the_selected_interfaces_only() -> None:
     core = Layer2()
     core.set_links([ETH0, ETH1], 0.0)
-    core.start_answering(V4, frozenset({"eth1", "absent"}), 0.0)
+    core.start_responding(V4, frozenset({"eth1", "absent"}), 0.0)
     assert due(core, 0.0) == [("eth1", V4, 2)]
     assert respond_arp(oracle_request(V4), core.tables(2)) is Drop.NOT_MATCH_INTERFACE
-    core.start_answering(V4, frozenset({"eth0"}), 0.01)
+    core.start_responding(V4, frozenset({"eth0"}), 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.interfaces(V4) == ("eth0",)
     assert {name for name, _, _ in due(core, 0.0 + INTERVAL)} == {"eth0"}
     for pattern, names in {"eth*": ("eth0", "eth1"), "*1": ("eth1",), "eth?0": (), "eth": ()}.items():
-        core.start_answering(V4, frozenset({"absent", pattern}), 0.02)
+        core.start_responding(V4, frozenset({"absent", pattern}), 0.02)
         assert core.interfaces(V4) == names
 
 
 def test_a_vip_that_is_no_longer_announced_is_still_answered() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
-    core.start_answering(V4, None, 0.0)
-    core.start_answering(V6, None, 0.0)
-    core.stop_announcing(V4)
+    core.start_responding(V4, None, 0.0)
+    core.start_responding(V6, None, 0.0)
+    core.stop_gratuitous(V4)
     assert due(core, 0.0) == [("eth0", V6, 1)]
     assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
     core.announce(V4, 2, 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
-    assert core.stop_answering(V4) == []
-    assert core.stop_answering(V6) == [LeaveGroup(2, GROUP)]
+    assert core.stop_responding(V4) == []
+    assert core.stop_responding(V6) == [LeaveGroup(2, GROUP)]
     assert respond_arp(oracle_request(V4), core.tables(2)) is Drop.ANNOUNCE_IP
     assert core.next_deadline() == float("inf")
 
@@ -147,17 +147,17 @@ def test_a_group_is_left_with_its_last_user() -> None:
     core = Layer2()
     core.set_links([ETH0], 0.0)
     same_group = pack("2001:db8:1::1")
-    assert core.start_answering(V6, None, 0.0) == [JoinGroup(2, GROUP)]
-    assert core.start_answering(same_group, None, 0.0) == []
-    assert core.stop_answering(V6) == []
-    assert core.stop_answering(same_group) == [LeaveGroup(2, GROUP)]
+    assert core.start_responding(V6, None, 0.0) == [JoinGroup(2, GROUP)]
+    assert core.start_responding(same_group, None, 0.0) == []
+    assert core.stop_responding(V6) == []
+    assert core.stop_responding(same_group) == [LeaveGroup(2, GROUP)]
 
 
 def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> None:
     core = Layer2()
     core.set_links([replace(ETH0, ndp=False), replace(ETH1, arp=False)], 0.0)
-    core.start_answering(V4, None, 0.0)
-    core.start_answering(V6, None, 0.0)
+    core.start_responding(V4, None, 0.0)
+    core.start_responding(V6, None, 0.0)
     assert core.interfaces(V4) == ("eth0",)
     assert core.interfaces(V6) == ("eth1",)
 
@@ -165,9 +165,9 @@ def test_no_arp_without_broadcast_and_no_ndp_without_a_link_local_address() -> N
 def test_counters_are_kept_as_long_as_the_vip_exists() -> None:
     core = Layer2()
     core.set_vips([V4, V6])
-    core.start_answering(V4, None, 0.0)
+    core.start_responding(V4, None, 0.0)
     core.counters[V4].requests_received = 7
-    core.stop_answering(V4)
+    core.stop_responding(V4)
     core.set_vips([V4])
     assert core.counters[V4].requests_received == 7
     core.set_vips([])
@@ -244,10 +244,10 @@ def test_the_answers_depend_on_the_newest_state_only(
                 apply(core.set_links(links, now))
             case Give(address, interfaces):
                 answered[address] = interfaces
-                apply(core.start_answering(address, interfaces, now))
+                apply(core.start_responding(address, interfaces, now))
             case Take(address):
                 answered.pop(address, None)
-                apply(core.stop_answering(address))
+                apply(core.stop_responding(address))
             case SendDue():
                 for send in core.due(now, 1000):
                     assert send.link in links

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from crier.net.rtnetlink import AddressSeen, LinkSeen
 from speaker.dataplane.l2.links import Excluded, Interfaces, LinkTable, Subnet
 from speaker.dataplane.l2.subnets import Subnets
-from speaker.dataplane.ownership.effects import StartAnswering
+from speaker.dataplane.ownership.effects import StartResponding
 from speaker.ipc.messages import NodeAddresses
 from tests.speaker.announcers import VIP, acts, member
 from tests.speaker.dataplane.l2.link_tables import BROADCAST, LOOPBACK, PERMANENT, SHIPPED, seen
@@ -155,11 +155,11 @@ def test_only_interfaces_that_can_announce_have_subnets() -> None:
 def test_the_announcer_follows_a_change_of_the_subnets() -> None:
     announcer = member("a")
     both = subnets("eth0", "eth1", eth0="192.0.2.0/24", eth1="192.0.2.0/24")
-    assert acts(announcer.update_subnets(both, 1.0)) == [StartAnswering(VIP, frozenset({"eth0"}))]
+    assert acts(announcer.update_subnets(both, 1.0)) == [StartResponding(VIP, frozenset({"eth0"}))]
     assert announcer.update_subnets(both, 2.0) == []
     other = subnets("eth1", eth1="192.0.2.0/24", eth0="192.0.2.0/24")
-    assert acts(announcer.update_subnets(other, 3.0)) == [StartAnswering(VIP, frozenset({"eth1"}))]
-    assert acts(announcer.update_subnets(Subnets(), 4.0)) == [StartAnswering(VIP, None)]
+    assert acts(announcer.update_subnets(other, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
+    assert acts(announcer.update_subnets(Subnets(), 4.0)) == [StartResponding(VIP, None)]
 
 
 def plug(station: Station, interface: str, way: str) -> None:

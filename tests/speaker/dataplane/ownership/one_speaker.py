@@ -8,12 +8,12 @@ from msgspec.structs import replace
 
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import (
-    AskSuccessor,
     Effect,
+    QuerySuccessor,
     ReportEvent,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import VipState
@@ -23,8 +23,8 @@ from speaker.ipc.messages import Vip
 from tests.speaker.announcers import VIP, acts, reported, sees
 
 METALLB = Ability(0)
-STARTS, STOPS = StartAnswering(VIP, None), StopAnswering(VIP)
-STANDS_IN = StartAnswering(VIP, None, "a")
+STARTS, STOPS = StartResponding(VIP, None), StopResponding(VIP)
+STANDS_IN = StartResponding(VIP, None, "a")
 
 
 def entry(order: str, **fields: Any) -> Vip:
@@ -41,7 +41,7 @@ class Node:
         self.sees("abcd")
         self.ownership.apply_changes({}, 0.0)
         if joined:
-            self.ownership.joined(0.0)
+            self.ownership.handle_first_contact(0.0)
         self.now = 10.0
 
     def sees(self, names: str, away: str = "", **more: Any) -> list[Effect]:
@@ -52,17 +52,19 @@ class Node:
         return self.ownership.apply_changes({VIP: (entry(order, **fields),)}, self.now)
 
     def learns(self, node: str, speaker: str, sender: str | None = None) -> list[Effect]:
-        return self.ownership.learn([(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender)
+        return self.ownership.handle_records(
+            [(VIP, Record(self.record.version + 1, node, speaker))], self.now, sender
+        )
 
     def asked(self, speaker: str, *, takes_over: bool = False) -> tuple[bool, list[Effect]]:
-        answered, effects = self.ownership.asked([VIP], speaker, self.now, takes_over=takes_over)
+        answered, effects = self.ownership.handle_query([VIP], speaker, self.now, takes_over=takes_over)
         return bool(answered), effects
 
-    def replied(self, speaker: str, *, answers: bool) -> list[Effect]:
-        return self.ownership.replied([VIP], speaker, self.now, answers=answers)
+    def replied(self, speaker: str, *, responds: bool) -> list[Effect]:
+        return self.ownership.handle_reply([VIP], speaker, self.now, responds=responds)
 
     def heard(self, sender: Sender, *, probing: bool = False) -> list[Effect]:
-        return self.ownership.heard(VIP, sender, self.now, probing=probing)
+        return self.ownership.handle_frame(VIP, sender, self.now, probing=probing)
 
     def wait(self, seconds: float) -> list[Effect]:
         """Let time pass, and a microsecond more against rounding errors."""
@@ -114,7 +116,7 @@ def handing_over(others: Ability = ABILITIES) -> Node:
 
 
 def asks(successor: str) -> list[Effect]:
-    return [StopAnnouncing(VIP), AskSuccessor(VIP, successor)]
+    return [StopGratuitous(VIP), QuerySuccessor(VIP, successor)]
 
 
 def reasons(effects: list[Effect]) -> str:

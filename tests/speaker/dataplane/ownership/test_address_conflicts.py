@@ -8,7 +8,7 @@ import pytest
 
 from speaker.dataplane.ownership.conflicts import DEFEND_DELAY, DEFEND_INTERVAL
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.effects import Announce, Effect, TellRecord
+from speaker.dataplane.ownership.effects import Effect, SendGratuitous, SendRecord
 from speaker.dataplane.peers.sender import Sender
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import (
@@ -34,7 +34,7 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
     defences = []
     for step in range(36_000):  # a conflicting announcement every 0.1 s for an hour
         now = 100.0 + step / 10
-        announcer.heard(VIP, sender, now)
+        announcer.handle_frame(VIP, sender, now)
         if acts(announcer.tick(now)):
             defences.append(now)
     assert defences[0] == pytest.approx(100.0 + DEFEND_DELAY, abs=0.11)
@@ -46,8 +46,8 @@ def test_the_owner_defends_its_vip_once_every_ten_seconds_without_end(sender: Se
 @pytest.mark.parametrize(
     ("policy", "reaction"),
     [
-        (ConflictPolicy.DEFEND, [Announce(VIP, 1)]),
-        (ConflictPolicy.YIELD, [Announce(VIP, 1)]),
+        (ConflictPolicy.DEFEND, [SendGratuitous(VIP, 1)]),
+        (ConflictPolicy.YIELD, [SendGratuitous(VIP, 1)]),
         (ConflictPolicy.REPORT, []),
     ],
 )
@@ -55,7 +55,7 @@ def test_another_host_is_reported_and_the_policy_decides_about_the_defence(
     policy: ConflictPolicy, reaction: list[Effect]
 ) -> None:
     announcer = member("a", policy=policy)
-    assert announcer.heard(VIP, OTHER_HOST, 10.0) == []
+    assert announcer.handle_frame(VIP, OTHER_HOST, 10.0) == []
     effects = announcer.tick(10.0 + DEFEND_DELAY)
     assert acts(effects) == reaction
     assert reported(effects) == [("conflict", MAC)]
@@ -70,9 +70,9 @@ def test_a_sender_that_may_be_a_speaker_is_always_answered(
     policy: ConflictPolicy, sender: Sender, event: str
 ) -> None:
     announcer = member("a", policy=policy)
-    announcer.heard(VIP, sender, 10.0)
+    announcer.handle_frame(VIP, sender, 10.0)
     effects = announcer.tick(10.0 + DEFEND_DELAY)
-    assert (acts(effects), reported(effects)) == ([Announce(VIP, 1)], [(event, MAC)])
+    assert (acts(effects), reported(effects)) == ([SendGratuitous(VIP, 1)], [(event, MAC)])
     vip = announcer.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == ""
@@ -81,14 +81,14 @@ def test_a_sender_that_may_be_a_speaker_is_always_answered(
 def test_a_vip_of_another_owner_is_not_defended() -> None:
     announcer = member("a", "b", "a", others=["b"])
     take(announcer, "b", 0.0)
-    assert announcer.heard(VIP, SPEAKER_B, 1.0) == []
-    assert announcer.heard("198.51.100.1", SPEAKER_B, 1.0) == []
+    assert announcer.handle_frame(VIP, SPEAKER_B, 1.0) == []
+    assert announcer.handle_frame("198.51.100.1", SPEAKER_B, 1.0) == []
     assert announcer.next_deadline() == float("inf")
 
 
 def test_gossip_that_arrives_just_after_the_announcement_prevents_the_defence() -> None:
     announcer = member("a", "b", "a")
-    announcer.heard(VIP, SPEAKER_B, 10.0)
+    announcer.handle_frame(VIP, SPEAKER_B, 10.0)
     sees(announcer, {"b"}, 10.001)
     take(announcer, "b", 10.002)
     for now in (10.2, 10.4, 11.0):
@@ -106,6 +106,6 @@ def test_the_owner_announces_again_when_a_competitor_returns(competitor: str) ->
     announcer.tick(2.0)
     assert acts(sees(announcer, {"b"}, 5.0, speakers=None if competitor == "the former owner" else {})) == []
     assert announcer.next_deadline() == 5.0 + RETURN_DELAY
-    assert announcer.tick(5.0 + RETURN_DELAY) == [Announce(VIP, None)]
-    assert sees(announcer, {"b", "no candidate"}, 6.0) == [TellRecord(VIP, "no candidate")]
+    assert announcer.tick(5.0 + RETURN_DELAY) == [SendGratuitous(VIP, None)]
+    assert sees(announcer, {"b", "no candidate"}, 6.0) == [SendRecord(VIP, "no candidate")]
     assert announcer.next_deadline() == float("inf")

@@ -6,24 +6,29 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.core import LEARN_TIME, LONGEST_WAIT, SAMPLE, Ownership
+from speaker.dataplane.ownership.core import (
+    BPF_READY_TIMEOUT,
+    RECORD_SYNC_TIME,
+    SUCCESSOR_SAMPLE_SIZE,
+    Ownership,
+)
 from speaker.dataplane.ownership.effects import (
-    Announce,
-    AskSuccessor,
     Effect,
-    QueryVip,
+    QuerySuccessor,
     ReportEvent,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
-    TellRecord,
+    ResolveVip,
+    SendGratuitous,
+    SendRecord,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.handover import (
-    ASK_INTERVAL,
     HANDOVER_TIMEOUT,
     JOIN_TIMEOUT,
-    MIN_ASK_INTERVAL,
+    MIN_QUERY_INTERVAL,
+    QUERY_INTERVAL,
     RETURN_TIMEOUT,
 )
 from speaker.dataplane.ownership.record import Record
@@ -50,10 +55,10 @@ from tests.speaker.announcers import (
     take,
 )
 
-STARTS = [StartAnswering(VIP, None)]
-HANDS_OVER = [StopAnnouncing(VIP), AskSuccessor(VIP, "b")]
+STARTS = [StartResponding(VIP, None)]
+HANDS_OVER = [StopGratuitous(VIP), QuerySuccessor(VIP, "b")]
 UNCONFIRMED: list[Effect] = [
-    StopAnswering(VIP),
+    StopResponding(VIP),
     ReportEvent("handed_over", VIP, "b did not confirm that it answers"),
 ]
 
@@ -69,7 +74,7 @@ def until_idle(announcer: Ownership, now: float) -> list[Effect]:
 def test_the_owner_answers_at_once_and_reports_the_cause() -> None:
     announcer = Ownership("a", membership=False)
     assert apply(announcer, desired("a", "b"), 0.0) == [
-        StartAnswering(VIP, None),
+        StartResponding(VIP, None),
         ReportEvent("took_over", VIP, "the eligible nodes changed"),
     ]
     assert apply(announcer, desired("a", "b", generation=2), 1.0) == []
@@ -81,17 +86,17 @@ def test_a_speaker_without_shares_waits_until_it_has_them_or_a_node_fails() -> N
     def start() -> Ownership:
         announcer = Ownership("a", membership=True)
         apply(announcer, desired("a"), 0.0)
-        announcer.open(0.0)
+        announcer.handle_gossip_start(0.0)
         sees(announcer, {"b", "c"}, 0.1)
-        announcer.wait(0.1)
+        announcer.wait_for_bpf_program(0.1)
         assert acts(announcer.tick(5.0)) == []
         return announcer
 
-    assert acts(start().joined(5.0)) == [StartAnswering(VIP, None)]
-    assert acts(start().tick(0.1 + LONGEST_WAIT)) == [StartAnswering(VIP, None)]
+    assert acts(start().handle_first_contact(5.0)) == [StartResponding(VIP, None)]
+    assert acts(start().tick(0.1 + BPF_READY_TIMEOUT)) == [StartResponding(VIP, None)]
     after_failure = start()
     assert acts(sees(after_failure, {"b"}, 6.0)) == []
-    assert acts(after_failure.tick(after_failure.next_deadline())) == [StartAnswering(VIP, None)]
+    assert acts(after_failure.tick(after_failure.next_deadline())) == [StartResponding(VIP, None)]
     assert after_failure.next_deadline() > 6.0
 
 
@@ -99,15 +104,15 @@ def test_a_starting_speaker_answers_when_it_has_joined_or_waited_long_enough() -
     announcer = Ownership("a", membership=True)
     assert apply(announcer, desired("a"), 0.0) == []
     assert announcer.tick(100.0) == [], "gossip is not open yet"
-    announcer.open(100.0)
+    announcer.handle_gossip_start(100.0)
     assert announcer.tick(100.0 + JOIN_TIMEOUT - 0.01) == []
     assert announcer.next_deadline() == 100.0 + JOIN_TIMEOUT
-    assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartAnswering(VIP, None)]
+    assert acts(announcer.tick(100.0 + JOIN_TIMEOUT)) == [StartResponding(VIP, None)]
     joined = Ownership("a", membership=True)
     apply(joined, desired("a"), 0.0)
-    joined.open(0.0)
-    assert acts(joined.joined(0.2)) == [StartAnswering(VIP, None)]
-    assert joined.joined(0.3) == []
+    joined.handle_gossip_start(0.0)
+    assert acts(joined.handle_first_contact(0.2)) == [StartResponding(VIP, None)]
+    assert joined.handle_first_contact(0.3) == []
 
 
 def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
@@ -121,14 +126,14 @@ def test_the_nodes_that_would_take_over_are_known_before_a_failure() -> None:
 def test_the_successor_of_a_stand_in_is_known_too() -> None:
     """The stand-in answers, although the VIP belongs to `a`, which works without its speaker."""
     announcer = member("c", "a", "b", "c", "d", others=["a", "b", "d"])
-    announcer.learn([(VIP, Record(1, "a", "b"))], 1.0)
+    announcer.handle_records([(VIP, Record(1, "a", "b"))], 1.0)
     sees(announcer, {"b", "d"}, 1.0, away={"a": {"eth0"}})
     assert announcer.list_successors("b") == {"c"}
 
 
 def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """It delays the votes against the failed node.  The last VIPs count, too."""
-    candidates = [("a", "b", "c")] * 5 * SAMPLE + [("a", "c", "b")] * 5 * SAMPLE
+    candidates = [("a", "b", "c")] * 5 * SUCCESSOR_SAMPLE_SIZE + [("a", "c", "b")] * 5 * SUCCESSOR_SAMPLE_SIZE
     vips = (Vip(f"10.0.{i >> 8}.{i & 255}", ("ns/svc",), order) for i, order in enumerate(candidates))
     announcer = member("c", others=["a", "b"])
     apply(announcer, DesiredState(2, tuple(vips)), 1.0)
@@ -142,7 +147,7 @@ def test_the_search_for_successors_is_short(monkeypatch: pytest.MonkeyPatch) -> 
 
     monkeypatch.setattr(OwnerElection, "find_speaker", find)
     assert announcer.list_successors("a") == {"b", "c"}
-    assert len(searched) <= SAMPLE
+    assert len(searched) <= SUCCESSOR_SAMPLE_SIZE
 
 
 # ------------------------------------------------------------------------------------------------ hand-over
@@ -157,43 +162,43 @@ def handing_over(abilities: Ability = ABILITIES) -> Ownership:
 
 def test_the_old_owner_answers_until_the_new_owner_confirms() -> None:
     announcer = handing_over()
-    assert announcer.answering
+    assert announcer.is_responding
     effects = take(announcer, "b", 1.2)
-    assert effects[:2] == [StopAnswering(VIP), ReportEvent("handed_over", VIP, "b answers")]
+    assert effects[:2] == [StopResponding(VIP), ReportEvent("handed_over", VIP, "b answers")]
     assert acts(until_idle(announcer, 1.2)) == []
 
 
 def test_of_older_speakers_only_the_new_owner_can_confirm_and_only_during_the_hand_over() -> None:
     announcer = handing_over(OLDER)
-    assert announcer.replied([VIP, "198.51.100.1"], "c", 1.1, answers=True) == []
+    assert announcer.handle_reply([VIP, "198.51.100.1"], "c", 1.1, responds=True) == []
     sees(announcer, set(), 1.2)
-    assert announcer.replied([VIP], "b", 1.3, answers=True) == []
+    assert announcer.handle_reply([VIP], "b", 1.3, responds=True) == []
     assert phase(announcer) is Owned
-    assert StopAnswering(VIP) in handing_over(OLDER).replied([VIP], "b", 1.1, answers=True)
+    assert StopResponding(VIP) in handing_over(OLDER).handle_reply([VIP], "b", 1.1, responds=True)
 
 
 @pytest.mark.parametrize("sender", SENDERS)
 def test_no_frame_ends_a_hand_over_to_a_speaker_that_confirms(sender: Sender) -> None:
     announcer = handing_over()
     effects = [
-        effect for number in range(1000) for effect in announcer.heard(VIP, sender, 2.1 + number / 1e4)
+        effect for number in range(1000) for effect in announcer.handle_frame(VIP, sender, 2.1 + number / 1e4)
     ]
-    assert effects == ([TellRecord(VIP, "b")] if sender is SPEAKER_B else [])
-    assert announcer.answering
+    assert effects == ([SendRecord(VIP, "b")] if sender is SPEAKER_B else [])
+    assert announcer.is_responding
 
 
 def test_a_speaker_of_metallb_that_was_reachable_all_along_has_a_second_to_answer() -> None:
     announcer = member("a", "a", "b", others=["b"], abilities=Ability(0))
     assert acts(apply(announcer, desired("b", "a"), 1.0)) == HANDS_OVER
-    assert acts(announcer.tick(1.0 + ASK_INTERVAL)) == [AskSuccessor(VIP, "b")]
-    assert announcer.tick(1.0 + HANDOVER_TIMEOUT) == [TellRecord(VIP), *UNCONFIRMED]
+    assert acts(announcer.tick(1.0 + QUERY_INTERVAL)) == [QuerySuccessor(VIP, "b")]
+    assert announcer.tick(1.0 + HANDOVER_TIMEOUT) == [SendRecord(VIP), *UNCONFIRMED]
 
 
 def test_one_that_has_just_started_gets_the_time_it_may_need_to_join() -> None:
     """It answers gossip pings up to `JOIN_TIMEOUT` seconds before it answers for VIPs."""
     announcer = handing_over(Ability(0))
     while UNCONFIRMED[0] not in announcer.tick(now := announcer.next_deadline()):
-        assert announcer.answering
+        assert announcer.is_responding
     assert now == 1.0 + RETURN_TIMEOUT
 
 
@@ -209,28 +214,28 @@ def test_one_of_criers_speakers_has_all_the_time_it_needs_to_confirm() -> None:
 
 def test_the_old_owner_takes_the_vip_back_if_the_new_owner_disappears() -> None:
     announcer = handing_over()
-    assert acts(sees(announcer, set(), 1.1)) == [StartAnswering(VIP, None), Announce(VIP, None)]
+    assert acts(sees(announcer, set(), 1.1)) == [StartResponding(VIP, None), SendGratuitous(VIP, None)]
     assert acts(until_idle(announcer, 1.1)) == []
 
 
 def test_a_hand_over_goes_on_with_another_new_owner() -> None:
     announcer = member("a", "b", "c", "a")
     sees(announcer, {"b", "c"}, 1.0)
-    assert acts(sees(announcer, {"c"}, 1.5)) == [StopAnnouncing(VIP), AskSuccessor(VIP, "c")]
-    assert acts(take(announcer, "c", 1.6)) == [StopAnswering(VIP)]
+    assert acts(sees(announcer, {"c"}, 1.5)) == [StopGratuitous(VIP), QuerySuccessor(VIP, "c")]
+    assert acts(take(announcer, "c", 1.6)) == [StopResponding(VIP)]
 
 
 def test_a_leaving_speaker_hands_over_and_stops_where_no_node_can_take_over() -> None:
     announcer = member("a", "a", "b", others=["b"])
     assert acts(announcer.leave(1.0)) == HANDS_OVER
     assert announcer.tick(1.0 + HANDOVER_TIMEOUT)[:2] == UNCONFIRMED
-    assert announcer.answering is False
+    assert announcer.is_responding is False
     alone = member("a", "a", "b")
-    assert acts(alone.leave(1.0)) == [StopAnswering(VIP)]
+    assert acts(alone.leave(1.0)) == [StopResponding(VIP)]
     assert acts(sees(alone, {"b"}, 1.1)) == []
     without_gossip = Ownership("a", membership=False)
     apply(without_gossip, desired("a", "b"), 0.0)
-    assert acts(without_gossip.leave(1.0)) == [StopAnswering(VIP)]
+    assert acts(without_gossip.leave(1.0)) == [StopResponding(VIP)]
 
 
 def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() -> None:
@@ -241,27 +246,27 @@ def test_a_hand_over_to_a_speaker_of_metallb_ends_when_it_announces_the_vip() ->
         (OTHER_HOST, False),
     ):
         announcer = handing_over(Ability(0))
-        announcer.heard(VIP, sender, 1.5)
-        assert (StopAnswering(VIP) in announcer.tick(1.5 + MIN_ASK_INTERVAL)) is ends
+        announcer.handle_frame(VIP, sender, 1.5)
+        assert (StopResponding(VIP) in announcer.tick(1.5 + MIN_QUERY_INTERVAL)) is ends
 
 
 def test_during_a_hand_over_to_a_speaker_of_metallb_the_old_owner_asks_the_lan() -> None:
     """MetalLB's speaker may have announced the VIP before gossip knew it, and repeats that after 1.1 s."""
     announcer = member("a", "b", "a")
-    assert QueryVip(VIP, None) in sees(announcer, {"b"}, 1.0, speakers={})
-    announcer.heard(VIP, Sender(MAC, "b"), 1.1)  # its answer
-    assert StopAnswering(VIP) in announcer.tick(1.1 + MIN_ASK_INTERVAL)
+    assert ResolveVip(VIP, None) in sees(announcer, {"b"}, 1.0, speakers={})
+    announcer.handle_frame(VIP, Sender(MAC, "b"), 1.1)  # its answer
+    assert StopResponding(VIP) in announcer.tick(1.1 + MIN_QUERY_INTERVAL)
 
 
 def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
     """Otherwise the speaker that starts would not learn that this node keeps its VIPs."""
     announcer = member("a", "a", "b")
-    assert acts(announcer.leave(1.0, staying=True)) == [StopAnnouncing(VIP)]
-    assert TellRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
-    assert acts(announcer.learn([(VIP, Record(9, "a", "b"))], 1.6)) == [StopAnswering(VIP)]
+    assert acts(announcer.leave(1.0, staying=True)) == [StopGratuitous(VIP)]
+    assert SendRecord(VIP, "b") in sees(announcer, {"b"}, 1.5)
+    assert acts(announcer.handle_records([(VIP, Record(9, "a", "b"))], 1.6)) == [StopResponding(VIP)]
     announcer = member("a", "a", "b")
     announcer.leave(1.0, staying=True)
-    assert acts(announcer.tick(1.0 + HANDOVER_TIMEOUT)) == [StopAnswering(VIP)]
+    assert acts(announcer.tick(1.0 + HANDOVER_TIMEOUT)) == [StopResponding(VIP)]
 
 
 # -------------------------------------------------------------------------------------------- desired state
@@ -271,20 +276,20 @@ def test_the_last_speaker_waits_for_one_that_starts_before_it_stops() -> None:
 def test_other_candidates_in_the_desired_state(candidates: tuple[str, ...]) -> None:
     announcer = member("a", "a", "b", others=["b"])
     effects = acts(apply(announcer, desired(*candidates), 1.0))
-    assert effects == (HANDS_OVER if candidates == ("b",) else [StopAnswering(VIP)])
+    assert effects == (HANDS_OVER if candidates == ("b",) else [StopResponding(VIP)])
 
 
 def test_a_vip_that_is_removed_is_silent_at_once() -> None:
     announcer = handing_over()
-    assert acts(apply(announcer, DesiredState(2, ()), 1.1)) == [StopAnswering(VIP)]
+    assert acts(apply(announcer, DesiredState(2, ()), 1.1)) == [StopResponding(VIP)]
     assert announcer.vip(VIP) is None
-    assert announcer.heard(VIP, SPEAKER_B, 1.2) == []
+    assert announcer.handle_frame(VIP, SPEAKER_B, 1.2) == []
     assert announcer.next_deadline() == float("inf")
 
 
 def test_a_change_of_interfaces_is_passed_on() -> None:
     announcer = member("a")
-    eth1 = [StartAnswering(VIP, frozenset({"eth1"}))]
+    eth1 = [StartResponding(VIP, frozenset({"eth1"}))]
     assert acts(apply(announcer, desired("a", interfaces=("eth1",)), 1.0)) == eth1
 
 
@@ -294,7 +299,7 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
     both = DesiredState(2, (Vip(VIP, ("n/1",), ("b", "c")), Vip(VIP, ("n/2",), ("a", "b"), ("eth1",))))
     assert acts(apply(announcer, both, 1.0)) == HANDS_OVER
     effects = acts(sees(announcer, set(), 2.0))
-    assert effects == [StartAnswering(VIP, frozenset({"eth1"})), Announce(VIP, None)]
+    assert effects == [StartResponding(VIP, frozenset({"eth1"})), SendGratuitous(VIP, None)]
 
 
 # ----------------------------------------------------------------------------- addresses of the node itself
@@ -302,19 +307,19 @@ def test_if_services_share_a_vip_the_first_one_with_a_node_decides() -> None:
 
 def test_a_vip_that_an_interface_of_the_node_has_is_left_to_the_kernel() -> None:
     announcer = member("a")
-    assert announcer.node_addresses({VIP: "eth0"}, 1.0)[:2] == [
-        StopAnswering(VIP),
+    assert announcer.update_node_addresses({VIP: "eth0"}, 1.0)[:2] == [
+        StopResponding(VIP),
         ReportEvent("withdrew", VIP, "interface eth0 has the address"),
     ]
     assert apply(announcer, desired("a", interfaces=("eth1",), generation=2), 2.0) == []
-    assert acts(announcer.node_addresses({}, 3.0)) == [StartAnswering(VIP, frozenset({"eth1"}))]
+    assert acts(announcer.update_node_addresses({}, 3.0)) == [StartResponding(VIP, frozenset({"eth1"}))]
 
 
 def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
     announcer = member("a", "b")
-    announcer.node_addresses({VIP: "eth0"}, 1.0)
+    announcer.update_node_addresses({VIP: "eth0"}, 1.0)
     assert apply(announcer, desired("a"), 2.0) == []
-    assert not announcer.answering
+    assert not announcer.is_responding
 
 
 # ------------------------------------------------------------------------------ interfaces that do not work
@@ -323,17 +328,17 @@ def test_a_node_address_that_becomes_a_vip_is_never_answered() -> None:
 def test_a_node_without_working_interface_is_passed_over_until_it_has_one() -> None:
     announcer = member("b", "a", "b", others={"a"})
     assert sees(announcer, {"a"}, 1.0, {"a": {7}}) == [], "other interfaces than the VIP's"
-    assert acts(sees(announcer, {"a"}, 2.0, {"a": {0}})) == [StartAnswering(VIP, None)]
-    assert acts(sees(announcer, {"a"}, 3.0, {})) == [StopAnnouncing(VIP), AskSuccessor(VIP, "a")]
+    assert acts(sees(announcer, {"a"}, 2.0, {"a": {0}})) == [StartResponding(VIP, None)]
+    assert acts(sees(announcer, {"a"}, 3.0, {})) == [StopGratuitous(VIP), QuerySuccessor(VIP, "a")]
 
 
 @pytest.mark.parametrize("others", [{"b"}, set()])
 def test_a_node_that_loses_its_own_interfaces_stops_at_once(others: set[str]) -> None:
     announcer = member("a", "a", "b", others={"b"})
     effects = sees(announcer, others, 1.0, {"a": {0}})
-    assert acts(effects) == [StopAnswering(VIP)]
-    assert announcer.heard(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
-    assert acts(sees(announcer, {"b"}, 9.0, {})) == [StartAnswering(VIP, None)]
+    assert acts(effects) == [StopResponding(VIP)]
+    assert announcer.handle_frame(VIP, SPEAKER_B, 1.1) == [], "the new owner causes no conflict"
+    assert acts(sees(announcer, {"b"}, 9.0, {})) == [StartResponding(VIP, None)]
 
 
 def test_without_gossip_a_broken_interface_moves_no_vip() -> None:
@@ -356,11 +361,11 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
     nodes = {}
     for name in "abcd":
         announcer = nodes[name] = Ownership(name, membership=True)
-        announcer.open(0.0)
+        announcer.handle_gossip_start(0.0)
         apply(announcer, DesiredState(1, vips), 0.0)
         sees(announcer, set("abcd"), 0.0, unable)
-        announcer.joined(0.0)
-        announcer.tick(LEARN_TIME)
+        announcer.handle_first_contact(0.0)
+        announcer.tick(RECORD_SYNC_TIME)
     for vip in vips:
         able = [name for name in vip.candidates if vip.restriction not in unable.get(name, ())]
         assert [name for name in "abcd" if nodes[name].owns(vip.address)] == able[:1]
@@ -381,14 +386,14 @@ def test_no_frame_makes_an_owner_stop_answering(
     effects = []
     for step in range(1, 600):
         now = 1.0 + step / 10
-        effects += [*announcer.heard(VIP, sender, now, probing=probing), *announcer.tick(now)]
+        effects += [*announcer.handle_frame(VIP, sender, now, probing=probing), *announcer.tick(now)]
         assert announcer.owns(VIP)
-    assert {type(effect) for effect in effects} <= {Announce, ReportEvent, TellRecord}
+    assert {type(effect) for effect in effects} <= {SendGratuitous, ReportEvent, SendRecord}
 
 
 def test_a_stand_in_that_may_not_answer_any_more_leaves_the_vip_with_its_node() -> None:
     """Otherwise a third node would take it, which ends its connections."""
     announcer = member("b", "a", "c", others="ac", tiers=(2,))
     sees(announcer, {"c"}, 1.0, away={"a": {"eth0"}})
-    announcer.learn([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
+    announcer.handle_records([(VIP, Record(6, "a", "b"))], 2.0, "c")  # from before this speaker's last start
     assert record(announcer) == Record(7, "a", "")

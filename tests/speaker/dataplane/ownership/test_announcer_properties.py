@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from crier.election.owner import split
-from speaker.dataplane.ownership.core import LEARN_TIME, Ownership
-from speaker.dataplane.ownership.record import NOBODY, Record
+from speaker.dataplane.ownership.core import RECORD_SYNC_TIME, Ownership
+from speaker.dataplane.ownership.record import NO_RECORD, Record
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, member, sees
 
@@ -50,7 +50,7 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
     now = 0.0
     for name in sorted(alive):
         announcer = announcers[name] = Ownership(name, membership=True)
-        announcer.open(0.0)
+        announcer.handle_gossip_start(0.0)
         now = 0.0
         for _ in range(data.draw(st.integers(0, 4))):
             now += 0.3
@@ -65,15 +65,15 @@ def test_nodes_with_the_same_view_agree_on_one_owner(
     for announcer in announcers.values():
         apply(announcer, wanted, now)
         sees(announcer, alive, now)
-        announcer.learn(records.items(), now)
-        announcer.joined(now)
-        announcer.tick(now + LEARN_TIME)
+        announcer.handle_records(records.items(), now)
+        announcer.handle_first_contact(now)
+        announcer.tick(now + RECORD_SYNC_TIME)
     for vip in wanted.vips:
-        holder = records.get(vip.address, NOBODY).node
+        holder = records.get(vip.address, NO_RECORD).node
         best = next(tier for tier in split(vip.candidates, vip.tiers) if not alive.isdisjoint(tier))
         first = next(name for name in best if name in alive)
         owner = holder if holder in alive else first
-        assert [name for name in announcers if announcers[name].vip(vip.address).answering] == [owner]
+        assert [name for name in announcers if announcers[name].vip(vip.address).is_responding] == [owner]
         stays = holder in best and vip.tiers
         assert {each.vip(vip.address).owner for each in announcers.values()} <= {
             owner,

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from speaker.dataplane.ownership.core import SLICE, Ownership
+from speaker.dataplane.ownership.core import BATCH_SIZE, Ownership
 from speaker.dataplane.ownership.effects import (
-    Announce,
     Effect,
-    StartAnswering,
-    StopAnnouncing,
-    StopAnswering,
+    SendGratuitous,
+    StartResponding,
+    StopGratuitous,
+    StopResponding,
 )
-from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_TIME
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, OFFER_DELAY
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.ownership.state import Idle, Owned
 from speaker.dataplane.ownership.timers import TimerQueue, WorkQueue
@@ -45,9 +45,9 @@ def plan(*candidates: str, generation: int = 1, count: int | None = None) -> Des
 
 def cluster_of_two(me: str, other: str, *candidates: str) -> Ownership:
     announcer = Ownership(me, membership=True)
-    announcer.open(0.0)
+    announcer.handle_gossip_start(0.0)
     sees(announcer, {other}, 0.0, speakers={})
-    announcer.joined(0.0)
+    announcer.handle_first_contact(0.0)
     apply(announcer, plan(*candidates), 0.0)
     drain(announcer, 0.0)
     return announcer
@@ -59,8 +59,11 @@ def drain(announcer: Ownership, now: float) -> list[Effect]:
     while announcer.next_deadline() <= now:
         effects = announcer.tick(now)
         assert (
-            sum(isinstance(e, StartAnswering | StopAnnouncing | StopAnswering | Announce) for e in effects)
-            <= 2 * SLICE
+            sum(
+                isinstance(e, StartResponding | StopGratuitous | StopResponding | SendGratuitous)
+                for e in effects
+            )
+            <= 2 * BATCH_SIZE
         )
         found += effects
     return found
@@ -68,10 +71,10 @@ def drain(announcer: Ownership, now: float) -> list[Effect]:
 
 def test_a_take_over_of_many_vips_is_done_in_slices_the_first_at_once() -> None:
     announcer = cluster_of_two("b", "a", "a", "b")
-    assert not announcer.answering
-    first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartAnswering)]
-    assert len(first) == SLICE
-    rest = [e.address for e in drain(announcer, 1.0) if isinstance(e, StartAnswering)]
+    assert not announcer.is_responding
+    first = [e.address for e in sees(announcer, set(), 1.0) if isinstance(e, StartResponding)]
+    assert len(first) == BATCH_SIZE
+    rest = [e.address for e in drain(announcer, 1.0) if isinstance(e, StartResponding)]
     assert sorted(first + rest) == sorted(address(n) for n in range(MANY))
 
 
@@ -81,14 +84,14 @@ def test_a_take_over_does_not_wait_for_the_vips_that_the_node_has_already() -> N
     apply(announcer, DesiredState(2, own + plan("a", "b").vips[len(own) :]), 1.0)
     drain(announcer, 1.0)
     assert sum(map(announcer.owns, announcer.addresses())) == len(own)
-    assert sum(isinstance(e, StartAnswering) for e in sees(announcer, set(), 2.0)) == SLICE
+    assert sum(isinstance(e, StartResponding) for e in sees(announcer, set(), 2.0)) == BATCH_SIZE
 
 
 def test_many_new_vips_are_applied_in_slices() -> None:
     announcer = Ownership("a", membership=False)
-    assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartAnswering)]) == SLICE
+    assert len([e for e in apply(announcer, plan("a"), 0.0) if isinstance(e, StartResponding)]) == BATCH_SIZE
     assert announcer.busy
-    assert sum(isinstance(e, StartAnswering) for e in drain(announcer, 0.0)) == MANY - SLICE
+    assert sum(isinstance(e, StartResponding) for e in drain(announcer, 0.0)) == MANY - BATCH_SIZE
     assert not announcer.changing
     assert apply(announcer, plan("a", generation=2), 1.0) == [], "the same again"
     assert not announcer.busy
@@ -99,7 +102,7 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
     apply(announcer, DesiredState(2, (*plan("a", "b").vips, Vip("192.0.2.1", ("n/new",), ("b",)))), 1.0)
     apply(announcer, plan("a", "b", "c", generation=3), 1.0)
     effects = sees(announcer, set(), 1.0)
-    assert sum(isinstance(e, StartAnswering) for e in effects) == SLICE
+    assert sum(isinstance(e, StartResponding) for e in effects) == BATCH_SIZE
     drain(announcer, 1.0)
     assert all(announcer.owns(address(n)) for n in range(MANY))
     assert announcer.vip("192.0.2.1") is None
@@ -108,22 +111,24 @@ def test_a_death_is_handled_before_waiting_changes_of_the_desired_state() -> Non
 def test_many_unconfirmed_hand_overs_end_in_slices() -> None:
     announcer = cluster_of_two("a", "b", "a", "b")
     effects = [*announcer.leave(1.0), *drain(announcer, 1.0)]
-    assert sum(isinstance(e, StopAnnouncing) for e in effects) == MANY
-    assert announcer.answering
-    assert sum(isinstance(e, StopAnswering) for e in drain(announcer, 1.0 + HANDOVER_TIMEOUT)) == MANY
-    assert not announcer.answering
+    assert sum(isinstance(e, StopGratuitous) for e in effects) == MANY
+    assert announcer.is_responding
+    assert sum(isinstance(e, StopResponding) for e in drain(announcer, 1.0 + HANDOVER_TIMEOUT)) == MANY
+    assert not announcer.is_responding
 
 
 def test_an_offer_ends_with_a_new_record_whose_turn_has_not_come_yet() -> None:
     """Otherwise two speakers would answer."""
     announcer = member("b", "b", "a", others="a")
-    addresses = [address(number) for number in range(3 * SLICE)]
-    announcer.learn([(each, Record(5, "a", "a")) for each in addresses], 0.0)
+    addresses = [address(number) for number in range(3 * BATCH_SIZE)]
+    announcer.handle_records([(each, Record(5, "a", "a")) for each in addresses], 0.0)
     apply(announcer, plan("b", "a", generation=2, count=len(addresses)), 0.0)
     drain(announcer, 0.0)
-    announcer.asked(addresses[-1:], "a", 1.0, takes_over=False)
-    announcer.learn([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
-    assert not [effect for effect in drain(announcer, 1.0 + OFFER_TIME) if isinstance(effect, StartAnswering)]
+    announcer.handle_query(addresses[-1:], "a", 1.0, takes_over=False)
+    announcer.handle_records([(each, Record(6, "a", "a")) for each in addresses], 1.001, "a")
+    assert not [
+        effect for effect in drain(announcer, 1.0 + OFFER_DELAY) if isinstance(effect, StartResponding)
+    ]
 
 
 def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() -> None:
@@ -133,7 +138,7 @@ def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() ->
     last = address(MANY - 1)
     assert announcer.owns(last), "its turn has not come yet"
     effects = take(announcer, "a", 1.0, last)
-    assert StopAnswering(last) in effects
+    assert StopResponding(last) in effects
 
 
 @settings(max_examples=25, deadline=None)
@@ -141,11 +146,11 @@ def test_a_record_that_comes_before_the_decision_ends_the_hand_over_at_once() ->
 def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int) -> None:
     """Compare an announcer that gets inputs between slices with one that finishes everything first."""
     rng = random.Random(seed)
-    count = 5 * SLICE
+    count = 5 * BATCH_SIZE
     hurried, patient = (Ownership("a", membership=True) for _ in range(2))
     for announcer in (hurried, patient):
-        announcer.open(0.0)
-        announcer.joined(0.0)
+        announcer.handle_gossip_start(0.0)
+        announcer.handle_first_contact(0.0)
     now = 0.0
     for generation in range(1, 12):
         now += rng.uniform(0.0, 0.2)
@@ -172,7 +177,7 @@ def test_the_result_does_not_depend_on_the_order_of_slices_and_inputs(seed: int)
         assert other is not None
         assert (mine.owner, type(mine.phase)) == (other.owner, type(other.phase))
         assert type(mine.phase) in (Idle, Owned)
-    assert hurried.answering is any(hurried.owns(each) for each in hurried.addresses())
+    assert hurried.is_responding is any(hurried.owns(each) for each in hurried.addresses())
 
 
 # ----------------------------------------------------------------------------------------- the structures

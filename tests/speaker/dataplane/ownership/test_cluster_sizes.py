@@ -14,7 +14,7 @@ import pytest
 from crier.election.candidates import ServiceOptions
 from speaker.controlplane.l2.plan import L2Planner
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import Effect, StartAnswering
+from speaker.dataplane.ownership.effects import Effect, StartResponding
 from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT
 from speaker.ipc.messages import DesiredState, Vip
 from tests.speaker.announcers import VIP, apply, sees
@@ -51,8 +51,8 @@ class Cluster:
         self.vips = plans(names, count)
         self.announcers = {name: Ownership(name, membership=True) for name in names}
         for name, announcer in self.announcers.items():
-            announcer.open(0.0)
-            announcer.joined(0.0)
+            announcer.handle_gossip_start(0.0)
+            announcer.handle_first_contact(0.0)
             apply(announcer, DesiredState(1, self.vips[name]), 0.0)
         self.members(0.0)
 
@@ -103,7 +103,7 @@ def test_255_vips_on_5_nodes_have_one_owner_each_and_only_those_of_a_lost_node_m
         assert cluster.opinions() == {tuple(sorted(after.items()))}
         moved = {address for address in before if after[address] != before[address]}
         assert moved == {address for address, owner in before.items() if owner == gone}
-        gained = {e.address for done in effects.values() for e in done if isinstance(e, StartAnswering)}
+        gained = {e.address for done in effects.values() for e in done if isinstance(e, StartResponding)}
         assert gained == moved, "nothing else was even touched"
         cluster.announcers[gone] = announcer
         cluster.members(10.0 * number + 5.0)

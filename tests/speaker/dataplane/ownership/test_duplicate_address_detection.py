@@ -8,7 +8,13 @@ import pytest
 
 from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import Announce, Effect, SendProbe, StartAnswering, StopAnswering
+from speaker.dataplane.ownership.effects import (
+    Effect,
+    SendGratuitous,
+    SendProbe,
+    StartResponding,
+    StopResponding,
+)
 from speaker.dataplane.ownership.state import Probing
 from speaker.dataplane.peers.sender import Sender
 from speaker.ipc.messages import DesiredState, Vip
@@ -29,7 +35,7 @@ from tests.speaker.announcers import (
 )
 
 TIME = 0.6
-ANSWERS = [StartAnswering(VIP, None)]
+ANSWERS = [StartResponding(VIP, None)]
 
 
 def member(
@@ -37,9 +43,9 @@ def member(
 ) -> Ownership:
     """Return an announcer whose first desired state had no VIPs."""
     announcer = Ownership(me, membership=True, policy=policy, probe_time=TIME)
-    announcer.open(0.0)
+    announcer.handle_gossip_start(0.0)
     sees(announcer, set(others), 0.0)
-    announcer.joined(0.0)
+    announcer.handle_first_contact(0.0)
     apply(announcer, DesiredState(1, ()), 0.0)
     return announcer
 
@@ -48,7 +54,7 @@ def probing(policy: ConflictPolicy = ConflictPolicy.DEFEND, others: Iterable[str
     """Return an announcer that has started to probe for a VIP at time 1.0."""
     announcer = member(others=others, policy=policy)
     assert apply(announcer, desired("a", "b", generation=2), 1.0) == [SendProbe(VIP, None)]
-    assert not announcer.answering
+    assert not announcer.is_responding
     return announcer
 
 
@@ -64,7 +70,7 @@ def test_a_new_vip_is_probed_for_three_times_and_then_answered() -> None:
     assert until_idle(probing()) == [
         (1.2, SendProbe(VIP, None)),
         (1.4, SendProbe(VIP, None)),
-        (1.6, StartAnswering(VIP, None)),
+        (1.6, StartResponding(VIP, None)),
     ]
 
 
@@ -81,7 +87,7 @@ def test_the_first_desired_state_is_answered_without_probes_even_if_it_comes_in_
         *announcer.apply_changes({address: first[address] for address in list(first)[:2]}, 0.0, more=True),
         *announcer.apply_changes({address: first[address] for address in list(first)[2:]}, 0.0),
     ]
-    assert acts(effects) == [StartAnswering(address, None) for address in first]
+    assert acts(effects) == [StartResponding(address, None) for address in first]
 
 
 def test_a_take_over_never_waits_for_probes() -> None:
@@ -94,16 +100,16 @@ def test_a_take_over_never_waits_for_probes() -> None:
         else:
             assert acts(sees(announcer, change, 1.1)) == ANSWERS
             sees(announcer, {"b"}, 2.0)
-            assert acts(take(announcer, "b", 2.1)) == [StopAnswering(VIP)]
+            assert acts(take(announcer, "b", 2.1)) == [StopResponding(VIP)]
             assert acts(sees(announcer, change, 7.0)) == ANSWERS
 
 
 def test_a_speaker_that_has_not_joined_yet_does_not_probe() -> None:
     announcer = Ownership("a", membership=True, probe_time=TIME)
     apply(announcer, DesiredState(1, ()), 0.0)
-    announcer.open(0.0)
+    announcer.handle_gossip_start(0.0)
     apply(announcer, desired("a", generation=2), 0.5)
-    assert acts(announcer.joined(1.0)) == ANSWERS
+    assert acts(announcer.handle_first_contact(1.0)) == ANSWERS
 
 
 @pytest.mark.parametrize("policy", list(ConflictPolicy))
@@ -112,59 +118,59 @@ def test_an_address_of_another_host_is_reported_and_the_policy_decides(
     policy: ConflictPolicy, also_probing: bool
 ) -> None:
     announcer = probing(policy)
-    effects = announcer.heard(VIP, OTHER_HOST, 1.1, probing=also_probing)
+    effects = announcer.handle_frame(VIP, OTHER_HOST, 1.1, probing=also_probing)
     assert reported(effects)[0] == ("conflict", MAC)
     vip = announcer.vip(VIP)
     assert vip is not None
     assert vip.claimed_by == MAC
-    assert acts(effects) == ([StopAnswering(VIP)] if policy is ConflictPolicy.YIELD else ANSWERS)
+    assert acts(effects) == ([StopResponding(VIP)] if policy is ConflictPolicy.YIELD else ANSWERS)
     assert until_idle(announcer) == []
 
 
 def test_an_address_left_to_another_host_is_probed_for_again_whatever_arrives_meanwhile() -> None:
     announcer = probing(ConflictPolicy.YIELD)
-    announcer.heard(VIP, OTHER_HOST, 1.1)
+    announcer.handle_frame(VIP, OTHER_HOST, 1.1)
     retry = 1.1 + RETRY_INTERVAL
     for now in (2.0, 5.0, 9.0):
-        assert announcer.heard(VIP, OTHER_HOST, now) == []
+        assert announcer.handle_frame(VIP, OTHER_HOST, now) == []
         assert announcer.next_deadline() == retry
     assert until_idle(announcer, retry + TIME + 1.0)[-1] == (round(retry + TIME, 6), *ANSWERS)
-    assert announcer.heard(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
-    assert Announce(VIP, 1) in announcer.tick(71.0)
+    assert announcer.handle_frame(VIP, OTHER_HOST, 70.0) == [], "an owner defends the VIP"
+    assert SendGratuitous(VIP, 1) in announcer.tick(71.0)
 
 
 def test_an_address_left_to_another_host_can_be_removed_or_move() -> None:
     for state in (DesiredState(3, ()), desired("b", generation=3)):
         announcer = probing(ConflictPolicy.YIELD)
-        announcer.heard(VIP, OTHER_HOST, 1.1)
-        assert apply(announcer, state, 2.0) == [StopAnswering(VIP)]
+        announcer.handle_frame(VIP, OTHER_HOST, 1.1)
+        assert apply(announcer, state, 2.0) == [StopResponding(VIP)]
         take(announcer, "b", 2.0)
         assert announcer.next_deadline() == float("inf")
 
 
 def test_an_address_that_another_speaker_has_is_taken_over() -> None:
     announcer = probing()
-    assert acts(announcer.heard(VIP, SPEAKER_B, 1.1)) == ANSWERS
+    assert acts(announcer.handle_frame(VIP, SPEAKER_B, 1.1)) == ANSWERS
     assert until_idle(announcer) == []
 
 
 def test_an_unidentified_sender_may_be_a_speaker_so_the_conflict_follows_the_answer() -> None:
     announcer = probing()
-    assert acts(announcer.heard(VIP, UNKNOWN, 1.1)) == ANSWERS
+    assert acts(announcer.handle_frame(VIP, UNKNOWN, 1.1)) == ANSWERS
     assert reported(announcer.tick(2.0)) == [("conflict", MAC)]
 
 
 @pytest.mark.parametrize("sender", [SPEAKER_B, UNKNOWN])
 def test_two_speakers_that_probe_at_the_same_time_are_no_conflict(sender: Sender) -> None:
     announcer = probing()
-    assert announcer.heard(VIP, sender, 1.1, probing=True) == []
+    assert announcer.handle_frame(VIP, sender, 1.1, probing=True) == []
     assert phase(announcer) is Probing
 
 
 def test_a_probe_of_another_host_for_an_owned_vip_is_no_conflict() -> None:
     announcer = probing()
     until_idle(announcer)
-    assert announcer.heard(VIP, OTHER_HOST, 9.0, probing=True) == []
+    assert announcer.handle_frame(VIP, OTHER_HOST, 9.0, probing=True) == []
     assert announcer.next_deadline() == float("inf")
 
 
@@ -178,12 +184,12 @@ def test_an_address_seen_before_is_not_probed_for_again() -> None:
 def test_probing_ends_when_the_vip_is_removed_moves_or_the_speaker_leaves() -> None:
     for state in (DesiredState(3, ()), desired("b", generation=3)):
         announcer = probing()
-        assert apply(announcer, state, 1.1) == [StopAnswering(VIP)]
+        assert apply(announcer, state, 1.1) == [StopResponding(VIP)]
         take(announcer, "b", 1.1)
         assert announcer.next_deadline() == float("inf")
     announcer = probing()
-    assert announcer.leave(1.1) == [StopAnswering(VIP)]
-    assert not announcer.answering
+    assert announcer.leave(1.1) == [StopResponding(VIP)]
+    assert not announcer.is_responding
     announcer = probing(others=())
     assert sees(announcer, {"b"}, 1.1) == [], "still the first candidate"
 
@@ -195,7 +201,7 @@ def test_other_interfaces_are_used_for_the_next_probe() -> None:
     assert until_idle(announcer) == [
         (1.2, SendProbe(VIP, eth1)),
         (1.4, SendProbe(VIP, eth1)),
-        (1.6, StartAnswering(VIP, eth1)),
+        (1.6, StartResponding(VIP, eth1)),
     ]
 
 
@@ -211,7 +217,7 @@ def test_many_new_vips_are_probed_for_in_groups() -> None:
             if isinstance(effect, SendProbe):
                 probes[round(now, 6)] = probes.get(round(now, 6), 0) + 1
                 first.setdefault(effect.address, now)
-            elif isinstance(effect, StartAnswering):
+            elif isinstance(effect, StartResponding):
                 answered[effect.address] = now
         if (at := announcer.next_deadline()) == float("inf"):
             break

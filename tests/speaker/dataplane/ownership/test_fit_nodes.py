@@ -7,7 +7,7 @@ import random
 import pytest
 
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import AskSuccessor, Effect, TellRecord
+from speaker.dataplane.ownership.effects import Effect, QuerySuccessor, SendRecord
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
@@ -39,8 +39,8 @@ class Cluster:
         effects = {}
         for name, each in self.announcers.items():
             effects[name] = sees(each, set(running), self.now, None, None, speakers, pairs)
-            effects[name] += apply(each, self.state, self.now) + each.learn(records, self.now)
-            effects[name] += each.joined(self.now)
+            effects[name] += apply(each, self.state, self.now) + each.handle_records(records, self.now)
+            effects[name] += each.handle_first_contact(self.now)
         for name in running:
             self._perform(name, effects[name])
         return self._rest()
@@ -57,16 +57,16 @@ class Cluster:
             self.now += 0.1
             for name, each in self.announcers.items():
                 self._perform(name, each.tick(self.now))
-        return "".join(name for name, each in self.announcers.items() if each.answering)
+        return "".join(name for name, each in self.announcers.items() if each.is_responding)
 
     def _perform(self, sender: str, effects: list[Effect]) -> None:
         for effect in effects:
             for name, each in self.announcers.items():
-                if isinstance(effect, TellRecord) and name != sender and effect.speaker in (None, name):
+                if isinstance(effect, SendRecord) and name != sender and effect.speaker in (None, name):
                     record = self.announcers[sender].record(VIP)
-                    self._perform(name, each.learn([(VIP, record)], self.now, sender))
-                elif isinstance(effect, AskSuccessor) and effect == AskSuccessor(VIP, name):
-                    self._perform(name, each.asked([VIP], sender, self.now, takes_over=False)[1])
+                    self._perform(name, each.handle_records([(VIP, record)], self.now, sender))
+                elif isinstance(effect, QuerySuccessor) and effect == QuerySuccessor(VIP, name):
+                    self._perform(name, each.handle_query([VIP], sender, self.now, takes_over=False)[1])
 
 
 @pytest.mark.parametrize("tiers", [(3,), (1, 2)], ids=["placed node", "better tier"])
@@ -116,7 +116,7 @@ OTHER_VIP, SPEAKERS = "192.0.2.2", frozenset("abc")
 def owner(*addresses: str, in_subnet: bool = True) -> tuple[UnheardOwner, VipMonitor]:
     """Return the parts of node a, which has `VIP`.  Node b has the other addresses."""
     announcer, monitor = member("a", others="bc"), VipMonitor("a", 60.0, random.Random(1))
-    announcer.learn([(each, Record(1, "b", "b")) for each in addresses], 0.0)
+    announcer.handle_records([(each, Record(1, "b", "b")) for each in addresses], 0.0)
     vips = (Vip(each, (), tuple("abc"), None, 7, (3,), in_subnet) for each in (VIP, *addresses))
     apply(announcer, DesiredState(2, tuple(vips)), 0.0)
     return UnheardOwner(announcer, monitor), monitor

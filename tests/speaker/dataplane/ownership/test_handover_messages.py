@@ -12,9 +12,9 @@ from speaker.dataplane.ownership.messages import (
     MAX_ADDRESSES,
     MAX_DATAGRAM,
     MAX_SIZE,
-    BadHandoverMessage,
-    Confirmation,
-    Question,
+    BadPeerMessage,
+    OwnershipQuery,
+    OwnershipReply,
     Records,
     decode,
     encode,
@@ -24,8 +24,12 @@ from speaker.dataplane.ownership.record import MAX_RECORDS, RecordGroup
 ADDRESSES = tuple(bytes(15) + bytes((number,)) for number in range(MAX_ADDRESSES))
 
 
-@pytest.mark.parametrize("message", [Question(1, "b" * 63, ADDRESSES), Confirmation(2**63 - 1, ADDRESSES)])
-def test_a_message_with_the_most_addresses_fits_into_a_datagram(message: Question | Confirmation) -> None:
+@pytest.mark.parametrize(
+    "message", [OwnershipQuery(1, "b" * 63, ADDRESSES), OwnershipReply(2**63 - 1, ADDRESSES)]
+)
+def test_a_message_with_the_most_addresses_fits_into_a_datagram(
+    message: OwnershipQuery | OwnershipReply,
+) -> None:
     payload = encode(message)
     assert len(payload) < 1300
     assert decode(payload) == message
@@ -38,10 +42,10 @@ def test_messages_of_other_programs_are_ignored() -> None:
 
 @given(st.binary(max_size=100))
 def test_no_input_does_worse_than_the_declared_exception(body: bytes) -> None:
-    with suppress(BadHandoverMessage):
-        decode(encode(Question(1, "a", ()))[:7] + body)
-    with pytest.raises(BadHandoverMessage):
-        decode(encode(Question(1, "a", (*ADDRESSES, ADDRESSES[0]))))
+    with suppress(BadPeerMessage):
+        decode(encode(OwnershipQuery(1, "a", ()))[:7] + body)
+    with pytest.raises(BadPeerMessage):
+        decode(encode(OwnershipQuery(1, "a", (*ADDRESSES, ADDRESSES[0]))))
 
 
 def test_a_message_with_too_many_records_is_refused_before_it_is_read() -> None:
@@ -49,8 +53,8 @@ def test_a_message_with_too_many_records_is_refused_before_it_is_read() -> None:
         return encode(Records("b", (RecordGroup("b", "b", ((bytes(4), 1),) * count),)))
 
     assert decode(message(MAX_RECORDS), MAX_SIZE)
-    with pytest.raises(BadHandoverMessage, match="records"):
+    with pytest.raises(BadPeerMessage, match="records"):
         decode(message(MAX_RECORDS + 1), MAX_SIZE)
     for count, limit in ((300_000, MAX_SIZE), (10_000, MAX_DATAGRAM)):
-        with pytest.raises(BadHandoverMessage, match="bytes"):
+        with pytest.raises(BadPeerMessage, match="bytes"):
             decode(message(count), limit)

@@ -7,24 +7,24 @@ from math import inf
 
 import pytest
 
-from speaker.dataplane.ownership.core import LEARN_TIME
+from speaker.dataplane.ownership.core import RECORD_SYNC_TIME
 from speaker.dataplane.ownership.effects import (
-    AskPredecessor,
-    AskSuccessor,
     Effect,
-    QueryVip,
-    StartAnswering,
-    StopAnnouncing,
-    TellRecord,
+    QueryPredecessor,
+    QuerySuccessor,
+    ResolveVip,
+    SendRecord,
+    StartResponding,
+    StopGratuitous,
 )
 from speaker.dataplane.ownership.handover import (
-    ASK_INTERVAL,
     HANDOVER_TIMEOUT,
-    MAX_ASK_INTERVAL,
-    MIN_ASK_INTERVAL,
-    OFFER_TIME,
+    MAX_QUERY_INTERVAL,
+    MIN_QUERY_INTERVAL,
+    OFFER_DELAY,
+    QUERY_INTERVAL,
 )
-from speaker.dataplane.ownership.older_replies import YIELD_TIME
+from speaker.dataplane.ownership.legacy_replies import YIELD_TIMEOUT
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.dataplane.peers.sender import Sender
 from tests.speaker.announcers import MAC, OLDER, OTHER_HOST, SPEAKER_B, VIP, acts
@@ -45,33 +45,33 @@ from tests.speaker.dataplane.ownership.one_speaker import (
 def test_the_time_between_two_questions_doubles() -> None:
     node = handing_over()
     for factor in (1, 2, 4):
-        assert node.wait(0.9 * factor * ASK_INTERVAL) == []
-        assert node.wait(0.1 * factor * ASK_INTERVAL) == [AskSuccessor(VIP, "b")]
+        assert node.wait(0.9 * factor * QUERY_INTERVAL) == []
+        assert node.wait(0.1 * factor * QUERY_INTERVAL) == [QuerySuccessor(VIP, "b")]
 
 
 def test_only_the_reply_of_an_older_successor_ends_the_hand_over() -> None:
     node = handing_over(OLDER)
     node.heard(SPEAKER_B)
-    assert set(node.wait(10)) == {AskSuccessor(VIP, "b")}
+    assert set(node.wait(10)) == {QuerySuccessor(VIP, "b")}
 
 
 def test_an_offer_ends_when_the_node_gets_the_address_itself() -> None:
     node = settled("b")
     node.wants("bacd")
     node.asked("a")
-    node.ownership.node_addresses({VIP: "eth0"}, node.now)
+    node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
     assert acts(node.wait(1)) == []
 
 
 @pytest.mark.parametrize(
-    ("others", "more"), [(ABILITIES, [TellRecord(VIP, "b")]), (OLDER, []), (METALLB, [QueryVip(VIP, None)])]
+    ("others", "more"), [(ABILITIES, [SendRecord(VIP, "b")]), (OLDER, []), (METALLB, [ResolveVip(VIP, None)])]
 )
 def test_the_successor_gets_only_messages_that_it_understands(others: Ability, more: list[Effect]) -> None:
     effects = settled("a", others=others).wants("bacd")
     assert [effect for effect in effects if effect not in asks("b")] == more
 
 
-@pytest.mark.parametrize(("others", "effects"), [(ABILITIES, [StopAnnouncing(VIP)]), (OLDER, asks("b"))])
+@pytest.mark.parametrize(("others", "effects"), [(ABILITIES, [StopGratuitous(VIP)]), (OLDER, asks("b"))])
 def test_a_node_keeps_its_vip_without_its_speaker_only_if_the_next_one_keeps_records(
     others: Ability, effects: list[Effect]
 ) -> None:
@@ -83,12 +83,12 @@ def test_questions_become_rare_but_never_end_and_are_quick_again_for_another_suc
     node, times = handing_over(), []
     for _ in range(1100):
         node.now = node.ownership.next_deadline()
-        assert node.ownership.tick(node.now) == [AskSuccessor(VIP, "b")]
+        assert node.ownership.tick(node.now) == [QuerySuccessor(VIP, "b")]
         times.append(node.now)
-    assert max(after - before for before, after in pairwise(times)) == pytest.approx(MAX_ASK_INTERVAL)
+    assert max(after - before for before, after in pairwise(times)) == pytest.approx(MAX_QUERY_INTERVAL)
     assert node.sees("abc") == [], "another change does not start the hand-over again"
     node.wants("cabd")
-    assert node.wait(ASK_INTERVAL) == [AskSuccessor(VIP, "c")]
+    assert node.wait(QUERY_INTERVAL) == [QuerySuccessor(VIP, "c")]
 
 
 def test_other_changes_do_not_delay_a_speaker_that_stops() -> None:
@@ -105,30 +105,30 @@ def test_a_vip_is_not_defended_during_its_hand_over() -> None:
     node.heard(OTHER_HOST)
     node.wants("bacd")
     node.heard(OTHER_HOST)
-    assert set(node.wait(1)) == {AskSuccessor(VIP, "b")}
+    assert set(node.wait(1)) == {QuerySuccessor(VIP, "b")}
 
 
 def test_a_successor_that_does_not_answer_yet_gets_the_record() -> None:
     node = handing_over()
-    assert node.replied("b", answers=False) == [TellRecord(VIP, "b")]
-    assert node.replied("b", answers=True) == [], "only its record ends the hand-over"
+    assert node.replied("b", responds=False) == [SendRecord(VIP, "b")]
+    assert node.replied("b", responds=True) == [], "only its record ends the hand-over"
 
 
 def test_an_older_successor_has_the_vip_when_it_says_so() -> None:
     node = handing_over(OLDER)
-    assert node.replied("b", answers=False) == []
+    assert node.replied("b", responds=False) == []
     node.now += 2
     assert node.heard(Sender(MAC, "c")) == [], "a question to c would end the hand-over"
-    assert acts(node.replied("b", answers=True)) == [STOPS]
-    assert (node.holders, node.vip.owner, node.vip.answering) == (("b", "b"), "b", False)
+    assert acts(node.replied("b", responds=True)) == [STOPS]
+    assert (node.holders, node.vip.owner, node.vip.is_responding) == (("b", "b"), "b", False)
 
 
 def test_announcements_of_metallb_end_the_hand_over_however_many_there_are() -> None:
     node = handing_over(METALLB)
     node.heard(SPEAKER_B)
-    node.wait(MIN_ASK_INTERVAL / 2)
+    node.wait(MIN_QUERY_INTERVAL / 2)
     node.heard(SPEAKER_B)
-    assert acts(node.wait(MIN_ASK_INTERVAL / 2)) == [STOPS]
+    assert acts(node.wait(MIN_QUERY_INTERVAL / 2)) == [STOPS]
     written = node.record
     node.wants("bacd", tiers=())
     node.wait(5)
@@ -146,15 +146,15 @@ def test_the_reply_during_a_hand_over(speaker: str, takes_over: bool, answers: b
     node.sees("bcd")
     node.sees("abcd")
     node.wants("cabd")
-    assert node.asked(speaker, takes_over=takes_over) == (answers, [TellRecord(VIP, speaker)])
+    assert node.asked(speaker, takes_over=takes_over) == (answers, [SendRecord(VIP, speaker)])
 
 
 def test_a_speaker_accepts_an_offer_on_its_own_interfaces_and_is_quiet_afterwards() -> None:
     node = settled("b")
     node.wants("bacd", interfaces=("eth1",))
     node.asked("a")
-    assert node.wait(OFFER_TIME / 2) == []
-    assert acts(node.wait(2)) == [StartAnswering(VIP, frozenset({"eth1"}))]
+    assert node.wait(OFFER_DELAY / 2) == []
+    assert acts(node.wait(2)) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.ownership.next_deadline() == inf
 
 
@@ -162,9 +162,9 @@ def test_a_node_accepts_its_vip_from_its_stand_in_although_it_is_not_the_first_c
     node = Node("b")
     node.learns("b", "c")
     node.wants("abcd")
-    assert node.wait(1) == [TellRecord(VIP, "c")] * 2
+    assert node.wait(1) == [SendRecord(VIP, "c")] * 2
     node.asked("c")
-    assert acts(node.wait(OFFER_TIME)) == [STARTS]
+    assert acts(node.wait(OFFER_DELAY)) == [STARTS]
 
 
 @pytest.mark.parametrize(("order", "takes_over"), [("cbad", False), ("bacd", True)])
@@ -184,7 +184,7 @@ def test_a_speaker_accepts_no_offer_before_it_has_joined() -> None:
 
 def test_the_kernel_answers_for_an_address_of_the_node() -> None:
     node = settled("b")
-    node.ownership.node_addresses({VIP: "eth0"}, node.now)
+    node.ownership.update_node_addresses({VIP: "eth0"}, node.now)
     assert node.asked("a") == (True, [])
 
 
@@ -201,8 +201,8 @@ def test_a_later_hand_over_asks_only_the_successor() -> None:
 def test_a_speaker_without_a_record_waits_for_all_older_ones_that_work() -> None:
     node = Node("a", OLDER)
     node.sees("abc", away="d")
-    assert node.wants("abcd") == [AskPredecessor(VIP, "b"), AskPredecessor(VIP, "c")]
-    assert node.replied("b", answers=False) == []
+    assert node.wants("abcd") == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
+    assert node.replied("b", responds=False) == []
     assert acts(node.sees("ab")) == [STARTS]
 
 
@@ -218,12 +218,12 @@ def test_a_record_ends_the_wait_for_older_speakers() -> None:
     assert acts(node.learns("", "")) == [STARTS]
 
 
-@pytest.mark.parametrize(("others", "seconds"), [(OLDER, 0.0), (ABILITIES, LEARN_TIME)])
+@pytest.mark.parametrize(("others", "seconds"), [(OLDER, 0.0), (ABILITIES, RECORD_SYNC_TIME)])
 def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Ability, seconds: float) -> None:
     node = Node("a", others, joined=False)
     node.learns("", "")
     node.wants("abc")
-    effects = node.ownership.joined(node.now)
+    effects = node.ownership.handle_first_contact(node.now)
     assert acts(effects) == ([] if seconds else [STARTS])
     assert acts(effects + node.wait(seconds)) == [STARTS]
 
@@ -231,13 +231,13 @@ def test_a_new_speaker_with_a_record_waits_only_for_newer_records(others: Abilit
 @pytest.mark.parametrize("insists", [True, False])
 def test_the_first_owner_by_name_yields_to_an_older_speaker_that_does_not_stop(insists: bool) -> None:
     node = settled("a", others=OLDER)
-    assert node.heard(Sender(MAC, "c")) == [AskPredecessor(VIP, "c")]
+    assert node.heard(Sender(MAC, "c")) == [QueryPredecessor(VIP, "c")]
     for _ in range(2):  # a question may be repeated before its reply arrives
-        assert node.replied("c", answers=True) == []
-    node.wait(YIELD_TIME * 0.75)
+        assert node.replied("c", responds=True) == []
+    node.wait(YIELD_TIMEOUT * 0.75)
     assert node.heard(Sender(MAC, "c")) == [], "its announcements do not prolong the time"
-    assert AskPredecessor(VIP, "c") in node.wait(YIELD_TIME * 0.25)
-    assert acts(node.replied("c", answers=insists)) == ([STOPS] if insists else [])
+    assert QueryPredecessor(VIP, "c") in node.wait(YIELD_TIMEOUT * 0.25)
+    assert acts(node.replied("c", responds=insists)) == ([STOPS] if insists else [])
     assert node.holders == (("c", "c") if insists else ("a", "a"))
 
 
@@ -246,9 +246,9 @@ def test_an_owner_yields_to_an_older_speaker_only_if_it_says_in_time_that_it_ans
     node.sees("bcd")
     node.sees("abcd")
     node.wait(2)
-    assert node.heard(Sender(MAC, "a")) == [AskPredecessor(VIP, "a")]
-    assert node.replied("a", answers=False) == []
+    assert node.heard(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
+    assert node.replied("a", responds=False) == []
     node.wait(2)
-    assert node.heard(Sender(MAC, "a")) == [AskPredecessor(VIP, "a")]
+    assert node.heard(Sender(MAC, "a")) == [QueryPredecessor(VIP, "a")]
     node.wait(2)
-    assert node.replied("a", answers=True) == []
+    assert node.replied("a", responds=True) == []

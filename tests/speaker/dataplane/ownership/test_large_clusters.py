@@ -16,8 +16,8 @@ from memberlist.testing import Simulation
 from memberlist.watchers.detector import MAX_WATCHED
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.dialogue import Dialogue
 from speaker.dataplane.ownership.election import WITNESSES
+from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import Target
@@ -79,7 +79,7 @@ def test_the_work_for_a_member_that_dies_does_not_grow_with_the_cluster():
         names = [f"n{number}" for number in range(size)]
         (members, peers), announcer = know(*names), Ownership("a", membership=True)
         announcer.update_members(peers.view, 0.0)
-        announcer.joined(0.0)
+        announcer.handle_first_contact(0.0)
         apply(announcer, desired(*names, "a", tiers=(size + 1,)), 1.0)
         take(announcer, "n0", 1.0)
         members.add("n0", State.LEFT)
@@ -96,7 +96,7 @@ def test_a_speaker_that_starts_does_not_search_the_candidates_before_it_knows_th
     def cost(size):
         starting = Ownership("a", membership=True)
         apply(starting, desired(*(f"n{number}" for number in range(size)), "a", tiers=(size + 1,)), 0.0)
-        return count_calls(lambda: starting.learn([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
+        return count_calls(lambda: starting.handle_records([(VIP, Record(1, "n0", "n0"))], 0.0, sender))
 
     assert cost(1000) == cost(20)
 
@@ -246,7 +246,7 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
     announcer.update_members(PeerView({"a", "n0"}), 1.0)
     before = announcer.decided
     for _ in range(2):
-        announcer.learn([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
+        announcer.handle_records([("10.0.0.199", Record(1, "n0", "n0"))], 1.0, "n0")
     assert (announcer.decided - before, announcer.vip("10.0.0.199").owner) == (1, "n0")
     assert announcer.busy
 
@@ -254,9 +254,9 @@ def test_a_message_costs_no_work_for_other_vips_that_wait_for_a_decision():
 @pytest.mark.parametrize("size", [5, 100])
 def test_a_message_makes_no_new_view(size):
     members, peers = know(*(f"n{number}" for number in range(size)))
-    dialogue = Dialogue(Ownership("a", membership=True), peers, random.Random(1))
-    dialogue.handle(Reachable(members["n0"]), 1.0, 1.0)
-    dialogue.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
+    peer_protocol = PeerProtocol(Ownership("a", membership=True), peers, random.Random(1))
+    peer_protocol.handle(Reachable(members["n0"]), 1.0, 1.0)
+    peer_protocol.handle(UserMessage(messages.encode(messages.Records("n0", ()))), 1.0, 1.0)
     assert peers.is_outdated
 
 
@@ -267,7 +267,7 @@ def test_only_a_few_speakers_of_a_large_cluster_correct_an_old_record(size):
 
     def corrects(name):
         announcer = member(name, *names, others=names, tiers=(size,))
-        announcer.learn([(VIP, Record(5, owner, owner))], 1.0)
-        return "x" in told(announcer.learn([(VIP, Record(4, former, former))], 2.0, "x"))
+        announcer.handle_records([(VIP, Record(5, owner, owner))], 1.0)
+        return "x" in told(announcer.handle_records([(VIP, Record(4, former, former))], 2.0, "x"))
 
     assert list(filter(corrects, names)) == (names if size == 20 else [*names[:WITNESSES], former, owner])

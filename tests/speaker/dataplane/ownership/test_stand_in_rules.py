@@ -8,10 +8,10 @@ import pytest
 
 from speaker.dataplane.ownership.effects import (
     Effect,
-    StartAnswering,
-    TellRecord,
+    SendRecord,
+    StartResponding,
 )
-from speaker.dataplane.ownership.facts import NEXT_DELAY
+from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.state import IDLE
 from tests.speaker.announcers import OTHER_HOST, VIP, acts
 from tests.speaker.dataplane.ownership.one_speaker import (
@@ -32,9 +32,9 @@ def test_a_stand_in_that_stops_asks_another_speaker() -> None:
 
 def test_the_take_over_of_a_stand_in_is_provisional_only_when_the_node_fails() -> None:
     node = stand_in()
-    assert node.ownership.count_at == inf
+    assert node.ownership.frame_count_due_at == inf
     node.sees("bd")
-    assert node.ownership.count_at < inf
+    assert node.ownership.frame_count_due_at < inf
 
 
 def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> None:
@@ -42,7 +42,7 @@ def test_a_node_does_not_wait_after_its_start_if_its_stand_in_has_failed() -> No
     node.sees("acd")
     node.learns("a", "b")
     node.wants("abcd")
-    assert acts(node.ownership.joined(node.now)) == [STARTS]
+    assert acts(node.ownership.handle_first_contact(node.now)) == [STARTS]
 
 
 def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> None:
@@ -51,7 +51,7 @@ def test_the_next_candidate_reminds_the_stand_in_of_a_node_that_has_failed() -> 
     node.sees("bcd", away="a")
     assert node.wait(2) == []
     node.sees("bcd")
-    assert node.wait(0.5) == [TellRecord(VIP, "c")]
+    assert node.wait(0.5) == [SendRecord(VIP, "c")]
 
 
 def test_a_restart_of_a_speaker_is_no_partition() -> None:
@@ -82,13 +82,13 @@ def test_if_the_stand_in_fails_it_is_the_turn_of_the_node_in_the_record() -> Non
     node = settled("b", "bacd")
     node.learns("a", "c")
     assert acts(node.sees("abd")) == []
-    assert acts(node.wait(NEXT_DELAY)) == [STARTS]
+    assert acts(node.wait(TURN_TIMEOUT)) == [STARTS]
 
 
 def test_a_stand_in_uses_its_own_address_on_an_interface_that_does_not_reach_the_node() -> None:
     node = stand_in()
     effects = node.wants("abcd", interfaces=("eth1",)) + node.sees("b", away="a")
-    assert acts(effects)[-1] == StartAnswering(VIP, frozenset({"eth1"}))
+    assert acts(effects)[-1] == StartResponding(VIP, frozenset({"eth1"}))
     assert (node.holders, node.vip.owner) == (("b", "b"), "b")
 
 

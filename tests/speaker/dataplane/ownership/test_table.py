@@ -10,9 +10,9 @@ from collections.abc import Callable
 import pytest
 
 from speaker.dataplane.ownership.conflicts import PROBES, RETRY_INTERVAL
-from speaker.dataplane.ownership.core import LEARN_TIME
-from speaker.dataplane.ownership.effects import Announce, AskPredecessor, SendProbe, StartAnswering
-from speaker.dataplane.ownership.facts import NEXT_DELAY
+from speaker.dataplane.ownership.core import RECORD_SYNC_TIME
+from speaker.dataplane.ownership.effects import QueryPredecessor, SendGratuitous, SendProbe, StartResponding
+from speaker.dataplane.ownership.facts import TURN_TIMEOUT
 from speaker.dataplane.ownership.table import ROWS, TABLE, Row
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import OLDER, OTHER_HOST, VIP, acts, reported, told
@@ -64,16 +64,16 @@ def probing() -> Node:
 # ---------------------------------------------------------------------------- this speaker does not answer
 
 
-@prevents("Two nodes answer, or all wait for a speaker that never begins.")
+@prevents("Split brain, or all speakers wait for a peer that never starts.")
 def follow_or_await_turn() -> None:
     node = probing()
     assert acts(node.learns("b", "b") + node.wait(5)) == [STOPS]
     third = settled("c")
     assert acts(third.sees("bcd")) == []
-    assert STARTS in third.wait(NEXT_DELAY)
+    assert STARTS in third.wait(TURN_TIMEOUT)
 
 
-@prevents("All others follow a speaker that runs, but does not answer.")
+@prevents("All peers follow a speaker that runs, but does not respond.")
 def release_while_silent() -> None:
     node = settled("d", "abc")
     assert None in told(node.learns("d", "d"))
@@ -91,19 +91,19 @@ def appoint() -> None:
 def await_record() -> None:
     for record_comes in (True, False):
         node = Node("a", joined=False)
-        assert acts(node.wants("abcd") + node.ownership.joined(node.now)) == []
+        assert acts(node.wants("abcd") + node.ownership.handle_first_contact(node.now)) == []
         if record_comes:
             node.learns("b", "b")
-        assert acts(node.wait(LEARN_TIME)) == ([] if record_comes else [STARTS])
+        assert acts(node.wait(RECORD_SYNC_TIME)) == ([] if record_comes else [STARTS])
 
 
-@prevents("A speaker that has failed delays the take-over.")
+@prevents("A speaker that has failed delays the failover.")
 def stop_asking_a_failed_speaker() -> None:
     node = Node("a", OLDER)
-    assert acts(node.wants("abc")) == [AskPredecessor(VIP, "b"), AskPredecessor(VIP, "c")]
+    assert acts(node.wants("abc")) == [QueryPredecessor(VIP, "b"), QueryPredecessor(VIP, "c")]
     node.sees("ab")
-    assert acts(node.wait(0.05)) == [AskPredecessor(VIP, "b")]
-    assert acts(node.replied("b", answers=False)) == [STARTS]
+    assert acts(node.wait(0.05)) == [QueryPredecessor(VIP, "b")]
+    assert acts(node.replied("b", responds=False)) == [STARTS]
 
 
 # ------------------------------------------------------------------------------------- the address is new
@@ -118,7 +118,7 @@ def probe() -> None:
 def go_on_probing() -> None:
     node = probing()
     effects = node.sees("abc") + node.wants("abcd", interfaces=("eth1",)) + node.wait(PROBE_TIME)
-    assert acts(effects) == [SendProbe(VIP, ETH1)] * (PROBES - 1) + [StartAnswering(VIP, ETH1)]
+    assert acts(effects) == [SendProbe(VIP, ETH1)] * (PROBES - 1) + [StartResponding(VIP, ETH1)]
 
 
 @prevents("The other host loses its address, or the Service never gets it.")
@@ -145,21 +145,21 @@ def take_over() -> None:
     for node in (settled("b"), stand_in()):
         effects = node.sees("bd")
         assert (acts(effects), reported(effects), node.holders) == ([STARTS], [("took_over", "")], ("b", "b"))
-        assert node.ownership.count_at == node.now, "it must find out whether the LAN reaches it"
+        assert node.ownership.frame_count_due_at == node.now, "it must find out whether the LAN reaches it"
 
 
-@prevents("The restart of a speaker moves a VIP, or leaves it without answers.")
+@prevents("The restart of a speaker moves a VIP, or leaves it without ARP replies.")
 def begin_to_stand_in() -> None:
     node = settled("b")
     effects = node.sees("bcd", away="a")
     assert (acts(effects), reported(effects), node.holders) == ([STANDS_IN], [("stands_in", "")], ("a", "b"))
 
 
-@prevents("A successor that is no longer wanted begins later, or keeps the clients.")
+@prevents("A successor that is no longer wanted starts later, or keeps the clients.")
 def cancel_hand_over() -> None:
     node = handing_over()
     offered, effects = node.record, node.wants("abcd")
-    assert (acts(effects), reported(effects)) == ([STARTS, Announce(VIP, None)], [("took_over", "")])
+    assert (acts(effects), reported(effects)) == ([STARTS, SendGratuitous(VIP, None)], [("took_over", "")])
     assert node.record > offered
     assert acts(node.wait(5)) == []
 
@@ -167,28 +167,28 @@ def cancel_hand_over() -> None:
 # --------------------------------------------------------------------------------------------- it goes on
 
 
-@prevents("A node that was alone keeps the VIPs of the others.")
+@prevents("A node that was alone keeps the VIPs of its peers.")
 def go_on_answering() -> None:
     lonely, owner = settled("b"), settled("a")
     lonely.sees("bc")
     lonely.sees("b")
-    owner.ownership.learn([(VIP, lonely.record)], owner.now, "b")
+    owner.ownership.handle_records([(VIP, lonely.record)], owner.now, "b")
     assert owner.holders == ("a", "a")
-    assert acts(owner.wants("abcd", interfaces=("eth1",))) == [StartAnswering(VIP, ETH1)]
+    assert acts(owner.wants("abcd", interfaces=("eth1",))) == [StartResponding(VIP, ETH1)]
 
 
-@prevents("A new interface gets no answers.")
+@prevents("A new interface gets no ARP replies.")
 def go_on_standing_in() -> None:
     node = stand_in()
     for names in (("eth0",), ("eth0", "eth1")):
-        assert acts(node.wants("abcd", interfaces=names)) == [StartAnswering(VIP, frozenset(names), "a")]
+        assert acts(node.wants("abcd", interfaces=names)) == [StartResponding(VIP, frozenset(names), "a")]
 
 
-@prevents("It stops for a speaker that has failed.")
+@prevents("This speaker yields to a rival that has failed.")
 def await_failed_rival() -> None:
     node = settled("a")
     node.sees("acd")
-    assert STOPS not in node.learns("b", "b") + node.wait(NEXT_DELAY)
+    assert STOPS not in node.learns("b", "b") + node.wait(TURN_TIMEOUT)
     assert node.holders == ("a", "a")
 
 
@@ -198,7 +198,7 @@ def insist() -> None:
     node.sees("acd")
     node.wait(5)
     node.sees("abcd")
-    assert acts(node.learns("b", "b", "b")) == [Announce(VIP, None)]
+    assert acts(node.learns("b", "b", "b")) == [SendGratuitous(VIP, None)]
     assert node.holders == ("a", "a")
 
 
@@ -212,31 +212,31 @@ def hand_over() -> None:
     assert STOPS not in owner.wait(60) + helper.wait(60)
 
 
-@prevents("It waits for a successor that has failed.")
+@prevents("This speaker waits for a successor that has failed.")
 def ask_next_successor() -> None:
     node = settled("a")
     node.wants("bcd")
     assert acts(node.sees("acd")) == asks("c")
 
 
-@prevents("Two nodes answer after a hand-over.")
+@prevents("Split brain after a handover.")
 def finish_hand_over() -> None:
     node = handing_over()
     effects = node.learns("b", "b", "b") + node.wait(5)
     assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
 
 
-@prevents("Two nodes answer after a partition, or hosts keep the loser's MAC address.")
+@prevents("Split brain after a partition, or hosts keep the loser's MAC address.")
 def lose_partition() -> None:
     node = settled("a")
     node.sees("a")
     effects = node.learns("b", "b", "b")
     assert (acts(effects), reported(effects)) == ([STOPS], [("handed_over", "")])
     assert None in told(effects), "the winner announces the VIP again when it gets its own record"
-    assert STARTS in node.wait(NEXT_DELAY), "gossip has not confirmed that the winner is back"
+    assert STARTS in node.wait(TURN_TIMEOUT), "gossip has not confirmed that the winner is back"
 
 
-@prevents("All others follow a speaker that cannot answer.")
+@prevents("All peers follow a speaker that cannot respond.")
 def release_while_answering() -> None:
     for node, keeper in ((settled("a"), ""), (handing_over(), ""), (stand_in(), "a")):
         effects = node.sees("bd", away=keeper, unable={node.ownership.me: {0}})

@@ -6,12 +6,12 @@ import pytest
 
 from speaker.dataplane.ownership.conflicts import RETRY_INTERVAL
 from speaker.dataplane.ownership.core import Ownership
-from speaker.dataplane.ownership.effects import SendProbe, StartAnswering, StopAnswering
+from speaker.dataplane.ownership.effects import SendProbe, StartResponding, StopResponding
 from speaker.ipc.messages import DesiredState, Vip
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import MAC, OTHER_HOST, VIP, acts, apply, reported, sees, take
 
-PROBE, ANSWER = SendProbe(VIP, None), StartAnswering(VIP, None)
+PROBE, ANSWER = SendProbe(VIP, None), StartResponding(VIP, None)
 
 
 def state(*untried: bool, candidates: tuple[str, ...] = ("a", "b")) -> DesiredState:
@@ -22,9 +22,9 @@ def state(*untried: bool, candidates: tuple[str, ...] = ("a", "b")) -> DesiredSt
 
 def member(policy: ConflictPolicy = ConflictPolicy.DEFEND) -> Ownership:
     ownership = Ownership("a", membership=True, policy=policy, probe_time=0.6)
-    ownership.open(0.0)
+    ownership.handle_gossip_start(0.0)
     sees(ownership, {"b"}, 0.0)
-    ownership.joined(0.0)
+    ownership.handle_first_contact(0.0)
     apply(ownership, state(), 0.0)
     return ownership
 
@@ -33,30 +33,30 @@ def member(policy: ConflictPolicy = ConflictPolicy.DEFEND) -> Ownership:
 def test_it_is_left_to_the_host_whatever_the_policy(policy: ConflictPolicy) -> None:
     ownership = member(policy)
     assert apply(ownership, state(True), 5.0) == [PROBE]
-    effects = ownership.heard(VIP, OTHER_HOST, 5.1)
-    assert (reported(effects), acts(effects)) == ([("taken", MAC)], [StopAnswering(VIP)])
+    effects = ownership.handle_frame(VIP, OTHER_HOST, 5.1)
+    assert (reported(effects), acts(effects)) == ([("taken", MAC)], [StopResponding(VIP)])
 
 
 def test_the_policy_decides_if_the_controller_has_no_other_address() -> None:
     ownership = member()
     apply(ownership, state(True), 5.0)
-    ownership.heard(VIP, OTHER_HOST, 5.1)
+    ownership.handle_frame(VIP, OTHER_HOST, 5.1)
     assert acts(apply(ownership, state(False), 5.2)) == []
     assert acts(ownership.tick(5.1 + RETRY_INTERVAL)) == [PROBE]
-    assert acts(ownership.heard(VIP, OTHER_HOST, 5.2 + RETRY_INTERVAL)) == [ANSWER]
+    assert acts(ownership.handle_frame(VIP, OTHER_HOST, 5.2 + RETRY_INTERVAL)) == [ANSWER]
 
 
 def test_the_policy_decides_if_one_of_its_services_asks_for_it() -> None:
     ownership = member()
     apply(ownership, state(True, False), 5.0)
-    assert acts(ownership.heard(VIP, OTHER_HOST, 5.1)) == [ANSWER]
+    assert acts(ownership.handle_frame(VIP, OTHER_HOST, 5.1)) == [ANSWER]
 
 
 def test_it_is_probed_even_if_it_is_older_than_the_speaker() -> None:
     ownership = Ownership("a", membership=True, probe_time=0.6)
-    ownership.open(0.0)
+    ownership.handle_gossip_start(0.0)
     apply(ownership, state(True), 0.0)
-    effects = [*sees(ownership, {"b"}, 0.0), *ownership.joined(0.0)]
+    effects = [*sees(ownership, {"b"}, 0.0), *ownership.handle_first_contact(0.0)]
     while not acts(effects):
         effects = ownership.tick(ownership.next_deadline())
     assert acts(effects) == [PROBE]
@@ -65,7 +65,7 @@ def test_it_is_probed_even_if_it_is_older_than_the_speaker() -> None:
 def test_it_is_probed_each_time_a_service_gets_it() -> None:
     ownership = member()
     apply(ownership, state(True), 5.0)
-    ownership.heard(VIP, OTHER_HOST, 5.1)
+    ownership.handle_frame(VIP, OTHER_HOST, 5.1)
     apply(ownership, state(), 5.2)
     assert acts(apply(ownership, state(True), 4000.0)) == [PROBE]
 

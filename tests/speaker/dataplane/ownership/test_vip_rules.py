@@ -8,12 +8,12 @@ import pytest
 
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
-    Announce,
-    StartAnswering,
-    TellRecord,
+    SendGratuitous,
+    SendRecord,
+    StartResponding,
 )
-from speaker.dataplane.ownership.facts import NEXT_DELAY
-from speaker.dataplane.ownership.handover import OFFER_TIME
+from speaker.dataplane.ownership.facts import TURN_TIMEOUT
+from speaker.dataplane.ownership.handover import OFFER_DELAY
 from speaker.dataplane.peers.metadata import ABILITIES, Ability
 from speaker.settings import ConflictPolicy
 from tests.speaker.announcers import OTHER_HOST, VIP, acts, told
@@ -39,8 +39,8 @@ def test_an_owner_waits_for_gossip_if_a_record_names_a_speaker_that_it_does_not_
     node.sees("abd")
     node.wait(2)
     for _ in range(2):
-        assert node.learns("c", "c") + node.wait(0.9 * NEXT_DELAY) == []
-        assert acts(node.wait(2)) == [Announce(VIP, None)]
+        assert node.learns("c", "c") + node.wait(0.9 * TURN_TIMEOUT) == []
+        assert acts(node.wait(2)) == [SendGratuitous(VIP, None)]
         assert node.holders == ("b", "b")
 
 
@@ -56,14 +56,14 @@ def test_a_vip_is_defended_only_while_this_node_has_it(loses: bool) -> None:
     node.heard(OTHER_HOST)
     if loses:
         node.learns("c", "d")
-    assert acts(node.wait(1)) == ([] if loses else [Announce(VIP, 1)])
+    assert acts(node.wait(1)) == ([] if loses else [SendGratuitous(VIP, 1)])
     assert node.vip.owner == ("c" if loses else "a")
 
 
 def test_a_later_candidate_reminds_the_one_whose_turn_it_is() -> None:
     node = settled("d")
     node.sees("bcd")
-    assert node.wait(1.5 * NEXT_DELAY) == [TellRecord(VIP, "b")]
+    assert node.wait(1.5 * TURN_TIMEOUT) == [SendRecord(VIP, "b")]
 
 
 def test_a_speaker_that_has_not_joined_reminds_nobody() -> None:
@@ -78,8 +78,8 @@ def test_each_failure_gives_the_next_candidate_its_full_time() -> None:
     node.learns("b", "b")
     node.wait(5)
     assert node.sees("cd") == []
-    assert acts(node.wait(0.9 * NEXT_DELAY)) == []
-    assert acts(node.wait(0.1 * NEXT_DELAY)) == [STARTS]
+    assert acts(node.wait(0.9 * TURN_TIMEOUT)) == []
+    assert acts(node.wait(0.1 * TURN_TIMEOUT)) == [STARTS]
 
 
 def test_a_speaker_that_sends_its_record_and_does_not_return_is_replaced() -> None:
@@ -87,8 +87,8 @@ def test_a_speaker_that_sends_its_record_and_does_not_return_is_replaced() -> No
     node.sees("abd")
     node.learns("c", "c", sender="c")
     node.sees("bd")
-    assert acts(node.wait(0.9 * NEXT_DELAY)) == []
-    assert acts(node.wait(0.1 * NEXT_DELAY)) == [STARTS]
+    assert acts(node.wait(0.9 * TURN_TIMEOUT)) == []
+    assert acts(node.wait(0.1 * TURN_TIMEOUT)) == [STARTS]
 
 
 def test_a_vip_stays_when_the_failed_node_returns_after_other_changes() -> None:
@@ -103,11 +103,11 @@ def test_only_a_take_over_from_a_failed_node_is_provisional() -> None:
     first.wants("abcd")
     moved.wants("bacd")
     moved.asked("a")
-    moved.wait(OFFER_TIME)
+    moved.wait(OFFER_DELAY)
     failed.sees("bcd")
     nodes = (first, again, moved, failed)
     assert all(node.ownership.owns(VIP) for node in nodes)
-    assert [node.ownership.count_at < inf for node in nodes] == [False, False, False, True]
+    assert [node.ownership.frame_count_due_at < inf for node in nodes] == [False, False, False, True]
 
 
 def test_the_status_follows_each_change_of_the_owner() -> None:
@@ -141,7 +141,7 @@ def test_after_a_partition_only_a_speaker_that_stays_insists(leaves: bool) -> No
     if leaves:
         node.ownership.leave(node.now)
     node.sees("abcd")
-    assert acts(node.learns("c", "c", sender="c")) == [STOPS if leaves else Announce(VIP, None)]
+    assert acts(node.learns("c", "c", sender="c")) == [STOPS if leaves else SendGratuitous(VIP, None)]
 
 
 def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
@@ -149,7 +149,7 @@ def test_an_old_hand_over_does_not_count_after_a_later_partition() -> None:
     node.learns("b", "b")
     assert acts(node.sees("acd")) == [STARTS]
     node.wait(5)
-    assert acts(node.learns("b", "b", sender="b")) == [Announce(VIP, None)]
+    assert acts(node.learns("b", "b", sender="b")) == [SendGratuitous(VIP, None)]
 
 
 # ----------------------------------------------------------------------------------------------- new VIPs
@@ -177,7 +177,7 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
     entries = (entry("ab"), entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), restriction=7))
     effects = node.ownership.apply_changes({VIP: entries}, node.now)
-    assert acts(effects) == [StartAnswering(VIP, frozenset({"eth1"}))]
+    assert acts(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.sees("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"
 
 
@@ -187,13 +187,13 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
 def test_a_hand_over_ends_when_the_kube_proxy_of_the_successor_fails() -> None:
     node = handing_over(ABILITIES | Ability.HAS_KUBE_PROXY)
     node.speakers = {**node.speakers, "b": ABILITIES | Ability.LACKS_KUBE_PROXY}
-    assert acts(node.sees("abcd")) == [STARTS, Announce(VIP, None)]
+    assert acts(node.sees("abcd")) == [STARTS, SendGratuitous(VIP, None)]
 
 
 def test_nodes_without_a_speaker_count_for_the_larger_side_of_a_partition() -> None:
     node = settled("a")
     node.sees("a", away="bd")
-    assert acts(node.learns("c", "c", sender="c")) == [Announce(VIP, None)]
+    assert acts(node.learns("c", "c", sender="c")) == [SendGratuitous(VIP, None)]
 
 
 def test_a_vip_does_not_move_to_a_node_without_a_speaker() -> None:
@@ -254,7 +254,7 @@ def test_only_the_speaker_that_stops_knows_that_its_node_keeps_its_vips() -> Non
 def test_a_provisional_take_over_matters_only_while_this_node_has_the_vip() -> None:
     node = settled("b")
     node.sees("b")
-    node.ownership.count_frames(0, node.now)
+    node.ownership.handle_frame_count(0, node.now)
     node.wait(0.5)
     node.sees("abcd")
     node.learns("c", "c", sender="c")

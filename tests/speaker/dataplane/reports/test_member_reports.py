@@ -16,7 +16,7 @@ async def test_a_speaker_that_reaches_no_other_one_reports_that_it_has_joined(au
     """Otherwise the only speaker of a cluster would write no ServiceL2Status."""
     plane = DataPlane(DataPlaneSettings("a"), Config.local(name="a"), Excluded(()))
     outbox, reports = plane.reports.outbox, []
-    plane.ownership.open(trio.current_time())
+    plane.ownership.handle_gossip_start(trio.current_time())
     outbox.mark("members")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(plane.run_timers)

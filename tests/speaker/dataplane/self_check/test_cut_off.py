@@ -9,8 +9,8 @@ import pytest
 
 from memberlist import UserMessage
 from speaker.dataplane.l2.answers import pack
-from speaker.dataplane.ownership.dialogue import Dialogue
-from speaker.dataplane.ownership.effects import CheckAnswers, Effect, NoteAnswer, Send
+from speaker.dataplane.ownership.effects import CheckVipReplies, Effect, NoteVipReply, SendGossip
+from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.peers.view import Peers
@@ -25,14 +25,14 @@ NETWORK = 7
 class Speaker:
     def __init__(self, name: str, nodes: str, owners: dict[str, str]) -> None:
         self.ownership = member(name, others=set(nodes) - {name})
-        self.ownership.learn([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
+        self.ownership.handle_records([(vip, Record(9, node, node)) for vip, node in owners.items()], 0.0)
         orders = {vip: (node, *nodes.replace(node, "")) for vip, node in owners.items()}
         vips = (Vip(vip, (), order, None, NETWORK, (len(nodes),), True) for vip, order in orders.items())
         apply(self.ownership, DesiredState(2, tuple(vips)), 0.0)
         self.monitor = VipMonitor(name, 60.0, random.Random(name))
         self.tests = OwnNodeTests(self.ownership, self.monitor)
-        self.dialogue = Dialogue(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
-        self.dialogue.texts = {pack(vip): vip for vip in owners}
+        self.peer_protocol = PeerProtocol(self.ownership, Peers(name, {}.get, 0.0), random.Random(0))
+        self.peer_protocol.texts = {pack(vip): vip for vip in owners}
 
 
 class Lan:
@@ -69,17 +69,17 @@ class Lan:
 
     def _deliver(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
-            if isinstance(effect, Send):
+            if isinstance(effect, SendGossip):
                 for name in effect.speakers:
                     self._receive(self.speakers[name], effect.payload)
 
     def _receive(self, speaker: Speaker, payload: bytes) -> None:
-        for effect in speaker.dialogue.handle(UserMessage(payload), self.now, 0.0):
+        for effect in speaker.peer_protocol.handle(UserMessage(payload), self.now, 0.0):
             match effect:
-                case CheckAnswers(address, sender):
+                case CheckVipReplies(address, sender):
                     self._deliver(speaker.tests.handle_unheard(address, sender, self.now))
                     speaker.monitor.check_soon(address, self.now)
-                case NoteAnswer(address):
+                case NoteVipReply(address):
                     speaker.tests.handle_heard(address)
 
 

@@ -1,36 +1,38 @@
-"""Sends records again, because datagrams can be lost and speakers can forget."""
+"""Retransmits ownership records, because datagrams can be lost and restarted speakers forget them."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from speaker.dataplane.ownership.effects import Effect, TellRecord
+from speaker.dataplane.ownership.effects import Effect, SendRecord
 from speaker.dataplane.ownership.timers import TimerQueue
 
-TELL_AGAIN: Final = (0.1, 0.2)
-"""Seconds between the messages with a new record."""
+RETRANSMIT_DELAYS: Final = (0.1, 0.2)
+"""Seconds between the three broadcasts of a new record."""
 REMIND_INTERVAL: Final = 0.5
-"""Seconds between two messages to a speaker that this one waits for."""
+"""Seconds between two messages to a peer that this speaker waits for."""
 
 
-class RecordRepeats:
+class RecordRetransmitter:
+    """Schedules the repeated broadcasts of new records, and the reminders to peers that must act."""
+
     def __init__(self) -> None:
         self.due = TimerQueue()
         """For each VIP, the time of the next message."""
         self._pauses: dict[str, tuple[float, ...]] = {}
-        """For each VIP whose record all speakers get again, the pauses after the next message."""
+        """For each VIP whose record is broadcast again, the delays after the next broadcast."""
         self._awaited: dict[str, str] = {}
 
-    def tell_all(self, address: str, now: float, effects: list[Effect]) -> None:
-        """Send the record of a VIP to all other speakers, three times."""
-        effects.append(TellRecord(address))
-        self._pauses[address] = TELL_AGAIN[1:]
-        self.due.set(address, now + TELL_AGAIN[0])
+    def broadcast(self, address: str, now: float, effects: list[Effect]) -> None:
+        """Send the record of a VIP to all peers, three times."""
+        effects.append(SendRecord(address))
+        self._pauses[address] = RETRANSMIT_DELAYS[1:]
+        self.due.set(address, now + RETRANSMIT_DELAYS[0])
 
     def wait_for(self, address: str, speaker: str | None, now: float) -> None:
-        """Send the record regularly to a speaker that must answer or hand over; None ends this.
+        """Send the record regularly to a peer that must respond or hand over; None ends the reminders.
 
-        It may know another record, or may have forgotten that it had the VIP.
+        The peer may know another record, or may have forgotten that it had the VIP.
         """
         before = self._awaited.pop(address, None)
         if speaker is not None:
@@ -43,7 +45,7 @@ class RecordRepeats:
         """Send the messages that are due, for at most `limit` VIPs."""
         for address in self.due.due(now, limit):
             pauses = self._pauses.pop(address, None)
-            effects.append(TellRecord(address, self._awaited[address] if pauses is None else None))
+            effects.append(SendRecord(address, self._awaited[address] if pauses is None else None))
             if pauses:
                 self._pauses[address] = pauses[1:]
                 self.due.set(address, now + pauses[0])

@@ -9,10 +9,17 @@ import pytest
 from memberlist import UserMessage
 from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.ownership.context import RETURN_DELAY
-from speaker.dataplane.ownership.dialogue import ANSWER_TIMEOUT, Dialogue
-from speaker.dataplane.ownership.effects import Announce, CheckAnswers, Send
-from speaker.dataplane.ownership.messages import Confirmation, Question, Records, Unheard, decode, encode
-from speaker.dataplane.ownership.record import FIRST_LIMIT, Record, group
+from speaker.dataplane.ownership.effects import CheckVipReplies, SendGossip, SendGratuitous
+from speaker.dataplane.ownership.messages import (
+    OwnershipQuery,
+    OwnershipReply,
+    Records,
+    VipRepliesMissing,
+    decode,
+    encode,
+)
+from speaker.dataplane.ownership.peer_protocol import REPLY_TIMEOUT, PeerProtocol
+from speaker.dataplane.ownership.record import VERSION_LIMIT_BASE, Record, group
 from speaker.dataplane.peers.view import Peers
 from tests.speaker.announcers import OLDER, VIP, apply, desired, member, sees
 
@@ -22,15 +29,19 @@ PACKED = pack(VIP)
 class Speaker:
     def __init__(self, announcer):
         self.ownership = announcer
-        self.dialogue = Dialogue(announcer, Peers(announcer.me, lambda _: None, 0.0), random.Random(1))
-        self.dialogue.texts = {PACKED: VIP}
+        self.peer_protocol = PeerProtocol(
+            announcer, Peers(announcer.me, lambda _: None, 0.0), random.Random(1)
+        )
+        self.peer_protocol.texts = {PACKED: VIP}
 
     def gets(self, message, now=1.0, unix_time=0.0):
-        return self.dialogue.handle(UserMessage(encode(message)), now, unix_time)
+        return self.peer_protocol.handle(UserMessage(encode(message)), now, unix_time)
 
     def sends(self, effects, now=1.0):
         return [
-            decode(each.payload) for each in self.dialogue.address(effects, now) if isinstance(each, Send)
+            decode(each.payload)
+            for each in self.peer_protocol.route_effects(effects, now)
+            if isinstance(each, SendGossip)
         ]
 
 
@@ -46,36 +57,36 @@ def handing_over():
 
 def test_a_speaker_replies_for_which_vips_it_answers():
     a = Speaker(member("a"))
-    assert a.sends(a.gets(Question(7, "b", (PACKED, bytes(4)), takes_over=True))) == [
-        Confirmation(7, (PACKED,))
+    assert a.sends(a.gets(OwnershipQuery(7, "b", (PACKED, bytes(4)), takes_over=True))) == [
+        OwnershipReply(7, (PACKED,))
     ]
 
 
 def test_a_speaker_that_starts_gives_no_reply():
     a = Speaker(member("a", now=1.0))
-    assert a.gets(Question(7, "b", (PACKED,), takes_over=True), 0.1) == []
+    assert a.gets(OwnershipQuery(7, "b", (PACKED,), takes_over=True), 0.1) == []
 
 
 def test_a_confirmation_ends_the_hand_over():
     a, question = handing_over()
-    a.gets(Confirmation(question.number, (PACKED,)), 1.1)
-    assert not a.ownership.answering
+    a.gets(OwnershipReply(question.number, (PACKED,)), 1.1)
+    assert not a.ownership.is_responding
 
 
 @pytest.mark.parametrize("fault", ["late", "not asked", "repeated", "other VIP"])
 def test_only_the_first_answer_to_a_recent_question_counts(fault):
     a, question = handing_over()
     if fault == "repeated":
-        a.gets(Confirmation(question.number, ()), 1.1)
+        a.gets(OwnershipReply(question.number, ()), 1.1)
     number, address = question.number + (fault == "not asked"), bytes(4) if fault == "other VIP" else PACKED
-    a.gets(Confirmation(number, (address,)), 1.0 + ANSWER_TIMEOUT if fault == "late" else 1.2)
-    assert a.ownership.answering
+    a.gets(OwnershipReply(number, (address,)), 1.0 + REPLY_TIMEOUT if fault == "late" else 1.2)
+    assert a.ownership.is_responding
 
 
 def test_a_report_of_missing_answers_causes_a_check():
     a = Speaker(member("a"))
-    assert a.gets(Unheard("b", PACKED)) == [CheckAnswers(VIP, "b")]
-    assert a.gets(Unheard("b", bytes(4))) == []
+    assert a.gets(VipRepliesMissing("b", PACKED)) == [CheckVipReplies(VIP, "b")]
+    assert a.gets(VipRepliesMissing("b", bytes(4))) == []
 
 
 def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
@@ -86,8 +97,8 @@ def test_each_version_that_is_accepted_can_be_exceeded_a_moment_later():
         return a.ownership.record(VIP).node
 
     assert tell(2**62 - 1, "c", 1.0) == ""
-    assert tell(FIRST_LIMIT + 1000, "c", 1.0) == "c"
-    assert tell(FIRST_LIMIT + 1001, "b", 1.01) == "b"
+    assert tell(VERSION_LIMIT_BASE + 1000, "c", 1.0) == "c"
+    assert tell(VERSION_LIMIT_BASE + 1001, "b", 1.01) == "b"
 
 
 @pytest.mark.parametrize(
@@ -99,4 +110,4 @@ def test_a_vip_is_announced_again_only_if_a_returning_speaker_has_answered_for_i
     sees(a.ownership, {"b"}, 5.0)
     if told is not None:
         a.gets(Records("b", group({PACKED: told})), 5.0)
-    assert (Announce(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces
+    assert (SendGratuitous(VIP, None) in a.ownership.tick(5.0 + RETURN_DELAY)) is announces

@@ -1,0 +1,101 @@
+"""Turns the ownership replies and the frames of legacy speakers into records.  See `legacy_speakers`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from speaker.dataplane.ownership.actions import Actions
+from speaker.dataplane.ownership.context import Context
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, MIN_QUERY_INTERVAL, PendingQueries
+from speaker.dataplane.ownership.legacy_speakers import ignores_queries
+from speaker.dataplane.ownership.record import Record
+from speaker.dataplane.ownership.state import (
+    Cause,
+    HandingOver,
+    NextQuery,
+    ReplyReceived,
+    Responding,
+    Trigger,
+    VipState,
+    Waiting,
+)
+from speaker.dataplane.peers.sender import Sender
+
+YIELD_TIMEOUT: Final = 2.0
+"""Seconds in which a legacy speaker yields to an owner that comes first by name.  It sends its query after a
+second.
+"""
+
+
+class FinalQueries(PendingQueries):
+    """The queries to a legacy speaker that should have yielded.  If it still responds, this speaker stops."""
+
+
+class LegacyReplies:
+    """Reacts to one ownership reply or frame of a legacy speaker, which arrives at the time `now`."""
+
+    def __init__(self, context: Context, actions: Actions, now: float) -> None:
+        self._election, self._timers, self._actions, self._now = (
+            context.election,
+            context.timers,
+            actions,
+            now,
+        )
+
+    def is_successor(self, vip: VipState, phase: HandingOver, sender: Sender) -> bool:
+        """Return whether a frame probably comes from a successor that cannot confirm.  If so, end the
+        handover soon.
+        """
+        is_it = not sender.is_other_host and sender.speaker in (phase.successor, None)
+        confirms = phase.successor is not None and not ignores_queries(self._election, phase.successor)
+        # Any host can forge the frame.  So it counts only if there is no better evidence.
+        if not is_it or confirms or phase.queries is None:
+            return False
+        phase.queries.until = min(phase.queries.until, self._now + MIN_QUERY_INTERVAL)
+        self._timers.set(vip.address, phase.queries.until, NextQuery())
+        return True
+
+    def query_announcer(self, vip: VipState, phase: Responding, speaker: str) -> None:
+        """Send an ownership query to a legacy speaker that has sent gratuitous ARP for a VIP of this node."""
+        if isinstance(phase, HandingOver) or isinstance(phase.queries, FinalQueries):
+            return
+        if not ignores_queries(self._election, speaker):
+            phase.replied_at = self._now
+            phase.queries = PendingQueries(frozenset({speaker}), self._now + HANDOVER_TIMEOUT / 2)
+            self._actions.send_queries(vip, phase.queries)
+
+    def handle(self, vip: VipState, queries: PendingQueries, reply: ReplyReceived) -> Cause | None:
+        """Handle an ownership reply.  Return the cause for a new decision, if one is needed."""
+        speaker = reply.speaker
+        if isinstance(vip.phase, HandingOver):
+            return self.leave_to(vip, speaker, f"{speaker} answers") if reply.responds else None
+        if isinstance(queries, FinalQueries) and not queries.sent:
+            return None  # the reply belongs to an earlier query
+        queries.speakers -= {speaker}
+        if isinstance(vip.phase, Waiting):
+            if reply.responds:
+                vip.replace(Record(1, speaker, speaker))
+                return Cause(f"{speaker} answers")
+            return None if queries.speakers else Cause("no other speaker has it")
+        if reply.responds and isinstance(vip.phase, Responding):
+            return self._resolve_split_brain(vip, vip.phase, speaker)
+        return None
+
+    def _resolve_split_brain(self, vip: VipState, phase: Responding, speaker: str) -> Cause | None:
+        """Keep the owner that comes first by name, unless the legacy speaker does not yield."""
+        if speaker < self._election.me or isinstance(phase.queries, FinalQueries):
+            return self.leave_to(vip, speaker, f"{speaker} answers, too")
+        # A legacy speaker never yields to a node from which it has taken VIPs over.  The split brain would
+        # last.
+        query_at = self._now + YIELD_TIMEOUT
+        phase.queries = FinalQueries(frozenset({speaker}), query_at + HANDOVER_TIMEOUT / 2)
+        self._timers.set(vip.address, query_at, NextQuery())
+        return None
+
+    def leave_to(self, vip: VipState, speaker: str | None, why: str) -> Cause:
+        """Write the record on behalf of the peer that responds now.  Return the cause that stops this
+        speaker.
+        """
+        if speaker and not self._election.leaving:
+            self._actions.write(vip, speaker, speaker)
+        return Cause(why, Trigger.LET_GO)

@@ -1,0 +1,79 @@
+"""The adapter for legacy speakers, which keep no ownership records: MetalLB's, and the first of Crier.
+
+It wraps `decide`, which knows no legacy speakers.  This speaker writes the records on their behalf.  Crier's
+legacy speakers reply to ownership queries (`legacy_replies`).  MetalLB's ignore them, so only their frames
+and timeouts show what they do.
+"""
+
+from __future__ import annotations
+
+from speaker.dataplane.ownership.decision import Decision, Result
+from speaker.dataplane.ownership.election import OwnerElection
+from speaker.dataplane.ownership.facts import Facts
+from speaker.dataplane.ownership.handover import HANDOVER_TIMEOUT, RETURN_TIMEOUT
+from speaker.dataplane.ownership.state import Cause, Trigger, VipState, Waiting
+from speaker.dataplane.ownership.timers import LONG_AGO, NEVER
+from speaker.dataplane.peers.metadata import Ability
+
+
+def is_legacy(election: OwnerElection, speaker: str) -> bool:
+    """Return whether a speaker keeps no records."""
+    return not election.can(speaker, Ability.KEEPS_RECORDS)
+
+
+def ignores_queries(election: OwnerElection, speaker: str) -> bool:
+    """Return whether a speaker replies to no ownership query."""
+    return not election.can(speaker, Ability.HANDS_OVER)
+
+
+def adapt_facts(election: OwnerElection, vip: VipState, facts: Facts, now: float) -> Facts:
+    """Correct the facts that hold only for speakers with records."""
+    holder = facts.record.speaker
+    if facts.responder_runs and facts.responder_runs_until == NEVER and ignores_queries(election, holder):
+        # MetalLB's speaker stops silently as soon as its election names another node.
+        facts.responder_runs = election.find_desired_node(vip) == holder
+        facts.turn = max(facts.turn, 1)
+    if facts.node_stays and facts.successor is not None and is_legacy(election, facts.successor):
+        facts.node_stays = False  # a legacy speaker stands in only after a query
+    if now < facts.listens_until:
+        others = election.list_speakers(vip.entry, without=facts.me)
+        if all(is_legacy(election, name) for name in others):
+            facts.listens_until = LONG_AGO  # no record will come
+    return facts
+
+
+def adapt_decision(
+    election: OwnerElection, vip: VipState, facts: Facts, cause: Cause, decision: Decision, now: float
+) -> Decision:
+    """Keep this speaker from starting while a legacy speaker may respond without a record."""
+    begins = (
+        decision.result in (Result.RESPOND, Result.STAND_IN, Result.AWAIT_RECORD) and not vip.is_responding
+    )
+    if not begins or cause.trigger is not Trigger.CHANGE:
+        return decision
+    if vip.record is None:
+        if queried := _list_unqueried(election, vip):
+            return Decision(Result.AWAIT_RECORD, decision.owner, cause.why, now + HANDOVER_TIMEOUT, queried)
+    elif facts.me not in (facts.first_speaker, facts.record.speaker) and is_legacy(
+        election, facts.first_speaker or ""
+    ):
+        # The legacy speaker seems to have missed its turn only because it writes no record.
+        return Decision(Result.ASSIGN, facts.first_speaker, cause.why)
+    return decision
+
+
+def _list_unqueried(election: OwnerElection, vip: VipState) -> frozenset[str]:
+    """Return the running legacy speakers that have not yet said whether they respond for the VIP."""
+    running = election.list_speakers(vip.entry, without=election.me)
+    legacy = frozenset(
+        name for name in running if is_legacy(election, name) and not ignores_queries(election, name)
+    )
+    return legacy & vip.phase.queries.speakers if isinstance(vip.phase, Waiting) else legacy
+
+
+def find_timeout(election: OwnerElection, successor: str, now: float) -> float:
+    """Return the seconds after which a handover ends if the successor ignores queries.  Otherwise both would
+    respond.
+    """
+    # A speaker that has just started is reachable before it responds for VIPs.
+    return RETURN_TIMEOUT if election.has_returned(successor, now) else HANDOVER_TIMEOUT

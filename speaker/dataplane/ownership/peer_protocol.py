@@ -1,0 +1,231 @@
+"""The protocol between speakers: exchanges ownership records and ownership queries by gossip.  Does no I/O.
+
+It passes the peers' messages to `Ownership`, and turns the effects of `Ownership` into messages.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_address
+from itertools import islice
+from typing import Final, NamedTuple
+
+from memberlist import Conflict, Event, Lagged, Silent, UserMessage
+from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.ownership import messages
+from speaker.dataplane.ownership.core import Ownership
+from speaker.dataplane.ownership.effects import (
+    CheckVipReplies,
+    Effect,
+    NoteVipReply,
+    QueryPredecessor,
+    QuerySuccessor,
+    SendGossip,
+    SendRecord,
+    StartResponding,
+)
+from speaker.dataplane.ownership.record import Record, group, ungroup
+from speaker.dataplane.peers.away_nodes import MAX_CLAIMS, Target
+from speaker.dataplane.peers.metadata import AwayNode
+from speaker.dataplane.peers.view import Peers
+
+REPLY_TIMEOUT: Final = 1.0
+"""Seconds after an ownership query in which its reply is accepted."""
+MAX_PUSH_PULL_VIPS: Final = 1000
+"""With more VIPs, a periodic push/pull carries no records.  Running speakers know them already."""
+BATCH_SIZE: Final = 256
+"""Number of records of a push/pull that are handled at once."""
+
+
+class _SentQuery(NamedTuple):
+    speaker: str
+    addresses: tuple[bytes, ...]
+    at: float
+
+
+class PeerProtocol:
+    """Connects `Ownership` with gossip.  Pass the effects that its methods return to `route_effects`."""
+
+    def __init__(self, ownership: Ownership, peers: Peers, rng: random.Random) -> None:
+        self._me, self._ownership, self._peers, self._rng = ownership.me, ownership, peers, rng
+        self.texts: Mapping[bytes, str] = {}
+        """The VIPs of the desired state, by their bytes."""
+        self._queries: dict[int, _SentQuery] = {}
+        """The queries that wait for a reply, by their number, the oldest first."""
+
+    # ---------------------------------------------------------------------------------------- inputs
+
+    def handle(self, event: Event, now: float, unix_time: float) -> list[Effect]:
+        """Handle an event of gossip.  Raises BadPeerMessage if it is an invalid message.
+
+        A change of a member waits for `apply_member_changes`, because the next event may concern the same
+        member.
+        """
+        match event:
+            case UserMessage(payload):
+                # After a partition, all members return and send a message.  A new view for each would take
+                # seconds in a large cluster.  So a message counts as if it had arrived before the pending
+                # changes of the members.
+                return self._receive(messages.decode(payload), now, unix_time)
+            case Silent(node):
+                effects = self.apply_member_changes(now)
+                if self._check_silent_node(node.name, now):
+                    successors = self._ownership.list_successors(node.name) - {self._me}
+                    effects.append(_send(sorted(successors), messages.SilentSpeaker(node.name)))
+                return effects
+            case Conflict() | Lagged():
+                return []
+            case _:
+                self._peers.notice(event.node.name)
+                return []
+
+    def apply_member_changes(self, now: float) -> list[Effect]:
+        """Let `Ownership` decide again if members have changed.  This starts the failover of a dead node's
+        VIPs.
+        """
+        if not self._peers.is_outdated:
+            return []
+        return self._ownership.update_members(self._peers.refresh(now), now)
+
+    def _check_silent_node(self, name: str, now: float) -> bool:
+        is_new = self._peers.kernels.speaker_silent(name, now)
+        self._peers.is_outdated |= is_new
+        return is_new
+
+    def _receive(self, message: messages.PeerMessage | None, now: float, unix_time: float) -> list[Effect]:
+        match message:
+            case messages.Records(sender, groups):
+                # The away nodes come first.  Otherwise their VIPs would seem to have no owner that works.
+                # That costs a new view of the peers, so it happens only if the message names some.
+                effects = self._learn_away(message, now) if message.away else []
+                return effects + self._learn(ungroup(groups, unix_time), sender or None, now)
+            case messages.OwnershipQuery(number, sender, addresses, takes_over):
+                vips = self._to_texts(addresses)
+                confirmed, effects = self._ownership.handle_query(vips, sender, now, takes_over=takes_over)
+                if confirmed is not None:
+                    effects.append(
+                        _send([sender], messages.OwnershipReply(number, tuple(map(pack, confirmed))))
+                    )
+                return effects
+            case messages.OwnershipReply():
+                return self._handle_reply(message, now)
+            case messages.AwayNodeUnreachable(owner):
+                self._peers.give_up(owner)
+            case messages.SilentSpeaker(name):
+                self._check_silent_node(name, now)
+            case messages.VipRepliesMissing(sender, address):
+                return [CheckVipReplies(vip, sender) for vip in self._to_texts([address])]
+            case messages.VipRepliesArrive(address):
+                return [NoteVipReply(vip) for vip in self._to_texts([address])]
+        return []
+
+    def _handle_reply(self, reply: messages.OwnershipReply, now: float) -> list[Effect]:
+        # A repeated or late reply may describe a state that is over, and could stop this speaker needlessly.
+        query = self._queries.pop(reply.number, None)
+        if query is None or now - query.at >= REPLY_TIMEOUT:
+            return []
+        speaker, queried, _ = query
+        confirmed = self._to_texts(address for address in queried if address in reply.addresses)
+        others = self._to_texts(address for address in queried if address not in reply.addresses)
+        effects = self._ownership.handle_reply(confirmed, speaker, now, responds=True)
+        return effects + self._ownership.handle_reply(others, speaker, now, responds=False)
+
+    def _learn_away(self, message: messages.Records, now: float) -> list[Effect]:
+        self._peers.claim(((node.name, Target(node.address, node.mac)) for node in message.away), now)
+        return self.apply_member_changes(now)
+
+    def _learn(self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float) -> list[Effect]:
+        named = ((self.texts.get(address) or str(ip_address(address)), each) for address, each in records)
+        return self._ownership.handle_records(named, now, sender)
+
+    def _to_texts(self, addresses: Iterable[bytes]) -> list[str]:
+        """Return the VIPs as texts, without those that are not in the desired state."""
+        return [self.texts[address] for address in addresses if address in self.texts]
+
+    # ------------------------------------------------------------------------------------- push/pull
+
+    def get_state(self, *, join: bool) -> bytes:
+        """Encode the records and the away nodes for a push/pull.  `join`: True if either speaker has just
+        started.
+        """
+        records: dict[bytes, Record] = {}
+        if join or len(self.texts) <= MAX_PUSH_PULL_VIPS:
+            records = {pack(address): record for address, record in self._ownership.records()}
+        return messages.encode(messages.Records("", group(records), self._list_away(self._peers.view.away)))
+
+    def merge_state(
+        self, state: bytes, clock: Callable[[], float], unix_time: float
+    ) -> Iterator[list[Effect]]:
+        """Handle a peer's push/pull, one batch of records at a time.  Raises BadPeerMessage."""
+        message = messages.decode(state, messages.MAX_SIZE)
+        if isinstance(message, messages.Records):
+            yield self._learn_away(message, clock())
+            records = ungroup(message.groups, unix_time)
+            while part := tuple(islice(records, BATCH_SIZE)):
+                yield self._learn(part, None, clock())
+
+    def _list_away(self, names: Iterable[str]) -> tuple[AwayNode, ...]:
+        targets = self._peers.kernels.targets
+        away = (AwayNode(name, *target) for name in sorted(names) for target in targets(name)[:1])
+        return tuple(islice(away, MAX_CLAIMS))
+
+    # --------------------------------------------------------------------------------------- outputs
+
+    def route_effects(self, effects: Sequence[Effect], now: float) -> Iterator[Effect]:
+        """Yield the local effects first, and then the gossip messages, each of which covers many VIPs."""
+        queries: dict[tuple[str, bool], list[bytes]] = {}
+        records_to_send: dict[str | None, dict[bytes, Record]] = {}
+        others: list[Effect] = []
+        for effect in effects:
+            match effect:
+                case QuerySuccessor(address, speaker):
+                    queries.setdefault((speaker, False), []).append(pack(address))
+                case QueryPredecessor(address, speaker):
+                    queries.setdefault((speaker, True), []).append(pack(address))
+                case SendRecord(address, speaker):
+                    records_to_send.setdefault(speaker, {})[pack(address)] = self._ownership.record(address)
+                case SendGossip():
+                    others.append(effect)
+                case StartResponding(_, _, away) if away:
+                    self._peers.kernels.stand_in(away, now)
+                    yield effect
+                case _:
+                    yield effect
+        for speaker, records in records_to_send.items():
+            yield from self._build_record_messages(
+                [speaker] if speaker else sorted(self._peers.view.keepers), records
+            )
+        for (speaker, takes_over), addresses in queries.items():
+            yield self._build_query(speaker, tuple(addresses), now, takes_over=takes_over)
+        yield from others
+
+    def _build_record_messages(
+        self, speakers: Collection[str], records: Mapping[bytes, Record]
+    ) -> Iterator[SendGossip]:
+        left = iter(records.items())
+        while part := dict(islice(left, messages.MAX_RECORDS_PER_DATAGRAM)):
+            away = self._list_away({record.node for record in part.values()} & self._peers.view.away)
+            yield _send(speakers, messages.Records(self._me, group(part), away))
+
+    def _build_query(
+        self, speaker: str, addresses: tuple[bytes, ...], now: float, *, takes_over: bool
+    ) -> SendGossip:
+        for number, (_, _, at) in tuple(self._queries.items()):
+            if now - at < REPLY_TIMEOUT:
+                break
+            del self._queries[number]
+        number = self._rng.getrandbits(63)
+        self._queries[number] = _SentQuery(speaker, addresses, now)
+        return _send([speaker], messages.OwnershipQuery(number, self._me, addresses, takes_over))
+
+    def report_unreachable(self, owner: str) -> list[Effect]:
+        """Make all speakers fail an away node's VIPs over, because ARP requests for them get no reply."""
+        if owner not in self._peers.view.away:
+            return []
+        self._peers.give_up(owner)
+        return [_send(sorted(self._peers.kernels.present - {self._me}), messages.AwayNodeUnreachable(owner))]
+
+
+def _send(speakers: Collection[str], message: messages.PeerMessage) -> SendGossip:
+    return SendGossip(speakers, messages.encode(message))
