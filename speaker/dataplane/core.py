@@ -123,7 +123,7 @@ class DataPlaneCore:
             return AT_ONCE
         return min(
             self.ownership.frame_count_due_at,
-            self.peers.kernels.next_deadline(),
+            self.peers.away_nodes.next_deadline(),
             self.own.interfaces.carrier.next_deadline(),
             self.ownership.next_deadline(),
             self.self_checks.round_at,
@@ -134,7 +134,7 @@ class DataPlaneCore:
         if now >= self.ownership.frame_count_due_at:
             yield Command.READ_FRAME_COUNTER
         yield from self._apply_member_changes(now)
-        if now >= self.peers.kernels.next_deadline():
+        if now >= self.peers.away_nodes.next_deadline():
             yield from map(ResolveNode, self.peers.tick(now))
             yield from self._apply_member_changes(now)
         if now >= self.own.interfaces.carrier.next_deadline():
@@ -173,7 +173,7 @@ class DataPlaneCore:
         keeps its traffic: peers stand in, and respond with this node's MAC address.  In that case this
         speaker does not leave gossip, so that its peers treat it as after a crash.
         """
-        staying = self.peers.kernels.vips_can_stay and self._settings.node_name not in self.peers.leaving
+        staying = self.peers.away_nodes.vips_can_stay and self._settings.node_name not in self.peers.leaving
         self.own.stopping, self.leaves_gossip = staying, not staying
         yield from self._publish_metadata(now)
         yield from self._emit(self.ownership.leave(now, staying=staying), now)
@@ -286,7 +286,7 @@ class DataPlaneCore:
         yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
     def handle_node_reply(self, target: Target, interface: str) -> None:
-        self.peers.kernels.answered(target, interface)
+        self.peers.away_nodes.handle_arp_reply(target, interface)
         self.self_checks.monitor.node_answered(target, interface)
 
     def handle_self_check_sent(self, query: Query, now: float) -> None:
@@ -390,12 +390,12 @@ class DataPlaneCore:
             self.self_checks.check_stand_in(name, now)
 
     def _update_queried_nodes(self) -> Effects:
-        queried = self.peers.kernels.addresses | self.self_checks.control_addresses
+        queried = self.peers.away_nodes.addresses | self.self_checks.control_addresses
         if queried != self._queried_nodes:
             self._queried_nodes = queried
             yield SetPacketFilter(self.desired.blocks, queried)
 
     def _update_failover_time(self) -> None:
         self.failover.update(self.peers.view)
-        self.peers.kernels.times = self.failover.derive_query_times()
+        self.peers.away_nodes.times = self.failover.derive_arp_ping_times()
         self.own.failover_time = FailoverTime(self.failover.setting, self.failover.in_use)

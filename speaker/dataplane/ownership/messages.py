@@ -13,7 +13,7 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 
 from speaker.dataplane.ownership.record import MAX_RECORDS, RecordGroup
-from speaker.dataplane.peers.away_nodes import MAX_CLAIMS
+from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS
 from speaker.dataplane.peers.metadata import AwayNode
 
 MAX_ADDRESSES: Final = 64
@@ -75,7 +75,7 @@ class Records(msgspec.Struct, frozen=True, array_like=True, tag=5):
     sender: str
     """Member name of the sender; "" in a push/pull, which needs no reply."""
     groups: Annotated[tuple[RecordGroup, ...], msgspec.Meta(max_length=MAX_RECORDS)]
-    away: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_CLAIMS)] = ()
+    away: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_REPORTS)] = ()
     """Nodes that work without their speakers: those in the records, or all in a push/pull."""
 
 

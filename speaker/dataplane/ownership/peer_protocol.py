@@ -26,7 +26,7 @@ from speaker.dataplane.ownership.effects import (
     StartResponding,
 )
 from speaker.dataplane.ownership.record import Record, group, ungroup
-from speaker.dataplane.peers.away_nodes import MAX_CLAIMS, Target
+from speaker.dataplane.peers.away_nodes import MAX_AWAY_REPORTS, Target
 from speaker.dataplane.peers.metadata import AwayNode
 from speaker.dataplane.peers.view import Peers
 
@@ -89,7 +89,7 @@ class PeerProtocol:
         return self._ownership.update_members(self._peers.refresh(now), now)
 
     def _check_silent_node(self, name: str, now: float) -> bool:
-        is_new = self._peers.kernels.speaker_silent(name, now)
+        is_new = self._peers.away_nodes.handle_silent_speaker(name, now)
         self._peers.is_outdated |= is_new
         return is_new
 
@@ -132,7 +132,9 @@ class PeerProtocol:
         return effects + self._ownership.handle_reply(others, speaker, now, responds=False)
 
     def _learn_away(self, message: messages.Records, now: float) -> list[Effect]:
-        self._peers.claim(((node.name, Target(node.address, node.mac)) for node in message.away), now)
+        self._peers.handle_away_reports(
+            ((node.name, Target(node.address, node.mac)) for node in message.away), now
+        )
         return self.apply_member_changes(now)
 
     def _learn(self, records: Iterable[tuple[bytes, Record]], sender: str | None, now: float) -> list[Effect]:
@@ -166,9 +168,9 @@ class PeerProtocol:
                 yield self._learn(part, None, clock())
 
     def _list_away(self, names: Iterable[str]) -> tuple[AwayNode, ...]:
-        targets = self._peers.kernels.targets
+        targets = self._peers.away_nodes.targets
         away = (AwayNode(name, *target) for name in sorted(names) for target in targets(name)[:1])
-        return tuple(islice(away, MAX_CLAIMS))
+        return tuple(islice(away, MAX_AWAY_REPORTS))
 
     # --------------------------------------------------------------------------------------- outputs
 
@@ -188,13 +190,13 @@ class PeerProtocol:
                 case SendGossip():
                     others.append(effect)
                 case StartResponding(_, _, away) if away:
-                    self._peers.kernels.stand_in(away, now)
+                    self._peers.away_nodes.stand_in(away, now)
                     yield effect
                 case _:
                     yield effect
         for speaker, records in records_to_send.items():
             yield from self._build_record_messages(
-                [speaker] if speaker else sorted(self._peers.view.keepers), records
+                [speaker] if speaker else sorted(self._peers.view.record_keepers), records
             )
         for (speaker, takes_over), addresses in queries.items():
             yield self._build_query(speaker, tuple(addresses), now, takes_over=takes_over)
@@ -224,7 +226,9 @@ class PeerProtocol:
         if owner not in self._peers.view.away:
             return []
         self._peers.give_up(owner)
-        return [_send(sorted(self._peers.kernels.present - {self._me}), messages.AwayNodeUnreachable(owner))]
+        return [
+            _send(sorted(self._peers.away_nodes.present - {self._me}), messages.AwayNodeUnreachable(owner))
+        ]
 
 
 def _send(speakers: Collection[str], message: messages.PeerMessage) -> SendGossip:

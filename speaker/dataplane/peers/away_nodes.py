@@ -1,28 +1,28 @@
-"""Finds out whether a node still works although its speaker does not run.  Does no I/O.
+"""Finds out whether a node still works although its speaker is down.  Does no I/O.
 
-Such a speaker is *away*: it has crashed or is being replaced, and gossip cannot reach it.  The kernel of its
-node may still forward packets.  Then the node keeps its VIPs, and no connection is reset.  To find out, this
-node sends ARP or NDP queries for one of the other node's own addresses.  The queries are unicast, and none
-are sent while all speakers run.
+Such a node is *away*: its speaker has crashed or is being replaced, but its kernel may still forward packets.
+Then the node keeps its VIPs, and no connection is reset.  To find out, this node sends *ARP pings*: unicast
+ARP requests or neighbor solicitations for one of the node's own addresses.  No ping is sent while all
+speakers run.
 
-A speaker that starts does not know such nodes.  It learns them together with the records of the others, and
-then sends queries itself.
+A starting speaker does not know the away nodes.  Its peers report them together with the ownership records,
+and it then pings them itself.
 
-If the kernel stops answering, the node loses its VIPs until its speaker runs again.  It is not enough that
-the kernel answers again, because a machine that boots answers ARP long before it forwards packets.  A host
-that forges the answers can delay a take-over, but at most for the stand-in time.
+If the kernel stops replying, the node loses its VIPs until its speaker runs again.  New ARP replies are not
+enough, because a machine that boots replies to ARP long before it forwards packets.  A host that forges the
+replies can delay a failover, but at most for the stand-in time.
 
 Each node has one state:
 
     from                  to         when
     any                   Running    gossip reaches its speaker
-    Running               Suspected  its speaker misses a ping
-    Suspected             Running    `MAX_EARLY_QUERIES` were sent, and gossip still reaches its speaker
-    Running, Suspected    Away       gossip loses its speaker, or that stops
+    Running               Suspected  its speaker misses a gossip ping
+    Suspected             Running    `MAX_EARLY_PINGS` were sent, and gossip still reaches its speaker
+    Running, Suspected    Away       gossip loses its speaker, or the speaker stops
     Away                  Failed     its kernel is silent, the stand-in time is over, or it leaves the cluster
-    Away                  Unknown    its kernel has not answered a single query; only the first time
+    Away                  Unknown    its kernel has not replied to a single ARP ping; only the first time
     Failed                Unknown    any speaker returns
-    Unknown               Away       another speaker calls it away
+    Unknown               Away       a peer reports it as away
 """
 
 from __future__ import annotations
@@ -36,40 +36,44 @@ from memberlist import Node, State
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability
 
-FIRST_QUERIES: Final = 3
-"""Number of queries before the first decision whether a node works."""
-MAX_UNANSWERED: Final = 6
-"""Number of unanswered queries in a row after which a kernel that has answered before counts as dead.  If the
-LAN loses 3 % of the frames, this happens to a living one once in eight days without its speaker."""
-MAX_EARLY_QUERIES: Final = 25
-"""Largest number of queries to a node while gossip only suspects that its speaker has failed."""
-MAX_ASKERS: Final = 32
-"""With more speakers, only the stand-ins keep `QueryTimes.interval`.  All others together send as many
-queries as 32 stand-ins.  And while a speaker is only suspected, only its watchers and successors send any."""
-CLAIM_TIME: Final = 1.0
-"""Seconds for which another speaker's word counts that a node is away."""
-MAX_CLAIMS: Final = 1024
+FIRST_PINGS: Final = 3
+"""Number of ARP pings before the first decision whether a node works."""
+MAX_LOST_PINGS: Final = 6
+"""Number of lost ARP pings in a row after which a node that has replied before counts as dead.  If the LAN
+loses 3 % of the frames, this happens to a working node once in eight days without its speaker.
+"""
+MAX_EARLY_PINGS: Final = 25
+"""Largest number of ARP pings to a node while gossip only suspects that its speaker has failed."""
+MAX_PINGERS: Final = 32
+"""In a larger cluster, only the stand-ins keep `ArpPingTimes.interval`, and all other speakers together send
+as many pings as 32 stand-ins.  A node that is only suspected is then pinged by its watchers and successors
+alone.
+"""
+AWAY_REPORT_TTL: Final = 1.0
+"""Seconds for which a peer's report that a node is away counts."""
+MAX_AWAY_REPORTS: Final = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class QueryTimes:
-    """The times of the queries to another node's kernel, in seconds.
+class ArpPingTimes:
+    """The timing of the ARP pings to another node, in seconds.
 
-    A node that has lost power counts as failed `FIRST_QUERIES * first_interval` after the first query.  A
-    node that dies while it is away needs at most `interval + MAX_UNANSWERED * retry_interval`.
+    A node that has lost power counts as failed `FIRST_PINGS * first_interval` after the first ping.  A node
+    that dies while it is away needs at most `interval + MAX_LOST_PINGS * retry_interval`.
     """
 
     first_interval: float = 0.008
-    """Time between the first queries.  A kernel answers in a millisecond.  So the node has had enough time
-    when gossip decides that the speaker is unreachable, which is at least 28 ms after the first query."""
+    """Time between the first pings.  A kernel replies within a millisecond.  So the node has had enough time
+    when gossip declares its speaker unreachable, which is at least 28 ms after the first ping.
+    """
     retry_interval: float = 0.01
-    """Time between two queries after one without an answer."""
+    """Time from a lost ping to the next ping."""
     interval: float = 0.03
-    """Time between two queries to a kernel that answers."""
+    """Time between two pings to a node that replies."""
     late: float = 0.02
     """If this process is late by more than this, it reads the waiting frames before it decides."""
     read_time: float = 0.002
-    """Time for which it reads them."""
+    """Time for which it reads these frames."""
 
 
 class Target(NamedTuple):
@@ -91,10 +95,11 @@ class Peer:
     has_left: bool = False
     """True if the speaker has left the gossip cluster on purpose."""
     stands_in: bool = True
-    """True if the speaker knows that a node can keep its VIPs.  MetalLB's speakers and the oldest ones of
-    Crier always take over the VIPs of a speaker that does not run."""
+    """True if the speaker knows that an away node can keep its VIPs.  MetalLB's speakers and the oldest of
+    Crier always take over the VIPs of a speaker that is down.
+    """
     away_nodes: tuple[tuple[str, Target], ...] = ()
-    """Nodes that still work without their speakers, according to the metadata of an older speaker."""
+    """The away nodes that the speaker's metadata names.  Only earlier releases name any."""
     stopping: bool = False
     """True if the speaker is reachable by gossip, but about to stop.  Its node keeps its VIPs."""
 
@@ -121,79 +126,80 @@ class Peer:
 
 
 @dataclass(slots=True)
-class _Kernel:
-    """The queries to the kernel of another node, and its answers."""
+class _ArpPinger:
+    """The ARP pings to one node, and its replies."""
 
     targets: tuple[Target, ...]
     due_at: float
-    queries: int = 0
-    """Number of queries that were sent to the node."""
-    answered: dict[str, dict[bytes, int]] = field(default_factory=dict)
-    """For each interface of this node, the MAC addresses that answered there, and the number of the last
-    query that each answered."""
-    postponed: bool = False
+    pings: int = 0
+    """Number of pings that were sent to the node."""
+    replies: dict[str, dict[bytes, int]] = field(default_factory=dict)
+    """For each local interface, the MAC addresses that have replied there, and the number of the last ping to
+    which each has replied.
+    """
+    is_postponed: bool = False
     """True if the last decision was postponed, because this process was late."""
     has_stand_in: bool = False
-    """True if this speaker answers for VIPs of the node."""
+    """True if this speaker stands in for the node's speaker."""
 
     @property
-    def judged(self) -> bool:
-        """True if the node had enough time to answer the first queries."""
-        return self.queries > FIRST_QUERIES
+    def is_conclusive(self) -> bool:
+        """True if the node has had enough time to reply to the first pings."""
+        return self.pings > FIRST_PINGS
 
     @property
-    def unanswered(self) -> int:
-        """Number of unanswered queries in a row, on the interface with the most of them."""
-        return self.queries - 1 - min((max(last.values()) for last in self.answered.values()), default=0)
+    def lost_pings(self) -> int:
+        """Number of lost pings in a row, on the interface that has lost the most."""
+        return self.pings - 1 - min((max(last.values()) for last in self.replies.values()), default=0)
 
     @property
     def macs(self) -> Mapping[str, bytes]:
-        """For each interface of this node, the MAC address that answers there.
+        """For each local interface, the node's MAC address that replies there.
 
-        If the other node has several interfaces in one subnet, its speaker names the one in use first.
+        If the node has several interfaces in one subnet, its speaker lists the interface in use first.
         """
         return {
             interface: next(
                 target.mac
                 for target in self.targets
-                if target.mac in last and last[target.mac] > max(last.values()) - MAX_UNANSWERED
+                if target.mac in last and last[target.mac] > max(last.values()) - MAX_LOST_PINGS
             )
-            for interface, last in self.answered.items()
+            for interface, last in self.replies.items()
         }
 
     @property
-    def lives(self) -> bool:
-        return bool(self.answered) and self.unanswered < MAX_UNANSWERED
+    def is_alive(self) -> bool:
+        return bool(self.replies) and self.lost_pings < MAX_LOST_PINGS
 
 
 @dataclass(frozen=True, slots=True)
 class _Running:
-    """Gossip reaches the node's speaker.  The node gets no queries."""
+    """Gossip reaches the node's speaker.  The node gets no ARP pings."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Suspected:
-    """The speaker has missed a ping.  The node gets queries, so the result is there when gossip decides."""
+    """The speaker has missed a gossip ping.  ARP pings start now, to have a result when gossip decides."""
 
-    kernel: _Kernel
+    pinger: _ArpPinger
 
 
 @dataclass(frozen=True, slots=True)
 class _Away:
-    """The speaker does not run.  The node keeps its VIPs while its kernel answers."""
+    """The speaker is down.  The node keeps its VIPs while its kernel replies."""
 
-    kernel: _Kernel
+    pinger: _ArpPinger
     since: float
 
 
 @dataclass(frozen=True, slots=True)
 class _Failed:
-    """The node keeps no VIP until its speaker runs again, whatever other speakers say."""
+    """The node keeps no VIP until its speaker runs again, whatever peers report."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Unknown:
-    """The node keeps no VIP, unless another speaker calls it away."""
+    """The node keeps no VIP, unless a peer reports it as away."""
 
 
 _State: TypeAlias = _Running | _Suspected | _Away | _Failed | _Unknown
@@ -212,8 +218,8 @@ class _Node:
     """True if it went from `_Away` to `_Unknown` since its speaker last ran."""
 
 
-class _Claim(NamedTuple):
-    """The word of another speaker that a node is away."""
+class _AwayReport(NamedTuple):
+    """A peer's report that a node is away, with the address to ping."""
 
     target: Target
     until: float
@@ -223,18 +229,19 @@ class AwayNodes:
     """Decides which nodes keep their VIPs although their speakers do not run."""
 
     def __init__(self, me: str, stand_in_time: float) -> None:
-        """`stand_in_time`: longest time in seconds that a node keeps its VIPs without its speaker."""
+        """Let a node keep its VIPs without its speaker for at most `stand_in_time` seconds."""
         self._me, self._stand_in_time = me, stand_in_time
-        self.times = QueryTimes()
-        """May be replaced at any moment.  The new times count from each node's next query."""
+        self.times = ArpPingTimes()
+        """May be replaced at any moment.  The new times apply from each node's next ping."""
         self.vips_can_stay = False
-        """True if nodes can keep their VIPs without a speaker, which all speakers must know.  Otherwise VIPs
-        move as soon as a speaker is unreachable."""
+        """True if away nodes can keep their VIPs, which all speakers must support.  Otherwise VIPs move as
+        soon as a speaker is unreachable.
+        """
         self._nodes: dict[str, _Node] = {}
-        self._claims: dict[str, _Claim] = {}
+        self._reports: dict[str, _AwayReport] = {}
 
         # Indexes of `_nodes`, so that no event needs a loop over the whole cluster.
-        self._queried: dict[str, _Suspected | _Away] = {}
+        self._pinged: dict[str, _Suspected | _Away] = {}
         self._failed: set[str] = set()
         self._unusual: dict[str, Peer] = {}
         self._speakers = frozenset({me})
@@ -244,44 +251,38 @@ class AwayNodes:
 
     @property
     def present(self) -> frozenset[str]:
-        """The speakers that are reachable, and those whose loss has no effect yet.
+        """The speakers that are reachable, and the speakers whose loss has no effect yet.
 
-        If gossip loses a speaker, its node first has time to answer some queries.
+        If gossip loses a speaker, its node first has time to reply to some ARP pings.
         """
-        waiting = {name for name, state in self._queried.items() if not state.kernel.judged}
+        waiting = {name for name, state in self._pinged.items() if not state.pinger.is_conclusive}
         return self._speakers if waiting <= self._speakers else self._speakers | waiting
 
     @property
     def nodes(self) -> Mapping[str, Mapping[str, bytes]]:
-        """The nodes that work and keep their VIPs although their speaker does not run.
-
-        For each of them, the interfaces of this node on which it answers, and its MAC address there.
-        """
+        """The away nodes, each with the local interfaces on which it replies, and its MAC address there."""
         return {
-            name: state.kernel.macs
-            for name, state in self._queried.items()
-            if isinstance(state, _Away) and state.kernel.judged
+            name: state.pinger.macs
+            for name, state in self._pinged.items()
+            if isinstance(state, _Away) and state.pinger.is_conclusive
         }
 
     @property
     def addresses(self) -> frozenset[bytes]:
-        """Other nodes' own IP addresses, for which this node sends ARP or NDP queries.
-
-        The answers show that those nodes still work.
-        """
-        kernels = (state.kernel for state in self._queried.values())
-        return frozenset(target.address for kernel in kernels for target in kernel.targets)
+        """The IP addresses of other nodes that get ARP pings now."""
+        pingers = (state.pinger for state in self._pinged.values())
+        return frozenset(target.address for pinger in pingers for target in pinger.targets)
 
     def targets(self, name: str) -> tuple[Target, ...]:
-        """Return the addresses at which a node without its speaker answers queries."""
-        if (state := self._queried.get(name)) is None:
+        """Return the addresses at which an away node replies to ARP pings."""
+        if (state := self._pinged.get(name)) is None:
             return ()
-        macs = set(state.kernel.macs.values())
-        return tuple(target for target in state.kernel.targets if target.mac in macs)
+        macs = set(state.pinger.macs.values())
+        return tuple(target for target in state.pinger.targets if target.mac in macs)
 
     def list_own_addresses(self, name: str) -> tuple[Target, ...]:
-        """Return all addresses to which this node sends queries for another one."""
-        return state.kernel.targets if (state := self._queried.get(name)) is not None else ()
+        """Return all addresses of a node that get ARP pings."""
+        return state.pinger.targets if (state := self._pinged.get(name)) is not None else ()
 
     # -- news from gossip ----------------------------------------------------------------------------------
 
@@ -291,13 +292,13 @@ class AwayNodes:
         for peer in peers.values():
             self._store(peer)
         self._count_speakers(peers)
-        # One speaker that takes VIPs over while the others stand in would make two nodes answer.
+        # One speaker that takes VIPs over while its peers stand in would cause a split brain.
         all_stand_in = all(peer.stands_in for peer in self._unusual.values() if peer.reachable)
         self.vips_can_stay = self._stand_in_time > 0 and all_stand_in
-        self._claims = {name: claim for name, claim in self._claims.items() if now < claim.until}
+        self._reports = {name: report for name, report in self._reports.items() if now < report.until}
         if self.vips_can_stay:
-            self._learn_from_others(now)
-        for name in sorted({*peers, *self._unusual, *self._queried}):
+            self._adopt_reports(now)
+        for name in sorted({*peers, *self._unusual, *self._pinged}):
             node = self._nodes[name]
             if name in self._speakers:
                 self._speaker_runs(node, self._may_keep_vips(node, leaving), now)
@@ -311,11 +312,11 @@ class AwayNodes:
             node.peer = None
             self._drop_if_unused(node)
 
-    def speaker_silent(self, name: str, now: float) -> bool:
-        """Start to send queries to a node whose speaker is silent, before gossip calls it unreachable.
+    def handle_silent_speaker(self, name: str, now: float) -> bool:
+        """Start ARP pings to a node whose speaker is silent, before gossip declares the speaker unreachable.
 
         Return True if the speakers that would take over its VIPs should do the same.  Most of them do not
-        watch it, so they do not know that it is silent.
+        watch the node, so they do not know that it is silent.
         """
         node = self._nodes.get(name)
         if node is None or not isinstance(node.state, _Running) or not self.vips_can_stay:
@@ -339,107 +340,107 @@ class AwayNodes:
             self._speakers = (self._speakers | returned) - lost
         if returned:
             # A partition may have ended.  A node that this side saw fail may be away on the other side, with
-            # a stand-in.  Without a new look, both sides would answer for its VIPs with different nodes.
+            # a stand-in.  Without new pings, the two sides would disagree about the owner of its VIPs.
             for name in tuple(self._failed):
                 self._enter(self._nodes[name], _Unknown())
 
     def _may_keep_vips(self, node: _Node, leaving: AbstractSet[str]) -> bool:
         """Return True if a node may keep its VIPs without its speaker."""
-        # The speaker of a node that leaves does not come back, and its kernel may answer for a long time.
+        # The speaker of a node that leaves does not come back, and its kernel may reply for a long time.
         has_left = node.peer is not None and node.peer.has_left
         return self.vips_can_stay and node.name not in leaving and not has_left
 
     # -- news from other speakers --------------------------------------------------------------------------
 
-    def claim(self, name: str, target: Target, now: float) -> bool:
-        """Note that another speaker calls a node away.  Return True if `update` must be called."""
+    def handle_away_report(self, name: str, target: Target, now: float) -> bool:
+        """Note that a peer reports a node as away.  Return True if `update` must be called."""
         if name in self._speakers:
             return False
-        if name in self._claims or len(self._claims) < MAX_CLAIMS:
-            # It is kept even if this speaker has its own opinion, which may end in the next moment.
-            self._claims[name] = _Claim(target, now + CLAIM_TIME)
+        if name in self._reports or len(self._reports) < MAX_AWAY_REPORTS:
+            # The report is kept even if this speaker has its own result, which may expire in the next moment.
+            self._reports[name] = _AwayReport(target, now + AWAY_REPORT_TTL)
         return self._is_unknown(name)
 
-    def _learn_from_others(self, now: float) -> None:
-        """Send queries to unknown nodes that may be away.
+    def _adopt_reports(self, now: float) -> None:
+        """Start ARP pings to unknown nodes that may be away.
 
-        Otherwise a speaker that has just started would take over the VIPs of nodes that work.
+        Otherwise a speaker that has just started would take over the VIPs of working nodes.
         """
         for peer in self._unusual.values():
             if peer.stopping and peer.targets:
-                self._believe(peer.name, peer.targets, now)
-        for name, claim in self._claims.items():
-            self._believe(name, (claim.target,), now)
+                self._adopt_report(peer.name, peer.targets, now)
+        for name, report in self._reports.items():
+            self._adopt_report(name, (report.target,), now)
         for peer in self._unusual.values():
             for name, target in peer.away_nodes:
-                self._believe(name, (target,), now)
+                self._adopt_report(name, (target,), now)
 
-    def _believe(self, name: str, targets: tuple[Target, ...], now: float) -> None:
+    def _adopt_report(self, name: str, targets: tuple[Target, ...], now: float) -> None:
         # A node that has failed stays so.  Otherwise two speakers could keep it alive by telling each other.
         if self._is_unknown(name):
-            self._enter(self._find(name), _Away(_Kernel(targets, now), now))
+            self._enter(self._find(name), _Away(_ArpPinger(targets, now), now))
 
     def _is_unknown(self, name: str) -> bool:
         node = self._nodes.get(name)
         return name not in self._speakers and (node is None or isinstance(node.state, _Unknown))
 
-    # -- queries -------------------------------------------------------------------------------------------
+    # -- ARP pings -----------------------------------------------------------------------------------------
 
     def stand_in(self, name: str, now: float) -> None:
-        """Send queries to a node often, because this speaker answers for its VIPs."""
-        if (state := self._queried.get(name)) is not None and not state.kernel.has_stand_in:
-            state.kernel.has_stand_in = True
-            state.kernel.due_at = min(state.kernel.due_at, now + self.times.interval)
+        """Ping a node at the full rate, because this speaker stands in for it."""
+        if (state := self._pinged.get(name)) is not None and not state.pinger.has_stand_in:
+            state.pinger.has_stand_in = True
+            state.pinger.due_at = min(state.pinger.due_at, now + self.times.interval)
 
-    def answered(self, target: Target, interface: str) -> None:
-        """Record that another node has answered a query on this interface."""
-        for state in self._queried.values():
-            if target in state.kernel.targets:
-                state.kernel.answered.setdefault(interface, {})[target.mac] = state.kernel.queries
+    def handle_arp_reply(self, target: Target, interface: str) -> None:
+        """Record that a node has replied to an ARP ping on a local interface."""
+        for state in self._pinged.values():
+            if target in state.pinger.targets:
+                state.pinger.replies.setdefault(interface, {})[target.mac] = state.pinger.pings
 
     def give_up(self, name: str) -> None:
-        """Let a node lose its VIPs, although it may still work.
+        """Let an away node lose its VIPs, although it may still work.
 
-        Another speaker answers in its place, but the hosts on the LAN do not get these answers.
+        A stand-in responds for it, but the hosts on the LAN do not get these ARP replies.
         """
-        if isinstance(self._queried.get(name), _Away):
+        if isinstance(self._pinged.get(name), _Away):
             self._enter(self._nodes[name], _Failed())
 
     def tick(self, now: float) -> list[Target]:
-        """Decide which nodes still work, and return the queries that are due."""
-        queries: list[Target] = []
-        for name, state in tuple(self._queried.items()):
-            kernel = state.kernel
-            if now < kernel.due_at:
+        """Decide which nodes still work, and return the targets of the ARP pings that are due."""
+        pings: list[Target] = []
+        for name, state in tuple(self._pinged.items()):
+            pinger = state.pinger
+            if now < pinger.due_at:
                 continue
-            if now - kernel.due_at > self.times.late and not kernel.postponed:
-                # The answers may wait in the socket.  A pause of this process must not move VIPs.
-                kernel.postponed = True
-                kernel.due_at = now + self.times.read_time
+            if now - pinger.due_at > self.times.late and not pinger.is_postponed:
+                # The replies may wait in the socket.  A pause of this process must not move VIPs.
+                pinger.is_postponed = True
+                pinger.due_at = now + self.times.read_time
                 continue
-            kernel.postponed = False
-            kernel.queries += 1
+            pinger.is_postponed = False
+            pinger.pings += 1
             self._judge(self._nodes[name], now)
-            if name in self._queried:
-                kernel.due_at = self._plan_query(state, now)
-                queries += kernel.targets
-        return queries
+            if name in self._pinged:
+                pinger.due_at = self._schedule_ping(state, now)
+                pings += pinger.targets
+        return pings
 
     def next_deadline(self) -> float:
-        return min((state.kernel.due_at for state in self._queried.values()), default=float("inf"))
+        return min((state.pinger.due_at for state in self._pinged.values()), default=float("inf"))
 
-    def _plan_query(self, state: _Suspected | _Away, now: float) -> float:
-        """Return the time of the next query."""
-        kernel, times = state.kernel, self.times
-        if not kernel.judged:
+    def _schedule_ping(self, state: _Suspected | _Away, now: float) -> float:
+        """Return the time of the next ARP ping."""
+        pinger, times = state.pinger, self.times
+        if not pinger.is_conclusive:
             # Delays of this process must not add up, or the decision comes too late.
-            return max(kernel.due_at + times.first_interval, now + times.first_interval / 2)
-        if kernel.unanswered > 0:
+            return max(pinger.due_at + times.first_interval, now + times.first_interval / 2)
+        if pinger.lost_pings > 0:
             return now + times.retry_interval
-        if kernel.has_stand_in or isinstance(state, _Suspected):
+        if pinger.has_stand_in or isinstance(state, _Suspected):
             return now + times.interval
-        # All speakers ask this kernel.  In a large cluster they would flood it.
-        return now + times.interval * max(1, len(self._speakers) / MAX_ASKERS)
+        # All speakers ping this node.  In a large cluster they would flood it.
+        return now + times.interval * max(1, len(self._speakers) / MAX_PINGERS)
 
     # -- transitions ---------------------------------------------------------------------------------------
 
@@ -448,61 +449,62 @@ class AwayNodes:
         node.had_second_chance = False
         state = node.state
         if node.peer is not None and not node.peer.suspected:
-            # Queries that a watcher has asked for go on.  It knows of a silence before gossip does.
+            # ARP pings that a watcher has requested continue.  A watcher notices a silence before gossip
+            # does.
             if not isinstance(state, _Suspected):
                 self._enter(node, _Running())
         elif not may_keep_vips:
-            self._enter(node, _Running())  # its VIPs move whatever its kernel answers
+            self._enter(node, _Running())  # its VIPs move even if its kernel replies
         elif isinstance(state, _Suspected | _Away):
-            self._enter(node, _Suspected(state.kernel))
+            self._enter(node, _Suspected(state.pinger))
         else:
             self._enter(node, _Running())
-            # In a large cluster, one lost ping would make all speakers send queries.
-            if len(self._speakers) <= MAX_ASKERS:
+            # In a large cluster, one lost gossip ping would make all speakers send ARP pings.
+            if len(self._speakers) <= MAX_PINGERS:
                 self._suspect(node, now)
 
     def _suspect(self, node: _Node, now: float) -> None:
-        """Send queries to a node whose speaker may have failed."""
-        if (kernel := _start_queries(node, now)) is not None:
-            self._enter(node, _Suspected(kernel))
+        """Start ARP pings to a node whose speaker may have failed."""
+        if (pinger := _start_pinger(node, now)) is not None:
+            self._enter(node, _Suspected(pinger))
 
     def _speaker_gone(self, node: _Node, may_keep_vips: bool, now: float) -> None:
         """Choose the state of a node whose speaker is unreachable or stops."""
         state = node.state
         if isinstance(state, _Failed | _Unknown):
-            return  # it may be booting: then its kernel answers, but forwards no packets
+            return  # it may be booting: then its kernel replies, but forwards no packets
         if not may_keep_vips:
             self._enter(node, _Failed())
         elif isinstance(state, _Suspected):
-            # The answers so far count.  New queries would delay the take-over from a dead node.
-            self._enter(node, _Away(state.kernel, now))
+            # The replies so far count.  Starting the pings again would delay the failover from a dead node.
+            self._enter(node, _Away(state.pinger, now))
             self._judge(node, now)
         elif isinstance(state, _Running):
-            kernel = _start_queries(node, now)
-            self._enter(node, _Failed() if kernel is None else _Away(kernel, now))
+            pinger = _start_pinger(node, now)
+            self._enter(node, _Failed() if pinger is None else _Away(pinger, now))
 
     def _judge(self, node: _Node, now: float) -> None:
-        """Decide from the answers so far whether a node still works, and needs more queries."""
+        """Decide from the replies so far whether a node still works, and needs more pings."""
         match node.state:
-            case _Suspected(kernel) if kernel.queries > MAX_EARLY_QUERIES:
-                self._enter(node, _Running())  # a lost ping must not cause endless queries
-            case _Away(kernel) if not kernel.judged:
+            case _Suspected(pinger) if pinger.pings > MAX_EARLY_PINGS:
+                self._enter(node, _Running())  # a lost gossip ping must not cause endless ARP pings
+            case _Away(pinger) if not pinger.is_conclusive:
                 pass  # one lost frame must not move the VIPs of a node that works
-            case _Away(kernel) if not kernel.answered and not node.had_second_chance:
-                # The first answers may be lost, so believe another speaker that got some.  Do this only
-                # once: if the node is on another network, its queries would start again and again.
+            case _Away(pinger) if not pinger.replies and not node.had_second_chance:
+                # The first replies may be lost, so believe a peer that has got some.  Do that only once: if
+                # the node is on another network, its pings would start again and again.
                 node.had_second_chance = True
                 self._enter(node, _Unknown())
-            case _Away(kernel, since) if not kernel.lives or now >= since + self._stand_in_time:
+            case _Away(pinger, since) if not pinger.is_alive or now >= since + self._stand_in_time:
                 self._enter(node, _Failed())
 
     def _enter(self, node: _Node, state: _State) -> None:
         """Change the state of a node, and the indexes with it."""
         node.state = state
         if isinstance(state, _Suspected | _Away):
-            self._queried[node.name] = state
+            self._pinged[node.name] = state
         else:
-            self._queried.pop(node.name, None)
+            self._pinged.pop(node.name, None)
         if isinstance(state, _Failed):
             self._failed.add(node.name)
         else:
@@ -521,6 +523,6 @@ class AwayNodes:
             del self._nodes[node.name]
 
 
-def _start_queries(node: _Node, now: float) -> _Kernel | None:
-    """Return the first queries to a node, or None if no address of it is known."""
-    return _Kernel(node.peer.targets, now) if node.peer is not None and node.peer.targets else None
+def _start_pinger(node: _Node, now: float) -> _ArpPinger | None:
+    """Return a pinger for a node, or None if none of its addresses is known."""
+    return _ArpPinger(node.peer.targets, now) if node.peer is not None and node.peer.targets else None

@@ -1,13 +1,13 @@
 """Decides which failover time applies to each other node.  Does no I/O.
 
-Gossip derives all times of its watchers from the result (`memberlist/failover_time.py`).
+Gossip derives all timeouts of its failure detector from the result (`memberlist/failover_time.py`).
 
-1. Each speaker publishes its `--failover-time`.  Between two speakers the longer one applies, so a noisy node
-   gets its time from all watchers, and a rolling change needs no order.
-2. A time below the default mistakes more hiccups for failures.  So it applies only while every speaker that
-   runs keeps connections: then a VIP that moves by mistake ends none, whichever node takes it.
-3. It costs CPU time, too.  So it applies only to nodes that have VIPs.  Each speaker watches about three
-   others, in a cluster of any size.
+1. Each speaker publishes its `--failover-time`.  Between two speakers the longer time applies, so a noisy
+   node gets its time from all its watchers, and a rolling change needs no order.
+2. A time below the default causes more false alarms.  So it applies only while every running speaker has
+   connection persistence: then a needless failover ends no connection, whichever node takes the VIP.
+3. A short time also costs CPU.  So it applies only to nodes that own VIPs.  Each speaker watches about three
+   peers, in a cluster of any size.
 """
 
 from __future__ import annotations
@@ -17,14 +17,16 @@ from collections.abc import Callable
 from memberlist import Node
 from memberlist.failover_time import DEFAULT_FAILOVER_TIME, MAX_FAILOVER_TIME, MIN_FAILOVER_TIME, HostTiming
 from speaker.dataplane.peers import metadata as member_metadata
-from speaker.dataplane.peers.away_nodes import QueryTimes
+from speaker.dataplane.peers.away_nodes import ArpPingTimes
 from speaker.dataplane.peers.metadata import Ability
 from speaker.dataplane.peers.view import PeerView
 
 
 class FailoverTimes:
+    """Combines this speaker's `--failover-time` with the settings and abilities of its peers."""
+
     def __init__(self, setting: float, has_vips: Callable[[str], bool]) -> None:
-        """`setting`: `--failover-time` in seconds.  `has_vips` gets the name of a node."""
+        """Start with `setting` in seconds.  `has_vips` says whether the named node owns a VIP."""
         self.setting = setting
         self.in_use = max(setting, DEFAULT_FAILOVER_TIME)
         """The setting, or the default while a shorter setting is not safe."""
@@ -50,16 +52,16 @@ class FailoverTimes:
             return None
         return None if seconds == DEFAULT_FAILOVER_TIME else seconds
 
-    def derive_query_times(self) -> QueryTimes:
-        """Return the times of the ARP and NDP queries to a node whose speaker is silent.
+    def derive_arp_ping_times(self) -> ArpPingTimes:
+        """Return the timing of the ARP pings to a node whose speaker is silent.
 
-        The first queries begin when the host counts as silent, and must end before gossip suspects it.  They
+        The first pings start when the node counts as silent, and must end before gossip suspects it.  They
         never take longer than by default, because the stand-in of a crashed speaker waits for them.  The
-        later ones notice the failure of a node without its speaker, and are never faster than by default.
+        later pings detect the failure of an away node, and are never faster than by default.
         """
-        default = QueryTimes()
+        default = ArpPingTimes()
         stretch = max(1.0, self.in_use / DEFAULT_FAILOVER_TIME)
-        return QueryTimes(
+        return ArpPingTimes(
             first_interval=min(HostTiming.derive(self.in_use).retry_interval, default.first_interval),
             retry_interval=stretch * default.retry_interval,
             interval=stretch * default.interval,
@@ -67,6 +69,6 @@ class FailoverTimes:
 
 
 def _read_setting(member: Node) -> float:
-    """Return the `--failover-time` of a member.  Older speakers and MetalLB's publish none."""
+    """Return the `--failover-time` of a member.  Earlier releases and MetalLB publish none."""
     seconds = member_metadata.read(member.meta).failover_ms / 1000 or DEFAULT_FAILOVER_TIME
     return min(max(seconds, MIN_FAILOVER_TIME), MAX_FAILOVER_TIME)

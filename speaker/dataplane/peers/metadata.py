@@ -1,6 +1,6 @@
-"""Encodes and decodes the gossip metadata of Crier's speakers: their interfaces, and what others must know.
+"""Encodes and decodes the gossip metadata of Crier's speakers: their interfaces, faults and abilities.
 
-MetalLB's speakers send no metadata, and ignore that of others.  The decoder treats its input as hostile.
+MetalLB's speakers send no metadata, and ignore Crier's.  The decoder treats its input as hostile.
 """
 
 from __future__ import annotations
@@ -35,31 +35,34 @@ with 0xC1."""
 
 
 class Ability(enum.IntFlag):
-    """Abilities of a speaker that others rely on.  Speakers of several versions can run at the same time.
+    """The feature flags that a speaker advertises, because speakers of several versions can run at the same
+    time.
 
-    Add one for each new message that needs an answer, and for each rule that only holds if all speakers know
-    it.  Ask for this ability, never for the version.
+    Add a flag for each new message that needs a reply, and for each rule that only holds if all speakers know
+    it.  Test for the ability, never for the version.
     """
 
     HANDS_OVER = 1
-    """It answers questions about VIPs (`ownership.messages`)."""
+    """It replies to ownership queries (`ownership.messages`)."""
     STANDS_IN = 2
-    """It answers in place of another speaker whose node still works."""
+    """It stands in, with proxy ARP, for a speaker that is down while its node works."""
     ALL_KEY_FORMS = 4
     """It can decrypt both forms of the gossip key (`memberlist.wire.keyring.MetallbKey`)."""
-    # 8 and 32 belong to speakers that exchange lists of flows.  They must send this one none.
+    # 8 and 32 belong to earlier speakers that exchange lists of flows.  They must send none to this speaker.
     READS_NODE_FACTS = 16
     """It reads the facts about other nodes from Leases (`crier/kube/model/node_facts.py`)."""
     KEEPS_RECORDS = 64
-    """It knows which node has each VIP (`ownership.record`)."""
+    """It knows which node owns each VIP (`ownership.record`)."""
     KEEPS_CONNECTIONS = 128
-    """Its kernel says whether it has a connection (`speaker/connections`)."""
+    """Its BPF program does connection persistence: it tells other nodes whether it has a connection."""
     BALANCES = 256
     """Its node serves new connections that the node with the VIP passes on."""
     HAS_KUBE_PROXY = 512
     """Its node's kube-proxy works, and has written its rules."""
     LACKS_KUBE_PROXY = 1024
-    """The opposite, or its BPF program does not decide yet.  Older speakers say neither."""
+    """Its kube-proxy does not work, or its BPF program does not decide yet.  Earlier releases set neither
+    flag.
+    """
     KUBE_PROXY_FAILED = 2048
     """`LACKS_KUBE_PROXY` is the result of several tests, and no short interruption."""
 
@@ -72,7 +75,7 @@ ABILITIES: Final = (
     | Ability.KEEPS_RECORDS
 )
 """The abilities of this version."""
-UNNAMED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
+IMPLIED_ABILITIES: Final = Ability.HANDS_OVER | Ability.STANDS_IN
 """The abilities of speakers that are older than the field `MemberMetadata.abilities`."""
 
 
@@ -81,21 +84,25 @@ class BadMetadata(Exception):
 
 
 class AwayNode(msgspec.Struct, frozen=True, array_like=True):
-    """A node that works and keeps its VIPs although its speaker does not run."""
+    """A node that works and keeps its VIPs although its speaker is down."""
 
     name: Annotated[str, msgspec.Meta(max_length=253)]
     address: Annotated[bytes, msgspec.Meta(max_length=16)]
-    """One of the node's own IP addresses, for queries to its kernel."""
+    """One of the node's own IP addresses, for ARP pings."""
     mac: Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)]
     """MAC address of the interface that has this IP address."""
 
 
 class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
+    """What a speaker tells all peers about itself.  The wire has the order of the fields, so add new ones at
+    the end.
+    """
+
     macs: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(min_length=6, max_length=6)], ...],
         msgspec.Meta(max_length=MAX_MACS),
     ] = ()
-    """MAC addresses of the interfaces that announce VIPs, at most `MAX_MACS`."""
+    """MAC addresses of the interfaces that respond for VIPs, at most `MAX_MACS`."""
     unable: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNABLE)
     ] = ()
@@ -103,12 +110,11 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     addresses: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(max_length=16)], ...], msgspec.Meta(max_length=MAX_MACS)
     ] = ()
-    """For each of `macs`, an IP address of that interface, for queries to the node's kernel."""
+    """For each of `macs`, an IP address of that interface, for ARP pings."""
     stopping: bool = False
-    """True if the speaker is about to stop but its node keeps its VIPs.  Then another speaker must answer for
-    them."""
+    """True if the speaker is about to stop, but its node keeps its VIPs.  Then a peer must stand in."""
     away_nodes: Annotated[tuple[AwayNode, ...], msgspec.Meta(max_length=MAX_AWAY_NODES)] = ()
-    """Only older speakers send this.  Each change of it makes every speaker tell all others."""
+    """Only earlier releases send this.  Each change would make every speaker notify all its peers."""
     ranks: Annotated[
         tuple[
             tuple[
@@ -126,17 +132,19 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     passed_over: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_PASSED_OVER)
     ] = ()
-    """Only older speakers use this."""
-    abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(UNNAMED_ABILITIES)
+    """Only earlier releases use this."""
+    abilities: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = int(IMPLIED_ABILITIES)
     """The speaker's abilities, a combination of `Ability`.  Use `find_abilities` to read them."""
     unheard: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
-    """Values of `Vip.restriction` for which other speakers got no answers from this node (`unheard`)."""
+    """Values of `Vip.restriction` for which peers get no ARP replies from this node (`self_check`)."""
     cut_off: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
-    """Those of `unheard` for which this node gets no answers from the others either (`cut_off`)."""
+    """The values in `unheard` for which this node gets no ARP replies from its peers either
+    (`self_check.cut_off`).
+    """
     missing: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_MISSING)
     ] = ()
@@ -170,7 +178,7 @@ def is_crier(data: bytes | None) -> bool:
 
 
 def find_abilities(data: bytes | None) -> Ability:
-    """Return the abilities of the speaker that sent this metadata.  Those of other programs have none."""
+    """Return the abilities of the speaker that sent this metadata.  Other programs have none."""
     return Ability(read(data).abilities if is_crier(data) else 0)
 
 
@@ -213,10 +221,10 @@ def list_macs(links: Sequence[Link], addresses: Mapping[str, bytes]) -> dict[byt
 
 
 def list_unable(failed: AbstractSet[int], restrictions: AbstractSet[int]) -> tuple[int, ...]:
-    """Return the value of `unable`.
+    """Return the value of `MemberMetadata.unable`.
 
-    `failed`: those of the `restrictions` for which no interface works.  If more than `MAX_UNABLE` have failed
-    and as many still work, the result omits some.
+    `failed`: the `restrictions` for which no interface works.  If more than `MAX_UNABLE` have failed and as
+    many still work, the result omits some.
     """
     working = restrictions - failed
     if len(failed) > MAX_UNABLE > len(working):

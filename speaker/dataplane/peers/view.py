@@ -1,7 +1,7 @@
-"""Knows the other speakers and their nodes, from gossip and the answers of their kernels.  Does no I/O.
+"""Builds this speaker's view of its peers, from gossip and from ARP pings to their nodes.  Does no I/O.
 
-An event only marks a member as changed.  `Peers.refresh` then reads these members, and no others.  So many
-events cause one decision, and an event costs nearly the same in each cluster.
+An event only marks a member as changed.  `Peers.refresh` then reads only the changed members.  So many events
+cause one decision, and an event costs nearly the same in a cluster of any size.
 """
 
 from __future__ import annotations
@@ -39,34 +39,36 @@ class PeerView(Availability):
     """For each node that is away: the interfaces of this node that reach it, and its MAC address there."""
     abilities: Mapping[str, Ability] = field(default_factory=dict)
     """The abilities of all of Crier's speakers that gossip knows, including those that failed recently."""
-    keepers: AbstractSet[str] = frozenset()
-    """The other speakers that keep records, also those that hang or are cut off at the moment."""
+    record_keepers: AbstractSet[str] = frozenset()
+    """The peers that keep ownership records, including peers that hang or are cut off at the moment."""
     members: Mapping[str, Node] = field(default_factory=dict)
     macs: Mapping[str, MemberMacs] = field(default_factory=dict)
     """The MAC addresses of the other nodes.  It is the same object until one of them changes."""
     connectivity: Connectivity = field(default_factory=Connectivity)
-    """How many of the speakers in `abilities` this one reaches.  It says whether this node is cut off."""
+    """How many of the speakers in `abilities` this speaker reaches.  It says whether this node is cut off."""
 
 
 class Peers:
+    """Collects the changes of the gossip members and of the away nodes, and turns them into a `PeerView`."""
+
     def __init__(
         self, me: str, look_up: Callable[[str], Node | None], stand_in_time: float, *, balances: bool = False
     ) -> None:
-        """`look_up` returns a member as gossip knows it now.  `balances`: True with `--balance`."""
+        """Start without peers.  `look_up` returns a member as gossip knows it.  `balances`: `--balance`."""
         self._me, self._look_up, self._balances = me, look_up, balances
-        self.kernels = AwayNodes(me, stand_in_time)
+        self.away_nodes = AwayNodes(me, stand_in_time)
         self.view = PeerView(frozenset({me}))
         self.is_outdated = False
         """True if `refresh` must be called soon."""
         self.leaving: AbstractSet[str] = frozenset()
-        """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker does not run."""
+        """Nodes that leave the cluster.  They lose their VIPs as soon as their speaker is down."""
         self.minimum = 0
-        """This node answers for no VIP while fewer speakers run, this one included."""
+        """The quorum: this speaker responds for no VIP while it reaches fewer nodes, including its own."""
         self.is_disabled = False
-        """True if this node must answer for no VIP."""
+        """True if this speaker must respond for no VIP."""
         self.find_interface: Callable[[bytes], str | None] = lambda _: None
         """See `Subnets.find_interface`."""
-        self._answering: Mapping[str, Mapping[str, bytes]] = {}
+        self._replying: Mapping[str, Mapping[str, bytes]] = {}
         """`AwayNodes.nodes` when `view` was made."""
         self._changed: set[str] = set()
         self._gone: set[str] = set()
@@ -80,7 +82,7 @@ class Peers:
         self._cut_off: dict[str, tuple[int, ...]] = {}
         self._missing: dict[str, tuple[int, ...]] = {}
         self._stale: AbstractSet[str] = frozenset()
-        """Nodes without a speaker whose kernel still gives shares to a node that has failed."""
+        """Away nodes whose BPF program still balances connections to a node that has failed."""
 
     def notice(self, name: str) -> None:
         """Note that gossip has news about a member."""
@@ -92,37 +94,37 @@ class Peers:
         self._store(self._me, metadata, Ability(metadata.abilities))
         self.is_outdated = True
 
-    def claim(self, away: Iterable[tuple[str, Target]], now: float) -> None:
-        """Note that another speaker calls these nodes away."""
+    def handle_away_reports(self, away: Iterable[tuple[str, Target]], now: float) -> None:
+        """Note that a peer reports these nodes as away."""
         for name, target in away:
-            self.is_outdated |= self.kernels.claim(name, target, now)
+            self.is_outdated |= self.away_nodes.handle_away_report(name, target, now)
 
     def give_up(self, name: str) -> None:
-        """Let an away node lose its VIPs, because the LAN gets no answers for them."""
-        self.kernels.give_up(name)
+        """Let an away node lose its VIPs, because ARP requests for them get no reply."""
+        self.away_nodes.give_up(name)
         self.is_outdated = True
 
     def tick(self, now: float) -> list[Target]:
-        """Return the queries to other kernels that are due."""
-        queries = self.kernels.tick(now)
+        """Return the targets of the ARP pings that are due."""
+        pings = self.away_nodes.tick(now)
         self.is_outdated |= (
-            self.kernels.present != self.view.reachable or self.kernels.nodes != self._answering
+            self.away_nodes.present != self.view.reachable or self.away_nodes.nodes != self._replying
         )
-        return queries
+        return pings
 
     def is_only_assumed(self, name: str, interfaces: Interfaces) -> bool:
-        """Return whether an away node counts as present on these interfaces, but answers on none of them."""
+        """Return whether an away node counts as present on `interfaces`, but replies on none of them."""
         present = {each for each in self.view.away_macs.get(name, ()) if is_selected(each, interfaces)}
-        return bool(present) and present.isdisjoint(self._answering[name])
+        return bool(present) and present.isdisjoint(self._replying[name])
 
     def refresh(self, now: float) -> PeerView:
         """Read the members that have changed, and return the new view."""
         changed = [*filter(None, map(self._read, sorted(self._changed | self._gone)))]
         self._changed.clear()
-        self.kernels.update(map(Peer.of, changed), self.leaving | self._stale, now)
+        self.away_nodes.update(map(Peer.of, changed), self.leaving | self._stale, now)
         if self._balances and self._find_stale():
             # Only a speaker can take a dead node out of the shares.  An away node would send flows to it.
-            self.kernels.update((), self.leaving | self._stale, now)
+            self.away_nodes.update((), self.leaving | self._stale, now)
         self.is_outdated, self.view = False, self._make_view()
         return self.view
 
@@ -140,15 +142,16 @@ class Peers:
             self._gone.discard(name)
         if node is None:
             self._store(name, MemberMetadata(), None)
-            self.kernels.forget(name)
+            self.away_nodes.forget(name)
             return None
         metadata, has_left = member_metadata.read(node.meta), node.state is State.LEFT
         abilities = Ability(metadata.abilities) if member_metadata.is_crier(node.meta) else None
         self._store(name, metadata, abilities)
         if has_left:  # it needs no records, unlike a speaker that hangs or is cut off
             self._able[Ability.KEEPS_RECORDS].discard(name)
-        # Dead members stay.  A returning one announces VIPs before gossip reports its return, and the last
-        # frames of a leaving one arrive after gossip has reported that it left.
+        # The MAC addresses of dead members stay.  A returning member sends gratuitous ARP before gossip
+        # reports its return, and the last frames of a leaving member arrive after gossip has reported that it
+        # left.
         self._macs[name] = MemberMacs(name, node.address, metadata.macs, has_left)
         return node
 
@@ -166,8 +169,8 @@ class Peers:
 
     def _find_stale(self) -> bool:
         """Let away nodes lose their VIPs if another node fails.  Return True if that happens now."""
-        away, before = self.kernels.nodes.keys(), self._stale
-        failed = self.view.working - self.kernels.present - away
+        away, before = self.away_nodes.nodes.keys(), self._stale
+        failed = self.view.working - self.away_nodes.present - away
         self._stale = frozenset(away if failed else away & before)
         return not self._stale <= before
 
@@ -176,7 +179,11 @@ class Peers:
 
         Nodes whose speaker is away count, or the restart of a speaker could make a broken node seem to work.
         """
-        has, running, away = self._able[Ability.HAS_KUBE_PROXY], self.kernels.present, self.kernels.nodes
+        has, running, away = (
+            self._able[Ability.HAS_KUBE_PROXY],
+            self.away_nodes.present,
+            self.away_nodes.nodes,
+        )
         if running.isdisjoint(has) and has.isdisjoint(away):
             return frozenset()
         lacking = self._able[Ability.LACKS_KUBE_PROXY]
@@ -185,23 +192,24 @@ class Peers:
     def _assume_macs(self, name: str) -> dict[str, bytes]:
         """Return the MAC addresses of an away node on all LANs on which both nodes have an address.
 
-        If its kernel answers in gossip's network, only its speaker has failed.  Silence on another LAN proves
+        If its kernel replies in gossip's network, only its speaker has failed.  Silence on another LAN proves
         nothing then, because the switch may isolate the nodes' ports from each other (`self_check.control`).
         """
         own = self._members.get(self._me)
-        if own is None or self.find_interface(pack(own.address)) not in self._answering[name]:
+        if own is None or self.find_interface(pack(own.address)) not in self._replying[name]:
             return {}
-        # Of several interfaces in one subnet, its speaker names the one in use first.
-        targets = reversed(self.kernels.list_own_addresses(name))
+        # Of several interfaces in one subnet, the node's speaker lists the interface in use first.
+        targets = reversed(self.away_nodes.list_own_addresses(name))
         return {interface: each.mac for each in targets if (interface := self.find_interface(each.address))}
 
     def _make_view(self) -> PeerView:
-        running, self._answering = self.kernels.present, self.kernels.nodes
-        away = {name: {**self._assume_macs(name), **macs} for name, macs in self._answering.items()}
+        running, self._replying = self.away_nodes.present, self.away_nodes.nodes
+        away = {name: {**self._assume_macs(name), **macs} for name, macs in self._replying.items()}
         unable = dict(self._unable)
         connectivity = Connectivity.count(self._abilities.keys() | {self._me}, running.union(away))
         if connectivity.reached < self.minimum or self.is_disabled:
-            # The majority takes this node's VIPs over.  If it went on, two machines would answer.
+            # The majority takes this node's VIPs over.  If this speaker kept responding, that would be a
+            # split brain.
             unable[self._me] = frozenset({ALL_BUT})
         without_kube_proxy = self._find_without_kube_proxy()
         # Gossip removes a dead member after some time, but its node may keep its VIPs for longer.  A speaker
@@ -221,7 +229,7 @@ class Peers:
             missing=pair_up(self._missing.items()),
             away_macs=away,
             abilities=dict(self._abilities),
-            keepers=self._able[Ability.KEEPS_RECORDS] - {self._me},
+            record_keepers=self._able[Ability.KEEPS_RECORDS] - {self._me},
             members=dict(self._members),
             macs=self.view.macs if self._macs == self.view.macs else dict(self._macs),
             connectivity=connectivity,

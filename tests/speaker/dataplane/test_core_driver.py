@@ -12,7 +12,7 @@ from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2.links import Excluded
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import FIRST_QUERIES
+from speaker.dataplane.peers.away_nodes import FIRST_PINGS
 from speaker.dataplane.peers.gossip import Gossip
 from speaker.dataplane.settings import DataPlaneSettings
 from speaker.ipc import messages
@@ -58,7 +58,7 @@ async def test_a_take_over_queries_the_lost_node_and_reads_the_frame_counter(pla
     plane.gossip._forward_event(Unreachable(members["b"]))
     await trio.sleep(0.1)
     assert plane.ownership.owns(VIP)
-    assert queries == [(ADDRESS, MAC, None)] * FIRST_QUERIES
+    assert queries == [(ADDRESS, MAC, None)] * FIRST_PINGS
     await trio.sleep(1.0)
     assert plane.ownership.frame_count_due_at == float("inf"), (
         "frames have arrived, so the take-over is final"

@@ -125,7 +125,7 @@ def test_a_member_that_gossip_has_removed_no_longer_counts():
     members.add("b", State.LEFT)
     peers.notice("b")
     view = peers.refresh(1.0)
-    assert (view.reachable, view.keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
+    assert (view.reachable, view.record_keepers, set(view.abilities)) == ({"a", "c"}, {"c"}, {"b", "c"})
     del members["b"]
     later = peers.refresh(2.0)
     assert set(later.members) == set(later.abilities) == set(later.macs) == {"c"}
@@ -213,9 +213,9 @@ def test_a_node_whose_kernel_answers_counts_as_reached():
         members[name] = replace(members[name], reachable=False)
         peers.notice(name)
     peers.refresh(1.0)
-    while (now := peers.kernels.next_deadline()) < 2.0:
+    while (now := peers.away_nodes.next_deadline()) < 2.0:
         peers.tick(now)
-        peers.kernels.answered(Target(bytes(4), b"b".ljust(6)), "eth0")
+        peers.away_nodes.handle_arp_reply(Target(bytes(4), b"b".ljust(6)), "eth0")
     assert peers.refresh(2.0).connectivity == Connectivity(reached=3, known=4)
 
 

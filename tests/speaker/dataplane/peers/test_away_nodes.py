@@ -9,17 +9,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane.peers.away_nodes import (
-    CLAIM_TIME,
-    MAX_EARLY_QUERIES,
-    MAX_UNANSWERED,
+    AWAY_REPORT_TTL,
+    MAX_EARLY_PINGS,
+    MAX_LOST_PINGS,
+    ArpPingTimes,
     AwayNodes,
     Peer,
-    QueryTimes,
     Target,
 )
 
 B = Target(b"\x0a\x00\x00\x02", b"bbbbbb")
-SOON = MAX_UNANSWERED * QueryTimes().interval + 0.02
+SOON = MAX_LOST_PINGS * ArpPingTimes().interval + 0.02
 """Seconds after which a dead node must be known."""
 
 
@@ -42,7 +42,7 @@ def ask(nodes: AwayNodes, begin: float, end: float, answers: Callable[[float], b
         for target in nodes.tick(now):
             count += 1
             if answers(now):
-                nodes.answered(target, "eth0")
+                nodes.handle_arp_reply(target, "eth0")
     return count
 
 
@@ -79,7 +79,7 @@ def test_of_two_interfaces_in_one_subnet_the_first_counts_while_it_answers() -> 
         while (now := nodes.next_deadline()) < until:
             if nodes.tick(now):
                 for target in order:
-                    nodes.answered(target, "eth0")
+                    nodes.handle_arp_reply(target, "eth0")
 
     for order in ((B, second), (second, B)):
         answer(nodes.next_deadline() + SOON, *order)
@@ -94,7 +94,7 @@ def test_a_hardware_address_counts_only_on_the_interface_where_it_answers() -> N
         nodes.update([Peer("b", (B, second), reachable)], frozenset(), now)
     while not nodes.nodes:
         nodes.tick(nodes.next_deadline())
-        nodes.answered(second, "eth1")
+        nodes.handle_arp_reply(second, "eth1")
     assert nodes.nodes == {"b": {"eth1": second.mac}}
     assert nodes.targets("b") == (second,)
 
@@ -125,8 +125,8 @@ def test_a_suspected_node_is_asked_before_gossip_has_decided() -> None:
 
 def test_the_first_speaker_that_suspects_a_node_lets_the_others_ask_it_too() -> None:
     nodes = joined()
-    assert nodes.speaker_silent("b", 1.0)
-    assert not nodes.speaker_silent("b", 1.01), "the others ask it already"
+    assert nodes.handle_silent_speaker("b", 1.0)
+    assert not nodes.handle_silent_speaker("b", 1.01), "the others ask it already"
 
 
 def test_short_delays_of_this_process_do_not_add_up() -> None:
@@ -231,11 +231,11 @@ def test_an_answer_counts_only_from_the_hardware_address_that_gossip_names() -> 
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     for now in (1.0, 1.01, 1.02, 1.03):
         nodes.tick(now)
-        nodes.answered(Target(B.address, b"forged"), "eth0")
+        nodes.handle_arp_reply(Target(B.address, b"forged"), "eth0")
     assert nodes.nodes == {}
 
 
-@given(st.floats(QueryTimes().late * 1.1, 60.0))
+@given(st.floats(ArpPingTimes().late * 1.1, 60.0))
 def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) -> None:
     """The answers wait in the socket, and are read after the first timers."""
     nodes = joined(1000.0)
@@ -243,15 +243,15 @@ def test_a_pause_of_this_process_does_not_make_a_node_look_dead(pause: float) ->
     ask(nodes, 1.0, 2.0, yes)
     now = nodes.next_deadline() + pause
     assert nodes.tick(now) == []
-    nodes.answered(B, "eth0")
+    nodes.handle_arp_reply(B, "eth0")
     ask(nodes, now, now + 1.0, yes)
     assert "b" in nodes.nodes
 
 
 def test_a_lost_ping_causes_few_questions() -> None:
     nodes = joined()
-    nodes.speaker_silent("b", 1.0)
-    assert 0 < ask(nodes, 1.0, 60.0, yes) <= MAX_EARLY_QUERIES
+    nodes.handle_silent_speaker("b", 1.0)
+    assert 0 < ask(nodes, 1.0, 60.0, yes) <= MAX_EARLY_PINGS
     assert nodes.present == {"a", "b", "c"}
     assert nodes.next_deadline() == float("inf")
 
@@ -270,10 +270,10 @@ def test_only_the_stand_in_of_a_large_cluster_asks_often(speakers: int) -> None:
 
 def test_the_word_of_another_speaker_counts_only_for_a_moment() -> None:
     nodes = AwayNodes("a", 300.0)
-    assert nodes.claim("b", B, 1.0)
-    nodes.update([Peer("c")], frozenset(), 1.0 + CLAIM_TIME)
+    assert nodes.handle_away_report("b", B, 1.0)
+    nodes.update([Peer("c")], frozenset(), 1.0 + AWAY_REPORT_TTL)
     assert nodes.present == {"a", "c"}
-    nodes.claim("b", B, 3.0)
+    nodes.handle_away_report("b", B, 3.0)
     nodes.update([], frozenset(), 3.0)
     ask(nodes, 3.0, 4.0, yes)
     assert nodes.nodes == {"b": {"eth0": B.mac}}
@@ -283,7 +283,7 @@ def test_new_times_count_from_the_next_query() -> None:
     nodes = joined()
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     ask(nodes, 1.0, 2.0, yes)
-    nodes.times = QueryTimes(interval=1.0, retry_interval=0.5)
+    nodes.times = ArpPingTimes(interval=1.0, retry_interval=0.5)
     assert ask(nodes, 2.0, 12.0, yes) == 10
     ask(nodes, 12.0, 15.0, no)
     assert "b" in nodes.nodes
@@ -297,7 +297,7 @@ def test_a_node_that_has_failed_is_believed_again_after_a_speaker_returns() -> N
     nodes.update(peers(reachable=False), frozenset(), 1.0)
     ask(nodes, 1.0, 2.0, yes)
     ask(nodes, 2.0, 3.0, no)
-    assert not nodes.claim("b", B, 3.0)
+    assert not nodes.handle_away_report("b", B, 3.0)
     nodes.update([Peer("d")], frozenset(), 3.0)
     ask(nodes, 3.0, 4.0, yes)
     assert "b" in nodes.nodes

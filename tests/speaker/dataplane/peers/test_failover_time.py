@@ -5,7 +5,7 @@ import pytest
 from memberlist import Node, State
 from memberlist.failover_time import Timing
 from speaker.dataplane.peers import metadata
-from speaker.dataplane.peers.away_nodes import FIRST_QUERIES, QueryTimes
+from speaker.dataplane.peers.away_nodes import FIRST_PINGS, ArpPingTimes
 from speaker.dataplane.peers.failover_time import FailoverTimes
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.dataplane.peers.view import PeerView
@@ -45,7 +45,7 @@ def test_a_short_time_needs_all_speakers_to_keep_connections(keeping: str) -> No
     times = speaker(0.02, keeping=keeping)
     assert times.in_use == 0.1
     assert times.for_member(member("b", 0.02)) is None
-    assert times.derive_query_times() == QueryTimes()
+    assert times.derive_arp_ping_times() == ArpPingTimes()
 
 
 def test_a_long_time_needs_no_keeping_and_no_vips() -> None:
@@ -66,5 +66,5 @@ def test_a_published_time_outside_the_range_counts_as_its_end() -> None:
 @pytest.mark.parametrize("setting", [0.02, 0.035, 0.1, 1.0, 10.0])
 def test_the_first_queries_to_a_silent_node_end_before_gossip_suspects_it(setting: float) -> None:
     timing = Timing.derive(setting, 0.08)
-    queries = FIRST_QUERIES * speaker(setting).derive_query_times().first_interval
+    queries = FIRST_PINGS * speaker(setting).derive_arp_ping_times().first_interval
     assert timing.host.silent_after + queries < timing.silent_host.timeout
