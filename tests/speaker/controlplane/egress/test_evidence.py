@@ -162,6 +162,15 @@ def test_a_silent_network_is_named_while_others_reply_until_it_is_exempt(node):
     assert node.list_faults(is_snated=False) == []
 
 
+def test_after_a_reply_from_a_network_it_takes_three_silent_servers(node):
+    node.open(SERVER, **REPLIED)
+    node.scan()
+    node.open("192.0.2.3", "192.0.2.4")
+    assert node.list_faults() == []
+    node.open("192.0.2.5")
+    assert node.list_faults() == [(Loss.UNREPLIED, "192.0.2.0/24")]
+
+
 def test_all_destinations_fail_although_they_have_replied_before(node):
     node.open(SERVER, "203.0.113.1", **REPLIED)
     node.scan()

@@ -20,7 +20,7 @@ from speaker.controlplane.egress import flows, rules
 from speaker.controlplane.egress.exhaustion import ExhaustedPorts
 from speaker.controlplane.egress.networks import Networks, describe_lan_addresses, find_doubts
 from speaker.controlplane.egress.planner import EgressPlanner
-from speaker.controlplane.egress.stale_flows import MAX_TRIES, StaleFlows, WrittenPlan
+from speaker.controlplane.egress.stale_flows import MAX_TRIES, Mismatch, StaleFlows, WrittenPlan, _list_stale
 from speaker.ipc.messages import InterfaceAddress, InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.controlplane.egress.builders import VIP, VIPS, pod, service, settle, sources_of
 from tests.tools.waiting import PATIENCE
@@ -379,6 +379,15 @@ def test_a_flow_gets_its_own_port_when_the_other_node_has_no_pod_any_more(stage,
     stage.write()
     stage.sweep()
     assert stage.send_on(sock) == (VIPS[version], 500)
+
+
+@pytest.mark.parametrize(("status", "is_deleted"), [(0, True), (flows.IPS_SEEN_REPLY, False)])
+def test_an_inbound_flow_loses_its_port_only_if_it_has_got_no_reply(monkeypatch, status, is_deleted):
+    pod_address, server = (ip_address(each).packed for each in (PODS[0], "192.0.2.2"))
+    rewritten = flows.Flow(pod_address, VIP.packed, 20000, server, 500, socket.IPPROTO_UDP)
+    inbound = flows.Flow(server, server, 500, VIP.packed, 500, socket.IPPROTO_UDP)._replace(status=status)
+    monkeypatch.setattr(flows, "find_port_holder", lambda _: inbound)
+    assert (inbound in _list_stale(rewritten, Mismatch.REWRITTEN_PORT)) is is_deleted
 
 
 @both_versions

@@ -115,3 +115,7 @@ def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left
     works, refused = planner.describe(wanted, "", PATIENCE)
     assert (works.state, works.error, refused.state) == ("active", "", "mark_conflict")
     assert "10.1.0.2/24, because KubeSpan uses fwmark 0x40/0x60" in refused.problem
+
+
+def test_a_restart_keeps_the_highest_number_and_drops_those_beyond_the_mask():
+    assert ReturnPathPlanner(2, {"a": 1, "b": 2, "c": 3}).numbers == {"a": 1, "b": 2}
