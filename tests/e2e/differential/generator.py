@@ -1,12 +1,20 @@
 """Draws a cluster from a seed: nodes, pools and Services as people write them.
 
-Pools are small and names few, so that Services compete for addresses and share them.
+Pools are small and names few, so that Services compete for addresses and share them.  Nodes are few and often
+marked, so that some Services have a single node that can announce them.
 """
 
 import random
 from dataclasses import dataclass
 from ipaddress import ip_address
 
+from crier.kube.model.node import EXCLUDE_LABEL
+from lab.comparison import metallb
+
+VERSIONS = (metallb.OLD_VERSIONS[0], metallb.VERSION)
+"""The versions of MetalLB's speakers.  Their rules differ most."""
+ROUTERS = ("left", "right")
+EDGE, CONTROL_PLANE = "example.org/edge", "node-role.kubernetes.io/control-plane"
 NAMESPACES = ("default", "mail", "shop")
 PEER = "192.168.1.1"
 PORTS = ((80, "TCP"), (443, "TCP"), (25, "TCP"), (53, "TCP"), (53, "UDP"), (5060, "UDP"))
@@ -37,6 +45,15 @@ class Generated:
     services: list
     newcomers: list
     """Services that each controller gets one at a time, on top of the others."""
+    version: str
+    speaker_pod: dict
+    """The fields that the user has changed in the pods of MetalLB's speakers."""
+    speaker_flags: list
+    l2_advertisements: list
+    routers: dict
+    """The `nodeSelectors` of each BGPPeer that has a router."""
+    bgp_advertisements: list
+    slices: list
 
 
 def generate(seed):
@@ -53,6 +70,8 @@ class _Generator:
         self.offers = {}
         self.is_dual = self.chance(0.5)
         self.sharing, self.local = rng.choice((0.2, 0.5, 0.9)), rng.choice((0.2, 0.7))
+        self.version = rng.choice(VERSIONS)
+        self.is_new = self.version == metallb.VERSION
 
     def chance(self, probability):
         return self.rng.random() < probability
@@ -60,27 +79,92 @@ class _Generator:
     def cluster(self):
         rng = self.rng
         pod_network = rng.choice(POD_NETWORKS)
+        tiers = {name: rng.choice(("gold", "silver")) for name in NAMESPACES}
+        nodes = [self.node(number, pod_network) for number in range(rng.choice((1, 2, 2, 3, 3)))]
+        pools = [self.pool(name) for name in rng.sample(("lan", "dmz", "public", "team"), rng.randint(1, 4))]
+        services = [self.service(f"old-{number}") for number in range(rng.randint(3, 12))]
+        has_bgp = not self.is_dual and self.chance(0.8)  # MetalLB's native mode refuses IPv6
+        routers = {name: self.node_selectors() for name in ROUTERS[: rng.randint(1, 2) * has_bgp]}
         return Generated(
-            tiers={name: rng.choice(("gold", "silver")) for name in NAMESPACES},
-            nodes=[self.node(number, pod_network) for number in range(rng.randint(2, 3))],
-            pools=[
-                self.pool(name) for name in rng.sample(("lan", "dmz", "public", "team"), rng.randint(1, 4))
-            ],
+            tiers=tiers,
+            nodes=nodes,
+            pools=pools,
             offers=self.offers,
             has_peer=self.chance(0.3),
-            services=[self.service(f"old-{number}") for number in range(rng.randint(3, 12))],
+            services=services,
             newcomers=[self.service(f"new-{number}", may_be_other=False) for number in range(4)],
+            version=self.version,
+            speaker_pod=self.speaker_pod(nodes),
+            speaker_flags=["--ignore-exclude-lb"] * (self.is_new and self.chance(0.4)),
+            l2_advertisements=[
+                self.advertisement(f"l2-{each}") for each in range(rng.randint(not has_bgp, 2))
+            ],
+            routers=routers,
+            bgp_advertisements=[self.bgp_advertisement(f"bgp-{each}") for each in range(len(routers))],
+            slices=[self.endpoint_slice(each["metadata"], nodes) for each in services if self.chance(0.9)],
         )
 
     def node(self, number, pod_network):
         families = 2 if self.is_dual else 1
         ranges = [f"{pod_network}.{number}.0/24", f"fd00:244:{number}::/64"][:families]
         addresses = [f"192.168.1.{10 + number}", f"2001:db8:1::1{number}"][:families]
+        labels, taints = {"kubernetes.io/os": "linux", "rack": self.rng.choice("ab") if number else "a"}, []
+        if self.chance(0.4):  # as kubeadm and Talos set it up
+            labels[EXCLUDE_LABEL] = ""
+            taints += [CONTROL_PLANE] * self.chance(0.5)
+        if self.chance(0.25):
+            taints.append(EDGE)
         return {
-            "metadata": {"name": f"node-{number}"},
-            "spec": {"podCIDR": ranges[0], "podCIDRs": ranges},
-            "status": {"addresses": [{"type": "InternalIP", "address": each} for each in addresses]},
+            "metadata": {"name": f"node-{number + 1}", "labels": labels},
+            "spec": {
+                "podCIDR": ranges[0],
+                "podCIDRs": ranges,
+                "taints": [{"key": each, "effect": "NoSchedule"} for each in taints],
+            },
+            "status": {
+                "addresses": [{"type": "InternalIP", "address": each} for each in addresses],
+                "conditions": [{"type": "NetworkUnavailable", "status": str(self.chance(0.05))}],
+            },
         }
+
+    def speaker_pod(self, nodes):
+        pod = {}
+        if self.chance(0.8 if any(each["spec"]["taints"] for each in nodes) else 0.2):
+            keys = self.rng.choice(((EDGE,), (EDGE, CONTROL_PLANE), (EDGE, CONTROL_PLANE)))
+            pod["tolerations"] = [{"key": each, "operator": "Exists"} for each in keys]
+        if self.chance(0.15):
+            pod["nodeSelector"] = {"rack": "a"}
+        return pod
+
+    def node_selectors(self):
+        return [{"matchLabels": {"rack": self.rng.choice("aaab")}}] * self.chance(0.2)
+
+    def advertisement(self, name):
+        spec = {"nodeSelectors": self.node_selectors()}
+        if self.chance(0.15):
+            spec["ipAddressPools"] = [self.rng.choice(sorted(self.offers))]
+        if self.is_new and self.chance(0.15):
+            spec["serviceSelectors"] = [{"matchLabels": {"app": "web"}}]
+        return {"metadata": {"name": name}, "spec": spec}
+
+    def bgp_advertisement(self, name):
+        advertisement = self.advertisement(name)
+        advertisement["spec"]["peers"] = [self.rng.choice(ROUTERS)] * self.chance(0.3)
+        return advertisement
+
+    def endpoint_slice(self, service, nodes):
+        states = [{"ready": True}] * 6 + [{"ready": False}, {"ready": False, "serving": True}]
+        endpoints = [
+            {
+                "addresses": [f"10.250.0.{number}"],
+                "nodeName": node["metadata"]["name"],
+                "conditions": self.rng.choice(states),
+            }
+            for number, node in enumerate(self.rng.sample(nodes, self.rng.randint(1, len(nodes))), 1)
+        ]
+        labels = {"kubernetes.io/service-name": service["name"]}
+        metadata = {"name": service["name"], "namespace": service["namespace"], "labels": labels}
+        return {"metadata": metadata, "addressType": "IPv4", "endpoints": endpoints}
 
     def pool(self, name):
         rng = self.rng

@@ -1,12 +1,15 @@
-"""MetalLB's real controller allocates, and Crier's takes over: no Service may notice.
+"""MetalLB's real programs allocate and announce, and Crier's take over: no Service may notice.
 
+Crier's speakers get the settings of the preflight's steps, and the preflight must predict both sides.
 CRIER_FIRST_SEED moves the seeds of the long run.
 """
 
+import copy
+import functools
 import json
 import os
 import subprocess
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -17,22 +20,62 @@ from crier.kube.client import Api
 from crier.kube.kubeconfig import from_kubeconfig
 from crier.kube.transport import Transport
 from lab.comparison import metallb
+from lab.host import run_directory
 from lab.kube import start_kube
-from tests.allocator.clusters import SYSTEM, Cluster, clear, open_controller
+from lab.lan import Lan
+from tests.allocator.clusters import SYSTEM, Cluster, open_controller
 from tests.crier_cli.command import crier
-from tests.e2e.differential.generator import NAMESPACES, PEER, generate
+from tests.docs.blocks import Shell
+from tests.e2e.differential.generator import NAMESPACES, PEER, VERSIONS, generate
+from tests.e2e.differential.objects import Writer, find_document
+from tests.e2e.differential.speakers import (
+    Observed,
+    run_crier_speakers,
+    run_metallb_speakers,
+)
 from tests.e2e.migration.metallb_source import source
 from tests.tools.places import free_port
-from tests.tools.shared_api import at_rest, delete_all
-from tests.tools.waiting import until
+from tests.tools.shared_api import at_rest
+from tests.tools.waiting import eventually, until
 
 FIRST_SEED = int(os.environ.get("CRIER_FIRST_SEED", "0"))
 QUICK, ALL = 12, 200
-SEEDS = [
-    *range(QUICK),
-    *(pytest.param(FIRST_SEED + each, marks=pytest.mark.long) for each in range(QUICK, ALL)),
+CLUSTERS = [
+    pytest.param(seed, generate(seed).version, marks=[pytest.mark.long] * (index >= QUICK))
+    for index, seed in enumerate((*range(QUICK), *range(FIRST_SEED + QUICK, FIRST_SEED + ALL)))
 ]
+"""Each seed, with the version of its speakers.  The controller always has the newest version."""
 COMPATIBILITY = (Path(__file__).parents[3] / "docs/compatibility.md").read_text()
+RENDER_INSTEAD = """kubectl() {
+  case "$1 $2" in "apply -k") command kubectl kustomize "$3";; "apply -f") cat "$3";; esac
+}"""
+"""Lets the steps print the manifests.  test_steps.py applies them, which takes longer."""
+
+pytestmark = pytest.mark.netns
+
+
+@pytest.fixture(scope="module")
+def lan():
+    with run_directory.create() as run:
+        lan = Lan(run, 3)
+        lan.up()
+        yield lan
+
+
+@pytest.fixture(scope="module")
+def render(kube_programs, helm_program, tmp_path_factory):
+    """A function that runs the preflight's steps, and returns the DaemonSet that they would apply."""
+    shell = Shell(tmp_path_factory.mktemp("user"))
+    shell.use(kube_programs.kubectl)
+    return functools.cache(
+        lambda *steps: find_document(shell("\n".join([RENDER_INSTEAD, *steps]), None), "DaemonSet")
+    )
+
+
+@pytest.fixture(scope="module")
+def writer(kube):
+    with closing(Transport(from_kubeconfig(str(kube.kubeconfig)))) as transport:
+        yield Writer(transport)
 
 
 @pytest.fixture(scope="module")
@@ -40,34 +83,18 @@ def kube(kube_programs):
     """An API server with MetalLB's own CRDs."""
     with start_kube(kube_programs) as kube:
         kube.kubectl("create", "-f", str(source(metallb.VERSION) / "config/crd/bases"))
+        kube.kubectl(
+            "create", "-f", str(source(VERSIONS[0]) / "config/crd/bases/metallb.io_addresspools.yaml")
+        )
         kube.kubectl("wait", "--for=condition=Established", "--timeout=120s", "crd", "--all")
         for name in {SYSTEM, *NAMESPACES} - {"default"}:
             kube.rest.create(resources.NAMESPACES.path(), {"metadata": {"name": name}})
         pod = {"metadata": {"name": "controller-0"}, "spec": {"containers": [{"name": "c", "image": "none"}]}}
         kube.rest.create(resources.PODS.path(SYSTEM), pod)
+        # MetalLB 0.13 reads EndpointSlices only if the API server has one, as in every real cluster.
+        own = {"metadata": {"name": "kubernetes"}, "addressType": "IPv4", "endpoints": []}
+        kube.rest.create(resources.ENDPOINT_SLICES.path("default"), own)
         yield kube
-
-
-def set_up(kube, generated):
-    def create(resource, item):
-        path = resource.path(item["metadata"].get("namespace", SYSTEM))
-        kube.rest.create(path, {"apiVersion": resource.api_version, "kind": resource.kind, **item})
-
-    clear(kube)
-    delete_all(kube, resources.NODES.path())
-    for name, tier in generated.tiers.items():
-        delete_all(kube, resources.SERVICES.path(name), resources.EVENTS.path(name))
-        kube.rest.merge(resources.NAMESPACES.path(name=name), {"metadata": {"labels": {"tier": tier}}})
-    peer = {"metadata": {"name": "tor"}, "spec": {"myASN": 64500, "peerASN": 64501, "peerAddress": PEER}}
-    for resource, items in (
-        (resources.NODES, generated.nodes),
-        (resources.IP_ADDRESS_POOLS, generated.pools),
-        (resources.L2_ADVERTISEMENTS, [{"metadata": {"name": "all"}}]),
-        (resources.BGP_PEERS, [peer] * generated.has_peer),
-        (resources.SERVICES, generated.services),
-    ):
-        for item in items:
-            create(resource, item)
 
 
 @contextmanager
@@ -146,40 +173,106 @@ def find_exception(generated, service, addresses, existing):
     return "certainly in use" if addresses & in_use else None
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("metallb_programs", [metallb.VERSION], indirect=True)
-async def test_services_keep_their_addresses_as_the_preflight_predicts(kube, metallb_programs, seed):
+def predict(preflight, side):
+    """Return what the speakers announce according to the preflight, `before` or `after` the migration."""
+    predicted = Observed()
+    for each in preflight["announcements"]:
+        if each["has_endpoints"]:
+            nodes = each[side]["layer2"][: 1 if side == "before" else None]
+            predicted.layer2 |= {(each["service"], node) for node in nodes}
+            for route in each[side]["bgp"]:
+                predicted.routes |= {(route["address"], route["peer"], node) for node in route["nodes"]}
+    return predicted
+
+
+def find_outage_exception(generated, service, services):
+    """Return the words of docs/compatibility.md by which Crier may stop announcing a Service."""
+    addresses = addresses_of(service)
+    hosts = {each["address"] for node in generated.nodes for each in node["status"]["addresses"]}
+    if addresses & hosts.union([PEER] * generated.has_peer):
+        return "keeps it, but Crier does not announce it"
+    is_shared = sum(bool(addresses & addresses_of(each)) for each in services.values()) > 1
+    if is_shared and service["spec"]["externalTrafficPolicy"] == "Local":
+        return "**`Local` Services with different pods**"
+    return "`namespaceSelectors` match no namespace" if selects_no_namespace(generated, addresses) else None
+
+
+@pytest.mark.parametrize(("seed", "metallb_programs"), CLUSTERS, indirect=["metallb_programs"])
+async def test_services_stay_served_as_the_preflight_predicts(
+    kube, writer, lan, render, metallb_programs, progress, seed
+):
     generated, access = generate(seed), from_kubeconfig(str(kube.kubeconfig))
-    set_up(kube, generated)
+    nodes, flags = writer.create_speaker_pods(writer.set_up(generated), generated, lan)
+    speaker = [*metallb_programs.speaker, *flags]
     cluster = Cluster(Api(Transport(access)), access)
     async with cluster.watched():
-        with run_metallb(metallb_programs, kube):
+        with run_metallb(metallb.programs(progress), kube):
             for _ in range(2):  # MetalLB's first pass over all Services may begin with the marker
                 await cluster.rest()
             from_metallb = [await try_service(cluster, each) for each in generated.newcomers]
         before = read_services(kube)
-        preflight = await trio.to_thread.run_sync(crier, kube.kubeconfig, "check", "--cluster", "-o", "json")
+        finished = await trio.to_thread.run_sync(crier, kube.kubeconfig, "check", "--cluster", "-o", "json")
+        preflight = json.loads(finished.stdout)
+        async with run_metallb_speakers(
+            speaker, kube, [lan.nodes[each] for each in nodes], generated
+        ) as by_metallb:
+            async for attempt in eventually():
+                with attempt:
+                    announced = copy.deepcopy(by_metallb)
+                    assert announced == predict(preflight, "before"), generated
         async with open_controller(cluster) as controller:
             await cluster.rest()
             after = await until(lambda: read_if_written(kube, controller))
             from_crier = [await try_service(cluster, each) for each in generated.newcomers]
     await at_rest(cluster.apis)
 
+    daemon_set = render(*preflight["installation"]["steps"])
+    nodes, flags = writer.create_speaker_pods(daemon_set, generated, lan)
+    async with run_crier_speakers(kube, nodes, flags) as observe:
+        async for attempt in eventually():
+            with attempt:
+                by_crier = observe()
+                assert by_crier == predict(preflight, "after"), generated
+
+    check_addresses(
+        generated, preflight, before, after, zip(generated.newcomers, from_metallb, from_crier, strict=True)
+    )
+    check_outages(generated, preflight, before, announced, by_crier)
+    has_errors = any(each["severity"] == "error" for each in preflight["findings"])
+    assert finished.returncode == (1 if preflight["changes"] or has_errors else 0), finished.stdout
+
+
+def check_addresses(generated, preflight, before, after, outcomes):
+    """`outcomes`: each newcomer, with the addresses that MetalLB and Crier gave it."""
     changed = {key: after[key] for key, each in before.items() if after[key] != addresses_of(each)}
     denied = [(before[key], had) for key in changed if not (had := addresses_of(before[key])) <= after[key]]
     if not denied:  # otherwise the newcomers have met other clusters
-        outcomes = zip(generated.newcomers, from_metallb, from_crier, strict=True)
         denied = [(service, theirs) for service, theirs, ours in outcomes if len(ours) < len(theirs)]
     for service, addresses in denied:
         exception = find_exception(generated, service, addresses, before)
         assert exception, f"Crier denies {key_of(service)} what MetalLB gave it: {addresses}\n{generated}"
         assert exception in COMPATIBILITY
 
-    predicted = json.loads(preflight.stdout)["changes"]
-    assert {
-        each["service"]: {*each["after"]} for each in predicted if each["change"] != "unannounced"
-    } == changed
-    assert preflight.returncode == (1 if predicted else 0), preflight.stdout
+    predicted = [each for each in preflight["changes"] if each["change"] != "unannounced"]
+    assert {each["service"]: {*each["after"]} for each in predicted} == changed
+
+
+def check_outages(generated, preflight, services, before, after):
+    """Check that the preflight names each Service that is no longer served, and that the docs explain it."""
+    unanswered = {key for key, _ in before.layer2} - {key for key, _ in after.layer2}
+    unrouted = {each[:2] for each in before.routes} - {each[:2] for each in after.routes}
+    suspects = [{key} for key in unanswered]
+    # The routers do not tell to which of the Services with an address a route belongs.
+    suspects += [
+        {key for key, each in services.items() if address in addresses_of(each)} for address, _ in unrouted
+    ]
+    for keys in suspects:
+        named = keys & {each["service"] for each in preflight["changes"]}
+        assert named, f"the preflight misses the outage of {keys}\n{generated}"
+        for key in named:
+            exception = find_outage_exception(generated, services[key], services)
+            assert exception, f"Crier does not announce {key}, but MetalLB did\n{generated}"
+            assert exception in COMPATIBILITY
 
 
 def read_if_written(kube, controller):
