@@ -114,7 +114,7 @@ def _shift(
     why = after.why_no_owner(later, to_drain) if old_owner or not bgp else ""
     if old_owner:
         outcome = _compare(old_owner, new_owner)
-        if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.restriction):
+        if outcome == "moves" and _breaks(before, [old_owner], [new_owner], decision.network_id):
             outcome, why = "lost", after.list_obstacles(later)
     elif bgp:
         outcome = _compare(bgp, bgp_after)
@@ -139,11 +139,11 @@ def _compare(before: Sequence[str], after: Sequence[str]) -> Outcome:
     return "stays" if after == before else "moves"
 
 
-def _breaks(election: Election, before: Sequence[str], after: Sequence[str], restriction: int | None) -> bool:
+def _breaks(election: Election, before: Sequence[str], after: Sequence[str], network_id: int | None) -> bool:
     """Return whether a node `before` may serve an address, and no node `after` is known to."""
     judge = election.speakers.judge
-    may_work = any(judge(name, restriction).verdict is not False for name in before)
-    return may_work and not any(judge(name, restriction).verdict for name in after)
+    may_work = any(judge(name, network_id).verdict is not False for name in before)
+    return may_work and not any(judge(name, network_id).verdict for name in after)
 
 
 def render(command: Command, simulation: Simulation) -> None:

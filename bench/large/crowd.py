@@ -40,7 +40,7 @@ from memberlist.wire.messages import (
     User,
 )
 from memberlist.wire.packet import MAX_PACKET, Wire
-from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership import messages as handover_messages
 from speaker.dataplane.ownership.messages import MAX_RECORDS_PER_DATAGRAM, Records
 from speaker.dataplane.ownership.record import Record, group, ungroup

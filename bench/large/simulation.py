@@ -25,7 +25,7 @@ from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 from speaker.dataplane.desired_state import DecodedState
 from speaker.dataplane.effects import Command, Effect, Effects
-from speaker.dataplane.l2.gratuitous import AnnouncementSchedule
+from speaker.dataplane.l2.gratuitous import GratuitousSchedule
 from speaker.dataplane.ownership.effects import StartResponding, StopResponding
 from speaker.dataplane.ownership.record import Record
 from speaker.dataplane.peers.away_nodes import Target
@@ -87,7 +87,7 @@ class LargeCluster(SpeakerSimulation):
     def end_announcements(self) -> None:
         """Drop the repetitions that the last event has left."""
         for speaker in self.speakers.values():
-            speaker.announcements = AnnouncementSchedule()
+            speaker.announcements = GratuitousSchedule()
 
     def _make_vips(self, count: int, tiers: tuple[int, ...]) -> tuple[Vip, ...]:
         shuffle = partial(self._chance.sample, self._names, len(self._names))

@@ -84,8 +84,8 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     placed the Service on a node."""
     interfaces: tuple[str, ...] | None = None
     """Names and patterns of the interfaces on which this node would answer; None means all."""
-    restriction: int = 0
-    """Hash of the rules that select the interfaces; see `Vip.restriction`."""
+    network_id: int = 0
+    """Hash of the rules that select the interfaces; see `Vip.network_id`."""
     in_subnet: tuple[str, ...] = ()
     """Those of `addresses` that lie in the subnet of some node's interface."""
     objection: Obstacle | L2Objection | None = None
@@ -110,8 +110,8 @@ class NodeSelection:
     decides."""
     excluded: Exclusions
     interfaces: tuple[str, ...] | None
-    """See `ServiceDecision`; the same for `restriction`."""
-    restriction: int
+    """See `ServiceDecision`; the same for `network_id`."""
+    network_id: int
     draining: Mapping[str, frozenset[str]] = field(default_factory=dict)
     """The nodes that hand over only some VIPs, and these VIPs."""
     subnets: SubnetNodes = field(default_factory=SubnetNodes)
@@ -151,7 +151,7 @@ class NodeSelection:
             self,
             tiers=tuple(tier for nodes in self.tiers if (tier := nodes.difference(outside))),
             excluded={**self.excluded, **outside},
-            restriction=_hash(f"{self.restriction} {names}"),
+            network_id=_hash(f"{self.network_id} {names}"),
             lan=tuple(map(str, self.subnets.find_lan(zones))),
         )
 
@@ -186,7 +186,7 @@ def select_nodes(
         tiers=tuple(frozenset(tier) for _, tier in sorted(scores.items(), reverse=True)),
         excluded=excluded,
         interfaces=_find_interfaces(ads, nodes.get(this_node)),
-        restriction=_restriction(ads),
+        network_id=_hash_network_id(ads),
         draining={
             name: node.drained for name, node in nodes.items() if node.drained and name not in excluded
         },
@@ -250,7 +250,7 @@ def elect(
         candidates,
         tiers,
         selection.interfaces if candidates else None,
-        selection.restriction if candidates else 0,
+        selection.network_id if candidates else 0,
         tuple(text for text, zone in zip(texts, zones, strict=True) if zone > 0),
         None if candidates else L2Objection.NO_CANDIDATE,
         {
@@ -293,8 +293,8 @@ def _score(ad: L2Advertisement, node: Node) -> int:
     return sum(preference.weight for preference in ad.preferred if preference.selector.matches(node.labels))
 
 
-def _restriction(ads: Iterable[L2Advertisement]) -> int:
-    """Return a hash of the interface lists in the advertisements; 0 without lists.  See `Vip.restriction`."""
+def _hash_network_id(ads: Iterable[L2Advertisement]) -> int:
+    """Return a hash of the interface lists in the advertisements; 0 without lists.  See `Vip.network_id`."""
     lists = sorted(f"{ad.name}={','.join(sorted(ad.interfaces))}" for ad in ads)
     return _hash("\n".join(lists)) if any(ad.interfaces for ad in ads) else 0
 

@@ -31,7 +31,7 @@ class SpeakerMember(msgspec.Struct, frozen=True):
     state: str = ""
     reachable: bool = False
     unable: tuple[int, ...] = ()
-    """Numbers of interface lists (`Vip.restriction`).  The member cannot announce VIPs that are limited to
+    """Numbers of interface lists (`Vip.network_id`).  The member cannot announce VIPs that are limited to
     one of these lists, because it has no working interface in it."""
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""

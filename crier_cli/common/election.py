@@ -52,13 +52,12 @@ class Election:
         """Return the node that should answer for a Service, or "" if there is none."""
         present = next(filter(None, map(self.owners.get, decision.addresses)), None)
         return (
-            find_owner(self.speakers, decision.candidates, decision.restriction, decision.tiers, present)
-            or ""
+            find_owner(self.speakers, decision.candidates, decision.network_id, decision.tiers, present) or ""
         )
 
     def obstacle(self, decision: ServiceDecision, node: str) -> str:
         """Return why the candidate `node` cannot serve a Service at the moment; "" if it can."""
-        return self.speakers.judge(node, decision.restriction).value
+        return self.speakers.judge(node, decision.network_id).value
 
     def list_obstacles(self, decision: ServiceDecision) -> str:
         """Return why each candidate cannot serve a Service, for those that cannot."""

@@ -108,7 +108,7 @@ class DataPlaneCore:
         """True if the driver must announce that this member leaves.  `stop` sets it."""
         self._seen = self.peers.view
         """The view of the peers to which layer 2 and the reports have adapted."""
-        self._queried_nodes: frozenset[bytes] = frozenset()
+        self._pinged_nodes: frozenset[bytes] = frozenset()
         self._next_generation = 0
         """The generation of the desired state that is being applied."""
         self._reported_decisions = 0
@@ -151,7 +151,7 @@ class DataPlaneCore:
         if self.self_checks.finish_requests(now):
             yield Snapshot.VIP_CHANGES
         queries = self.self_checks.choose_queries(self.own.interfaces.subnets, now)
-        yield from self._update_queried_nodes()  # first, or the packet filter would drop the replies
+        yield from self._update_pinged_nodes()  # first, or the packet filter would drop the replies
         yield from map(SendSelfCheck, queries)
         yield from dict.fromkeys(
             ResolveNode(node, each.interfaces) for each in queries for node in each.control
@@ -184,13 +184,13 @@ class DataPlaneCore:
         """Apply a new desired state.  Yields checkpoints."""
         before, self.desired, self.peer_protocol.texts = self.desired.blocks, state, state.texts
         if state.blocks != before:
-            yield SetPacketFilter(state.blocks, self._queried_nodes)
+            yield SetPacketFilter(state.blocks, self._pinged_nodes)
         # Meanwhile the metadata must hold for old and new VIPs.  If it described only the new ones, a node
         # that has lost its interface would seem to work again, and take an old VIP beside its new owner.
-        self.own.restrictions.append(state.restrictions)
+        self.own.network_ids.append(state.network_ids)
         yield from self._publish_metadata(clock())
         yield from self._apply_vips(state, clock)
-        self.own.restrictions = [state.restrictions]
+        self.own.network_ids = [state.network_ids]
         yield from self._publish_metadata(clock())
         self.self_checks.check_claimed(state.claimed, clock())
         if self._has_gossip and self.peers.leaving != state.leaving:
@@ -385,14 +385,14 @@ class DataPlaneCore:
         self._update_failover_time()
         if view.macs is not before.macs:
             yield SetMemberMacs(view.macs.values())
-        yield from self._update_queried_nodes()
+        yield from self._update_pinged_nodes()
         for name in sorted(view.away - before.away):
             self.self_checks.check_stand_in(name, now)
 
-    def _update_queried_nodes(self) -> Effects:
+    def _update_pinged_nodes(self) -> Effects:
         queried = self.peers.away_nodes.addresses | self.self_checks.control_addresses
-        if queried != self._queried_nodes:
-            self._queried_nodes = queried
+        if queried != self._pinged_nodes:
+            self._pinged_nodes = queried
             yield SetPacketFilter(self.desired.blocks, queried)
 
     def _update_failover_time(self) -> None:

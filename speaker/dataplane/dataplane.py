@@ -21,11 +21,11 @@ from speaker.dataplane import bfd
 from speaker.dataplane.core import DataPlaneCore
 from speaker.dataplane.desired_state import DecodedState, DesiredStateDecoder
 from speaker.dataplane.effects import Command, Effects
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Excluded, Link
 from speaker.dataplane.l2.respond import Use
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership.messages import BadPeerMessage
 from speaker.dataplane.peers.away_nodes import Target
 from speaker.dataplane.peers.gossip import Gossip
@@ -75,7 +75,7 @@ class DataPlane:
             on_link_event=self._on_link_event,
             on_links_changed=self._on_links_changed,
             on_addresses=self._on_node_addresses,
-            on_node_answered=self._on_node_answered,
+            on_node_replied=self._on_node_replied,
         )
         self.bfd = bfd.Sessions(
             changed=lambda: self.reports.outbox.mark("bfd"),
@@ -191,7 +191,7 @@ class DataPlane:
             log.debug("vip_used", address=vip, mac=sender.mac, speaker=sender.speaker, use=use.name)
             self._perform(self.core.handle_vip_frame(vip, sender, use, now))
 
-    def _on_node_answered(self, address: bytes, mac: bytes, interface: str) -> None:
+    def _on_node_replied(self, address: bytes, mac: bytes, interface: str) -> None:
         self.core.handle_node_reply(Target(address, mac), interface)
 
     def _on_node_addresses(self, addresses: Mapping[str, str]) -> None:

@@ -14,8 +14,8 @@ import msgspec
 
 from crier.election.node_order import add_nodes, rank
 from crier.net.bpf import block
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Subnet
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import parse_subnets
 from speaker.ipc.candidates import add_candidates
 from speaker.ipc.messages import (
@@ -34,8 +34,8 @@ millisecond."""
 MAX_CANDIDATES: Final = 16384
 MAX_NAME: Final = 255
 
-Restrictions: TypeAlias = dict[int, dict[int, Vip]]
-"""For each `Vip.restriction`, one VIP of each length in bytes.  They stand for all others, because those have
+VipsByNetwork: TypeAlias = dict[int, dict[int, Vip]]
+"""For each `Vip.network_id`, one VIP of each length in bytes.  They stand for all others, because those have
 the same interfaces."""
 
 
@@ -56,7 +56,7 @@ class DecodedState:
     """The text of each address, by its bytes."""
     blocks: dict[int, set[int]] = field(default_factory=dict)
     """Blocks of addresses (`bpf.block`), by the length of the addresses in bytes."""
-    restrictions: Restrictions = field(default_factory=dict)
+    network_ids: VipsByNetwork = field(default_factory=dict)
     """Contains only VIPs for which this node is a candidate."""
     lans: set[Subnet] = field(default_factory=set)
     """The subnets of the LANs with VIPs.  See `Vip.subnets`."""
@@ -75,9 +75,9 @@ class DecodedState:
         self.lans.update(parse_subnets(vip.subnets))
         before = self.entries.get(vip.address)
         self.entries[vip.address] = (vip,) if before is None else (*before, vip)
-        examples = self.restrictions.get(vip.restriction, {})
+        examples = self.network_ids.get(vip.network_id, {})
         if len(address) not in examples and node in vip.candidates:
-            self.restrictions.setdefault(vip.restriction, examples)[len(address)] = vip
+            self.network_ids.setdefault(vip.network_id, examples)[len(address)] = vip
 
 
 class DesiredStateDecoder:

@@ -62,11 +62,11 @@ class SendSelfCheck(Struct, frozen=True):
 
 
 class SetPacketFilter(Struct, frozen=True):
-    """Let the kernel drop all frames that are neither about VIPs nor about queried nodes."""
+    """Let the kernel drop all frames that are neither about VIPs nor replies to ARP pings."""
 
     vip_blocks: Mapping[int, AbstractSet[int]]
     """See `DecodedState.blocks`."""
-    queried_nodes: frozenset[bytes]
+    pinged_nodes: frozenset[bytes]
     """The IP addresses of the nodes that get a `ResolveNode`."""
 
 

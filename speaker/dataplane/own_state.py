@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from speaker.dataplane.desired_state import Restrictions
-from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.desired_state import VipsByNetwork
 from speaker.dataplane.l2.link_state import LinkState
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.metadata import Ability, MemberMetadata
 from speaker.ipc.messages import ConnectionRules, FailoverTime, KubeProxyState
@@ -18,7 +18,7 @@ class OwnState:
     def __init__(self) -> None:
         self.generation = 0
         """Generation of the desired state that is in use."""
-        self.restrictions: list[Restrictions] = []
+        self.network_ids: list[VipsByNetwork] = []
         """Those of each desired state from which `Ownership` may still have VIPs."""
         self.knows_members = False
         """True after gossip has received the list of members."""
@@ -37,9 +37,9 @@ class OwnState:
     def describe(self, now: float) -> MemberMetadata:
         """Return the metadata for this state, without settings and results of self-checks."""
         subnets = self.interfaces.subnets
-        examples = [vip for each in self.restrictions for vips in each.values() for vip in vips.values()]
-        failed = {vip.restriction for vip in examples if self.interfaces.has_failed(vip, now)}
-        missing = {vip.restriction for vip in examples if subnets.lacks(vip.interfaces)} - failed
+        examples = [vip for each in self.network_ids for vips in each.values() for vip in vips.values()]
+        failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
+        missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
         ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
         # Another speaker that stands in for this one answers with the first of several in one subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
@@ -47,7 +47,7 @@ class OwnState:
         macs = member_metadata.list_macs(links, ipv4)
         return MemberMetadata(
             macs=tuple(macs)[: member_metadata.MAX_MACS],
-            unable=member_metadata.list_unable(failed, {vip.restriction for vip in examples}),
+            unable=member_metadata.list_unable(failed, {vip.network_id for vip in examples}),
             addresses=tuple(macs.values())[: member_metadata.MAX_MACS],
             missing=tuple(sorted(missing))[: member_metadata.MAX_MISSING],
             stopping=self.stopping,

@@ -21,8 +21,8 @@ from speaker.dataplane.effects import (
     SetPacketFilter,
     Snapshot,
 )
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import Layer2Driver
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter
 from speaker.dataplane.ownership.effects import (
     ReportEvent,
@@ -85,7 +85,7 @@ class Performer(msgspec.Struct, frozen=True):
             case Command.FLUSH_GRATUITOUS:
                 self.l2.flush()
             case Command.REPLY_TO_PENDING:
-                self.l2.answer_waiting()
+                self.l2.reply_to_pending()
             case Command.READ_FRAME_COUNTER:
                 self.core.handle_frame_count(self.l2.count_frames(), trio.current_time())
             case Command.READ_LINKS:
@@ -94,27 +94,27 @@ class Performer(msgspec.Struct, frozen=True):
     def _perform_on_lan(self, effect: Effect) -> None:
         match effect:
             case ResolveNode(target, interfaces):
-                self.l2.query_node(target.address, target.mac, interfaces)
+                self.l2.resolve_node(target.address, target.mac, interfaces)
             case StopGratuitous(address):
                 self.l2.stop_gratuitous(pack(address))
             case StopResponding(address):
                 self.l2.stop_responding(pack(address))
                 self.on_answering(address, False)
             case SendGratuitous(address, rounds):
-                self.l2.announce(pack(address), rounds)
+                self.l2.schedule_gratuitous(pack(address), rounds)
             case SendProbe(address, interfaces):
                 self.l2.probe(pack(address), interfaces)
             case ResolveVip(address, interfaces):
-                self.l2.query(pack(address), interfaces)
+                self.l2.resolve(pack(address), interfaces)
             case SendSelfCheck(query):
-                if self.l2.query(pack(query.address), query.interfaces):
+                if self.l2.resolve(pack(query.address), query.interfaces):
                     self.core.handle_self_check_sent(query, trio.current_time())
             case SetPacketFilter():
                 self._set_filter(effect)
 
     def _set_filter(self, effect: SetPacketFilter) -> None:
         blocks = {length: set(numbers) for length, numbers in effect.vip_blocks.items()}
-        for address in effect.queried_nodes:
+        for address in effect.pinged_nodes:
             blocks.setdefault(len(address), set()).add(block(address))
-        self.l2.layer2.set_queried_nodes(effect.queried_nodes)
+        self.l2.layer2.set_pinged_nodes(effect.pinged_nodes)
         self.l2.set_filter(AddressFilter.of(blocks))

@@ -1,7 +1,11 @@
-"""Decides whether a node can serve an address.
+"""Decides whether a node can serve a VIP: does its speaker run, its interface work, its kube-proxy forward?
 
 Each speaker tests its own node, and publishes the results by gossip.  `Availability.judge` turns them into
-one value for each node and network.  The election, the shares, BGP and the command `crier` all read it.
+one value for each node and network.  The election, balancing, BGP and the command `crier` all read that
+value.
+
+A *network ID* (`Vip.network_id`) stands for a set of interfaces and subnets, such as one VLAN.  A node that
+has lost this VLAN reports the ID, and is then skipped for all VIPs with the ID.
 """
 
 from __future__ import annotations
@@ -15,16 +19,19 @@ from typing import Final
 from speaker.ipc.messages import MemberStatus
 
 ALL_BUT: Final = (1 << 32) - 1
-"""Among the values of `Vip.restriction` for which no interface of a node works, this number means: all values
-but those in the list.  So the list is short if an interface with many VLANs fails."""
+"""In a node's list of failed network IDs, this number inverts the list: all networks have failed but the
+listed ones.  So the list stays short if an interface with many VLANs fails.
+"""
 
 
 class Serving(Enum):
-    """Says whether a node can serve the addresses of one network.  The values are the reasons, for people."""
+    """Says whether a node can serve the VIPs of one network.  The values are the reasons that users read."""
 
     YES = ""
     UNCONFIRMED = "its kube-proxy is not known to work, but that of another node is"
-    """It starts or restarts.  Its rules may be there, so the node keeps what it has, but gets nothing new."""
+    """kube-proxy starts or restarts.  Its rules may be in place, so the node keeps its VIPs, but gets no new
+    ones.
+    """
     NO_SPEAKER = "its speaker is not reachable"
     INTERFACE_DOWN = "none of its interfaces for the address works"
     INTERFACE_MISSING = "it has none of the interfaces that the L2Advertisement names"
@@ -40,27 +47,27 @@ class Serving(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Availability:
-    """The nodes that can answer for VIPs at the moment.  A network is a value of `Vip.restriction`."""
+    """A snapshot of the faults of all nodes, from which the candidates that can serve a VIP follow."""
 
     reachable: AbstractSet[str] | None = None
     """Nodes whose speaker is reachable.  If None, gossip is disabled, and every candidate counts as
     reachable."""
     unable: Mapping[str, AbstractSet[int]] = field(default_factory=dict)
-    """For each node with failed interfaces, the networks for which no interface works.  See `ALL_BUT`."""
+    """For each node with failed interfaces, the network IDs for which no interface works.  See `ALL_BUT`."""
     away: AbstractSet[str] = frozenset()
-    """Nodes whose speaker is away: it does not run, but the node works and keeps its VIPs."""
+    """Nodes that work and keep their VIPs, although their speaker is down."""
     without_kube_proxy: AbstractSet[str] = frozenset()
     """Nodes whose kube-proxy is not known to work, although that of another node is."""
     unheard: AbstractSet[tuple[str, int]] = frozenset()
-    """Pairs of a node and a network in which other speakers get no answers from this node."""
+    """Pairs of a node and a network ID in which the node's ARP replies do not reach its peers."""
     stopping: str = ""
-    """A speaker that is reachable, but must not answer because it is about to stop."""
+    """A speaker that is reachable, but must not respond because it is about to stop."""
     kube_proxy_failed: AbstractSet[str] = frozenset()
-    """Those of `without_kube_proxy` for which this is no short interruption."""
+    """The nodes in `without_kube_proxy` whose fault is no short interruption."""
     cut_off: AbstractSet[tuple[str, int]] = frozenset()
-    """Those of `unheard` in which the node does not hear the others either."""
+    """The pairs in `unheard` in which the peers' ARP replies do not reach the node either."""
     missing: AbstractSet[tuple[str, int]] = frozenset()
-    """Pairs of a node and a network whose L2Advertisements name only interfaces that the node never had."""
+    """Pairs of a node and a network ID whose L2Advertisements name only interfaces that it never had."""
 
     @property
     def working(self) -> AbstractSet[str]:
@@ -69,27 +76,27 @@ class Availability:
 
     # ------------------------------------------------------------------------------ can a node serve?
 
-    def judge(self, node: str, restriction: int | None = None) -> Serving:
-        """Return whether a node can serve the addresses of a network.
+    def judge(self, node: str, network_id: int | None = None) -> Serving:
+        """Return whether a node can serve the VIPs of a network.
 
-        `restriction` None: packets come by a route or from another node, so the LAN does not matter.
+        `network_id` None: the packets come by a route or from another node, so the LAN does not matter.
         """
         if node not in self.away and not self.is_reachable(node):
             return Serving.NO_SPEAKER
-        if restriction is not None and not self.has_interface(node, restriction):
+        if network_id is not None and not self.has_interface(node, network_id):
             return Serving.INTERFACE_DOWN
-        if restriction is not None and (fault := self._find_lan_fault(node, restriction)):
+        if network_id is not None and (fault := self._find_lan_fault(node, network_id)):
             return fault
         if node in self.kube_proxy_failed:
             return Serving.NO_KUBE_PROXY
         return Serving.UNCONFIRMED if node in self.without_kube_proxy else Serving.YES
 
-    def _find_lan_fault(self, node: str, restriction: int) -> Serving | None:
-        if (node, restriction) in self.missing:
+    def _find_lan_fault(self, node: str, network_id: int) -> Serving | None:
+        if (node, network_id) in self.missing:
             return Serving.INTERFACE_MISSING
-        if (node, restriction) in self.cut_off:
+        if (node, network_id) in self.cut_off:
             return Serving.CUT_OFF
-        return Serving.UNHEARD if (node, restriction) in self.unheard else None
+        return Serving.UNHEARD if (node, network_id) in self.unheard else None
 
     def list_impaired(self) -> set[str]:
         """Return the nodes that have reported a fault.  All others that work can serve in each network."""
@@ -111,23 +118,23 @@ class Availability:
 
     # ------------------------------------------------------------------------------ does a node work?
 
-    def can_respond(self, node: str, restriction: int) -> bool:
-        """Return whether the node's speaker runs, and no interface has failed for this `Vip.restriction`."""
-        return self.is_reachable(node) and node != self.stopping and self.has_interface(node, restriction)
+    def can_respond(self, node: str, network_id: int) -> bool:
+        """Return whether the node's speaker runs, and an interface of the node works for this network."""
+        return self.is_reachable(node) and node != self.stopping and self.has_interface(node, network_id)
 
-    def works(self, node: str, restriction: int) -> bool:
+    def works(self, node: str, network_id: int) -> bool:
         """Return whether a node can get the packets for a VIP, with or without its speaker."""
         if node in self.away:
-            return self.has_interface(node, restriction)
-        return self.can_respond(node, restriction)
+            return self.has_interface(node, network_id)
+        return self.can_respond(node, network_id)
 
     def is_reachable(self, node: str) -> bool:
         return self.reachable is None or node in self.reachable
 
-    def has_interface(self, node: str, restriction: int) -> bool:
-        """Return False if the node reports that its interfaces for this `Vip.restriction` have failed."""
+    def has_interface(self, node: str, network_id: int) -> bool:
+        """Return False if the node reports that its interfaces for this network have failed."""
         unable = self.unable.get(node)
-        return unable is None or (restriction in unable) is (ALL_BUT in unable)
+        return unable is None or (network_id in unable) is (ALL_BUT in unable)
 
     @classmethod
     def of(cls, members: Iterable[MemberStatus]) -> Availability:
@@ -150,5 +157,5 @@ class Availability:
 
 
 def pair_up(networks: Iterable[tuple[str, Iterable[int]]]) -> frozenset[tuple[str, int]]:
-    """Return each node with each of its networks."""
-    return frozenset((node, restriction) for node, restrictions in networks for restriction in restrictions)
+    """Return each node with each of its network IDs."""
+    return frozenset((node, network_id) for node, network_ids in networks for network_id in network_ids)

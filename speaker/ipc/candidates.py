@@ -1,7 +1,7 @@
-"""Makes the list of candidates for each VIP of a cluster.
+"""Builds the list of candidates for each VIP of a cluster.
 
-If one node changes, the lists of 10,000 VIPs can change.  So the control plane sends no lists, but the nodes
-that may answer for whole groups of VIPs (`GroupedVips`).  The data plane makes the lists, a few at a time.
+If one node changes, the lists of 10,000 VIPs can change.  So the control plane sends no lists, but the
+eligible nodes of whole groups of VIPs (`GroupedVips`).  The data plane builds the lists, a batch at a time.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def add_candidates(
         services=vip.services,
         candidates=candidates,
         interfaces=group.interfaces,
-        restriction=group.restriction,
+        network_id=group.network_id,
         tiers=tiers,
         in_subnet=vip.in_subnet,
         subnets=group.subnets,

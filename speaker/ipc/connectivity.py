@@ -1,10 +1,10 @@
-"""Says whether this node is cut off from the other speakers.  Does no I/O.
+"""Says on which side of a network partition this node is.  Does no I/O.
 
-A node cannot tell whether the others have failed, or whether it is cut off from them.  It can only count how
-many it reaches.  All rules that depend on this count read `Connectivity.side`.
+A node cannot tell whether its peers have failed, or whether it is cut off from them.  It can only count how
+many peers it reaches.  All rules that depend on this count, such as a quorum, read `Connectivity.side`.
 
-`availability` answers another question: can a node serve an address?  Gossip may use another network than the
-address, and a node that is alone may be the last one that works.
+Whether a node can serve a VIP is a separate matter (`availability`).  Gossip may use another network than the
+VIP, and a node that is alone may be the last working node.
 """
 
 from __future__ import annotations
@@ -16,34 +16,34 @@ from typing import Final
 import msgspec
 
 LARGE: Final = 50
-"""Number of speakers above which they save work that would grow with the cluster."""
+"""Number of speakers above which they skip work that would grow with the cluster."""
 
 
 class Side(Enum):
     """The size of this node's side, if the speakers that it misses are behind a partition."""
 
     MAJORITY = "majority"
-    """More than half of the speakers.  So is the only speaker of a cluster."""
+    """More than half of the speakers.  The only speaker of a cluster is a majority, too."""
     HALF = "half"
     """Exactly half of them, and at least two."""
     MINORITY = "minority"
     FEW = "few"
     """Less than a tenth of them."""
     ALONE = "alone"
-    """There are other speakers, and this one reaches none."""
+    """This speaker has peers, and reaches none."""
 
 
 class Connectivity(msgspec.Struct, frozen=True, gc=False):
-    """Says how many of the speakers this one reaches."""
+    """Says how many of the speakers this speaker reaches."""
 
     reached: int = 1
-    """Number of speakers that run, or whose nodes answer without them.  It includes this one."""
+    """Number of speakers that run, or whose nodes are away.  It includes this speaker."""
     known: int = 1
     """Number of all speakers."""
 
     @classmethod
     def count(cls, speakers: AbstractSet[str], working: AbstractSet[str]) -> Connectivity:
-        """Count those of the `speakers` that are `working`.  Other members, such as tools, do not count."""
+        """Count the `speakers` that are `working`.  Other gossip members, such as tools, do not count."""
         return cls(len(speakers & working), len(speakers))
 
     @property
@@ -63,5 +63,5 @@ class Connectivity(msgspec.Struct, frozen=True, gc=False):
 
 
 def find_majority(speakers: int) -> int:
-    """Return the smallest number that is more than half of so many speakers."""
+    """Return the smallest number that is more than half of `speakers`."""
     return speakers // 2 + 1

@@ -36,7 +36,7 @@ class DataPlaneState:
     health: DataPlaneHealth | None = None
     addresses: NodeAddresses | None = None
     availability: Availability = field(init=False)
-    """The nodes that can answer for VIPs."""
+    """Which nodes can serve VIPs, by the newest `members`."""
 
     def __post_init__(self) -> None:
         self.availability = Availability(frozenset() if self.hello.membership else None)
@@ -46,6 +46,7 @@ class DataPlaneState:
     def record(
         self, message: Members | NodeAddresses | VipStatuses | VipChanges | BfdStatuses | DataPlaneHealth
     ) -> None:
+        """Store a report in place of the last one of its kind."""
         match message:
             case Members():
                 self.members = message
@@ -67,15 +68,12 @@ class DataPlaneState:
 
     @property
     def joined(self) -> bool:
-        """True if the data plane may answer for VIPs.
-
-        Before that it waits until it reaches another gossip member, or until a timeout.
-        """
+        """True if the data plane may respond for VIPs: it has reached a peer, or has waited long enough."""
         return not self.hello.membership or (self.members is not None and self.members.joined)
 
     @property
     def knows_members(self) -> bool:
-        """True if the data plane knows all gossip members.  It may still wait before it answers for VIPs."""
+        """True if the data plane knows all gossip members.  It may still wait before it responds for VIPs."""
         return self.joined or (self.members is not None and self.members.complete)
 
     def can_serve(self) -> bool | None:
@@ -90,9 +88,10 @@ class DataPlaneState:
         return None if serving is Serving.NO_SPEAKER else serving.verdict
 
     def has_metallb_election(self, nodes: Container[str]) -> bool:
-        """Return whether all speakers must elect owners as MetalLB does, because one cannot do otherwise.
+        """Return whether all speakers must elect owners as MetalLB does, because some speaker knows no other
+        way.
 
-        Without gossip, this speaker does not know the others.  Members that are not `nodes` of the cluster do
+        Without gossip, this speaker does not know its peers.  Members that are not `nodes` of the cluster do
         not count: they are tools such as `memberlist join`, and would move most VIPs.
         """
         return not self.hello.membership or any(
@@ -108,14 +107,14 @@ class DataPlaneState:
 
     @property
     def connectivity(self) -> Connectivity:
-        """How many of the speakers that gossip knows this one reaches."""
+        """How many of the speakers that gossip knows this speaker reaches."""
         return self.members.connectivity if self.members is not None else Connectivity()
 
     def is_in_minority(self, speakers: AbstractSet[str]) -> bool:
-        """Return whether this speaker reaches half of these speakers or less.  It reaches itself.
+        """Return whether this speaker reaches half of `speakers` or fewer.  It reaches itself.
 
-        The API knows speakers that `connectivity` leaves out: those that have not started yet, and those that
-        gossip has forgotten in a long partition.
+        The API knows speakers that `connectivity` leaves out: speakers that have not started yet, and
+        speakers that gossip has forgotten in a long partition.
         """
         if not self.hello.membership or not self.joined or not speakers:
             return False
@@ -146,7 +145,7 @@ class DataPlaneState:
         """
         owners = {state.owner for state in self.vip_statuses if state.address == vip.address}
         others = [name for name in vip.candidates if name not in owners]
-        return self.hello.node in owners | {find_owner(self.availability, others, vip.restriction)}
+        return self.hello.node in owners | {find_owner(self.availability, others, vip.network_id)}
 
     def reports_node(self, node: str) -> bool:
         """Return True if this speaker should report a problem with a node.

@@ -3,9 +3,9 @@
 A socketpair carries frames: a 4-byte big-endian length, then a msgpack map whose key `type` names the
 message.  Both sides treat their input as hostile.  `MessageError` is the only exception of the decoders.
 
-The control plane sends the *desired state*: the VIPs, and which nodes may answer for them.  With it, the data
-plane can find the owner of each VIP even while no control plane runs.  The message is always complete, so it
-has no effect if it is repeated.  The data plane sends events, and snapshots of which only the newest matters.
+The control plane sends the *desired state*: the VIPs, and which nodes may own them.  With it, the data plane
+can fail VIPs over even while no control plane runs.  The message is always complete, so repeating it has no
+effect.  The data plane sends events, and snapshots of which only the newest matters.
 """
 
 from __future__ import annotations
@@ -58,31 +58,35 @@ class _Message(msgspec.Struct, frozen=True, tag_field="type", tag=str.lower):
 
 
 class Vip(msgspec.Struct, frozen=True, gc=False):
-    """One VIP and the nodes that may answer for it."""
+    """One VIP and its candidates, which are the nodes that may own it."""
 
     address: str
     """The VIP as canonical text (RFC 5952 for IPv6).  If Services share an address but differ in candidates,
-    there are several entries for it.  A node answers while it owns any of them."""
+    the address has several entries.  A node responds while it owns any of them.
+    """
     services: tuple[str, ...]
     """`namespace/name` of every Service with this address, sorted."""
     candidates: tuple[str, ...]
     """Node names in election order.  The order says who gets a VIP that needs a new owner; the present owner
     is the node in the VIP's record."""
     interfaces: tuple[str, ...] | None = None
-    """Names of the interfaces on which this node answers, or patterns with `*` and `?`; None means all that
-    qualify."""
-    restriction: int = 0
-    """32-bit hash of the rules that select the interfaces: `interfaces` of the L2Advertisements, and the
-    subnets of the Service's addresses; 0 without rules.  The hash is the same on all nodes, although their
-    interfaces differ.  With it, a node can report by gossip that none of its interfaces works for the VIPs
-    with these rules."""
+    """Names of the interfaces on which this node responds, or patterns with `*` and `?`; None means all that
+    qualify.
+    """
+    network_id: int = 0
+    """Identifies the VIP's network: a 32-bit hash of the L2Advertisements' `interfaces` and of the subnets of
+    the Service's addresses; 0 if neither restricts the interfaces.  The ID is the same on all nodes, although
+    their interfaces differ.  With it, a node reports by gossip that none of its interfaces works for these
+    VIPs.
+    """
     tiers: tuple[int, ...] = ()
     """Sizes of the groups of equally preferred candidates, in the order of `candidates`.  A VIP stays with
     its node while no candidate of a better group is available.  Empty: the VIP always belongs to the first
     available candidate, as in MetalLB."""
     in_subnet: bool = False
-    """True if the VIP lies in a subnet that several nodes report.  Then a node answers only on an interface
-    in this subnet, unless the L2Advertisement names interfaces."""
+    """True if the VIP lies in a subnet that several nodes report.  Then a node responds only on an interface
+    in this subnet, unless the L2Advertisement names interfaces.
+    """
     subnets: tuple[str, ...] = ()
     """The subnets on the LAN of the Service's addresses, the best ones first.  Empty: all that contain the
     VIP."""
@@ -91,13 +95,13 @@ class Vip(msgspec.Struct, frozen=True, gc=False):
 
 
 class NodeGroup(msgspec.Struct, frozen=True):
-    """Nodes that may answer for many VIPs."""
+    """The candidates that many VIPs have in common."""
 
     tiers: tuple[frozenset[str], ...]
     """The nodes, in sets of equally preferred ones, the most preferred first."""
     interfaces: tuple[str, ...] | None = None
-    """See `Vip`; the same for `restriction` and `subnets`."""
-    restriction: int = 0
+    """See `Vip`; the same for `network_id` and `subnets`."""
+    network_id: int = 0
     subnets: tuple[str, ...] = ()
 
 
@@ -169,7 +173,9 @@ class DesiredState(_Message, frozen=True):
     grouped: GroupedVips = GroupedVips()
     """All other VIPs."""
     claimed: tuple[str, ...] = ()
-    """Sorted VIPs that another node claims to have itself.  The data plane soon asks the LAN about them."""
+    """Sorted VIPs that another node claims to have itself.  The data plane soon checks that with ARP
+    requests.
+    """
 
 
 class LazyGroupedVips(msgspec.Struct, frozen=True):
@@ -199,12 +205,12 @@ class Seeds(_Message, frozen=True):
 
 
 class ConnectionRules(_Message, frozen=True):
-    """The state of the BPF program that keeps connections (`speaker/connections`)."""
+    """The state of the BPF program for connection persistence (`speaker/connections`)."""
 
     ready: bool
-    """False while it is new and knows no other node.  Until then, a speaker that starts takes no VIP."""
+    """False while the program is new and knows no other node.  Until then, a new speaker takes no VIP."""
     keeps: bool
-    """True if it answers the questions of other nodes."""
+    """True if the program tells other nodes whether this node has a connection."""
     spreads: bool
     """True if this node also serves new connections that other nodes pass on."""
 
@@ -219,7 +225,7 @@ class KubeProxyState(_Message, frozen=True):
 
 
 class AskLan(_Message, frozen=True):
-    """Asks the data plane to query the LAN soon for some VIPs, because a user wants to see who answers."""
+    """Makes the data plane send ARP requests for some VIPs soon, because a user wants to see who responds."""
 
     addresses: tuple[str, ...]
 
@@ -237,10 +243,12 @@ class Hello(_Message, frozen=True):
     membership: bool
     """False if gossip is disabled.  Then every candidate counts as reachable."""
     controlplane_starts: int
-    """Number of control planes that this data plane has started, this one included."""
+    """Number of control planes that this data plane has started, including the receiver."""
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
+    """One gossip member, as the data plane sees it."""
+
     name: str
     address: str
     """Its IP address in gossip; "" if gossip has forgotten the member, but its node keeps its VIPs."""
@@ -251,7 +259,7 @@ class MemberStatus(msgspec.Struct, frozen=True):
     reachable: bool
     """True if the failure detector reaches the speaker, and the speaker is not about to stop."""
     unable: tuple[int, ...] = ()
-    """Values of `Vip.restriction` for which the member has no working interface now."""
+    """The network IDs for which the member has no working interface now."""
     away: bool = msgspec.field(default=False, name="living")
     """True if the speaker does not run, but its node works and keeps its VIPs."""
     metallb_election: bool = False
@@ -259,14 +267,16 @@ class MemberStatus(msgspec.Struct, frozen=True):
     balances: bool = False
     """True if the node serves new connections that the node with the VIP passes on."""
     keeps: bool = False
-    """True if the node's kernel says whether it has a connection."""
+    """True if the node has connection persistence: its BPF program tells other nodes whether it has a
+    connection.
+    """
     needs_annotations: bool = False
     """True if an older speaker of Crier runs there, which reads the facts about other nodes only from the
     annotations of their ConfigurationStates."""
     lacks_kube_proxy: bool = False
     """True if its kube-proxy is not known to work, although that of another node is."""
     unheard: tuple[int, ...] = ()
-    """Values of `Vip.restriction` for which other speakers get no answers from the member."""
+    """The network IDs in which the member's ARP replies do not reach its peers."""
     kube_proxy_failed: bool = False
     cut_off: tuple[int, ...] = ()
     missing: tuple[int, ...] = ()
@@ -284,20 +294,23 @@ class Members(_Message, frozen=True):
     macs: dict[str, tuple[bytes, ...]] = {}
     """The MAC addresses that each member reports."""
     problem: str = ""
-    """Why gossip does not run, so that this node answers for no VIP; "" if it runs or is disabled."""
+    """Why gossip does not run, so that this speaker responds for no VIP; "" if gossip runs or is disabled."""
     connectivity: Connectivity = Connectivity()
-    """How many of the speakers that gossip knows this one reaches."""
+    """How many of the speakers that gossip knows this speaker reaches."""
 
 
 class VipStatus(msgspec.Struct, frozen=True, gc=False):
+    """The state of one VIP on this node.  The field names are also those of the JSON at `/status`."""
+
     address: str
     owner: str | None
     """Name of the node that owns the VIP, as this node sees it; None if no candidate is reachable."""
     answering: bool
-    """True if this node answers ARP and NDP requests for the VIP.  During a hand-over the old owner still
-    answers, although `owner` already names the new one."""
+    """True if this speaker responds to ARP and NDP for the VIP.  During a handover the old owner still
+    responds, although `owner` already names the successor.
+    """
     interfaces: tuple[str, ...]
-    """Names of the interfaces on which this node answers."""
+    """Names of the interfaces on which this speaker responds."""
     missing_interfaces: bool
     """True if this node is the owner, but has none of the selected interfaces."""
     requests_received: int
@@ -306,20 +319,24 @@ class VipStatus(msgspec.Struct, frozen=True, gc=False):
     claimed_by: str = ""
     """MAC address of another host that used the VIP in the last two minutes."""
     answered_by: tuple[str, ...] = ()
-    """Answers to this node's last query: names of speakers and MAC addresses of other hosts."""
+    """Who replied to this node's last self-check, an ARP request for the VIP: names of speakers, and MAC
+    addresses of other hosts.
+    """
     anomaly: str = ""
-    """`unanswered`, `answered_twice` or `answered_by_wrong_host` while queries find this fault."""
+    """`unanswered`, `answered_twice` or `answered_by_wrong_host` while the self-checks find this fault."""
     stand_in_for: str = ""
-    """Name of the owner if its speaker does not run and this node answers in its place."""
+    """Name of the owner if its speaker is down and this speaker stands in with proxy ARP."""
     announces: tuple[str, ...] = ()
     """The Services that this node announces with the VIP, as `namespace/name`.  If Services share the VIP,
     some of them can belong to another node."""
     why: str = ""
-    """Why this node has begun to answer for the VIP."""
+    """Why this speaker has started to respond for the VIP."""
     answered_at: float = 0.0
-    """Unix time of the last query, whose answers are in `answered_by`; 0 if there was none."""
+    """Unix time of the last self-check, whose replies are in `answered_by`; 0 if there was none."""
     is_isolated: bool = False
-    """True if that query got no answer, but no other node answers on its LAN either.  That proves nothing."""
+    """True if that self-check got no reply, but no other node replies on its LAN either, so that it proves
+    nothing.
+    """
 
 
 class VipStatuses(_Message, frozen=True):
@@ -337,7 +354,7 @@ class EncodedVipStatuses(_Message, frozen=True, tag="vipstatuses"):
 
 
 class VipChanges(_Message, frozen=True):
-    """The VIPs whose counters or answers to queries have changed since the last report of the VIPs.
+    """The VIPs whose counters or self-check results have changed since the last report of the VIPs.
 
     Every other change causes a new `VipStatuses`.
     """
@@ -493,11 +510,11 @@ class PingMember(_Message, frozen=True):
 
 
 class MemberPinged(_Message, frozen=True):
-    """The answer to a `PingMember`."""
+    """The result of a `PingMember`."""
 
     member: PingMember
     problem: str = ""
-    """Why no ping over UDP was answered; "" if one was."""
+    """Why no ping over UDP got an ack; "" if one did."""
     pings: int = 0
     lost: int = 0
     has_other_key: bool = False

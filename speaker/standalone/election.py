@@ -26,7 +26,7 @@ from speaker.ipc.messages import Vip
 from speaker.standalone.kernel import Address
 
 RESTRICTION = 1
-"""`Vip.restriction` of all VIPs, because all have the same interface."""
+"""`Vip.network_id` of all VIPs, because all have the same interface."""
 FAILING: Final = 1 << 31
 """The lowest rank of a machine whose check has succeeded earlier and fails now."""
 

@@ -65,7 +65,7 @@ def test_a_node_without_a_working_interface_gets_nothing() -> None:
     def report(speaker: Speaker) -> Speaker:
         assert speaker.document
         members = tuple(
-            structs.replace(member, unable=(decision.restriction,) if member.name == second else ())
+            structs.replace(member, unable=(decision.network_id,) if member.name == second else ())
             for member in speaker.document.members
         )
         return replace(speaker, document=structs.replace(speaker.document, members=members))

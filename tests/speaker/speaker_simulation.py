@@ -31,11 +31,11 @@ from speaker.dataplane.effects import (
     SendSelfCheck,
     SetPacketFilter,
 )
-from speaker.dataplane.l2.answers import pack
-from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
+from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
 from speaker.dataplane.l2.link_state import LinkState
 from speaker.dataplane.l2.links import Link
 from speaker.dataplane.l2.respond import Use
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.effects import (
     SendGossip,
@@ -82,10 +82,10 @@ class Speaker(Delegate):
         self.reached = self.stops = False
         self.answering: dict[str, str] = {}
         """For each VIP the node whose MAC address the speaker answers with."""
-        self.announcements: AnnouncementSchedule[str] = AnnouncementSchedule()
+        self.announcements: GratuitousSchedule[str] = GratuitousSchedule()
         self.frames: list[tuple[str, str, Use]] = []
         """VIP, sender and kind of each frame that waits while the process is frozen."""
-        self.queried_nodes: frozenset[bytes] = frozenset()
+        self.pinged_nodes: frozenset[bytes] = frozenset()
         """The packet filter drops the replies of all other nodes."""
         self.wake_at = float("inf")
         self.received = 0
@@ -438,7 +438,7 @@ class SpeakerSimulation(Simulation):
                 if host is not None:
                     self._perform(host, host.core.update(self.now + host.clock)[1])
             case SetPacketFilter(_, nodes):
-                speaker.queried_nodes = nodes
+                speaker.pinged_nodes = nodes
             case Command.READ_FRAME_COUNTER:
                 speaker.received += speaker.name not in self.unplugged
                 speaker.core.handle_frame_count(speaker.received, self.now)
@@ -486,7 +486,7 @@ class SpeakerSimulation(Simulation):
         is_cut = self.network.cut & {(name, me), (me, name)} or self._is_cut_off(name, me)
         is_lost = min(self._chance.random(), self._chance.random()) < self.network.loss
         interfaces = [self._gossip_interface] * (not is_cut) + ["eth1"] * self.has_second_lan
-        if self._kernel_answers(name) and not is_lost and target.address in speaker.queried_nodes:
+        if self._kernel_answers(name) and not is_lost and target.address in speaker.pinged_nodes:
             for interface in interfaces:
                 self.at(self._delay(), partial(self._node_answered, speaker, target, interface))
 

@@ -117,13 +117,13 @@ async def test_the_leader_moves_away_and_returns_to_the_same_node(cluster: Clust
 async def test_modify_l2_interface(cluster: Cluster) -> None:
     await advertise(cluster, "all", interfaces=["eth0"])
     async with announcing(cluster) as speaker:
-        restrictions = set()
+        network_ids = set()
         for names in (["eth0"], ["eth1"], ["eth0", "eth1"], None):
             await advertise(cluster, "all", interfaces=names)
             expected = None if names is None else tuple(names)
             await until(lambda: interfaces(speaker) == expected)  # noqa: B023
-            restrictions.add(speaker.dataplane.desired_state.vips[0].restriction)
-        assert len(restrictions) == 4, "a different hash for each list"
+            network_ids.add(speaker.dataplane.desired_state.vips[0].network_id)
+        assert len(network_ids) == 4, "a different hash for each list"
 
 
 # --------------------------------------------------------------------------------------- service selector

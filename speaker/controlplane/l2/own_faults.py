@@ -25,10 +25,10 @@ def list_own_faults(dataplane: DataPlaneState, grouped: GroupedVips) -> tuple[Ca
     examples = {vip.group: vip.address for vip in reversed(grouped.vips)}
     for index, address in examples.items():
         group = grouped.groups[index]
-        serving = nodes.judge(node, group.restriction)
+        serving = nodes.judge(node, group.network_id)
         if serving in _ON_LAN and any(node in tier for tier in group.tiers):
             interfaces = _list_interfaces(dataplane, group)
-            faults[group.restriction] = CannotServe(serving.name.lower(), serving.value, address, interfaces)
+            faults[group.network_id] = CannotServe(serving.name.lower(), serving.value, address, interfaces)
     return tuple(faults.values())[:MAX_FAULTS]
 
 

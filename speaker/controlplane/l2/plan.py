@@ -214,9 +214,7 @@ class L2Planner:
                 services[key] = planned
         self._vips.finish(lambda key: services[key].service.created)
         selected = (self._selections[ads].within(zones) for ads, zones in self._groups)
-        groups = tuple(
-            NodeGroup(each.tiers, each.interfaces, each.restriction, each.lan) for each in selected
-        )
+        groups = tuple(NodeGroup(each.tiers, each.interfaces, each.network_id, each.lan) for each in selected)
         grouped = GroupedVips(frozenset(self._nodes), groups, self._vips.vips)
         return L2Plan(grouped, services if updates else self._plan.services, tuple(self._selections))
 

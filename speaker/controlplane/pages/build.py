@@ -187,7 +187,7 @@ class Snapshot:
     def _group(self, group: NodeGroup) -> CandidateGroup:
         nodes = self._dataplane.availability
         unable = frozenset(
-            node for node in nodes.list_impaired() if not nodes.judge(node, group.restriction).verdict
+            node for node in nodes.list_impaired() if not nodes.judge(node, group.network_id).verdict
         )
         return CandidateGroup(group.tiers, unable)
 
@@ -197,7 +197,7 @@ class Snapshot:
         report = SpeakerVip(
             services=vip.services,
             tiers=tuple(map(len, candidates.tiers)) if candidates.placed_on else (),
-            has_interface=self._dataplane.availability.has_interface(self._node, group.restriction),
+            has_interface=self._dataplane.availability.has_interface(self._node, group.network_id),
             wanted_interfaces=group.interfaces or (),
             **asdict(state),
         )

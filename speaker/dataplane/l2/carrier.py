@@ -24,6 +24,8 @@ IPV4, IPV6 = 4, 16
 
 
 class CarrierMonitor:
+    """Tracks since when each interface works, so that a flapping link moves VIPs only once."""
+
     def __init__(self) -> None:
         self._works_since: dict[tuple[str, int], float | None] = {}
         """The time since which each interface works, by its name and the length of the IP addresses; None

@@ -1,6 +1,7 @@
-"""Reads frames from the interfaces, and sends replies and announcements.
+"""Reads frames from the interfaces, and sends ARP and NDP replies and gratuitous ARP.
 
-For an ARP request, `_answer_frames` reads the frame and sends the reply, which `respond.respond_arp` creates.
+For an ARP request, `_handle_frames` reads the frame and sends the reply that `respond.respond_arp` builds.
+After a takeover, `flush` sends the gratuitous ARP.
 """
 
 from __future__ import annotations
@@ -19,7 +20,20 @@ from crier.net.ethernet import BROADCAST, MAX_FRAME
 from crier.net.frame_counters import count_received
 from crier.ops import logs
 from crier.ops.pacing import Wakeup, yield_after
-from speaker.dataplane.l2.answers import (
+from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
+from speaker.dataplane.l2.link_watch import watch_links
+from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
+from speaker.dataplane.l2.respond import (
+    NodeReplied,
+    Reply,
+    ReplyTables,
+    Response,
+    Use,
+    UsedByOther,
+    respond_arp,
+    respond_ndp,
+)
+from speaker.dataplane.l2.responder import (
     CloseLink,
     JoinGroup,
     Layer2,
@@ -27,19 +41,6 @@ from speaker.dataplane.l2.answers import (
     LinkEffect,
     OpenLink,
     Transmission,
-)
-from speaker.dataplane.l2.carrier import IPV4, IPV6, CarrierMonitor
-from speaker.dataplane.l2.link_watch import watch_links
-from speaker.dataplane.l2.links import Excluded, Interfaces, Link, LinkTable, Subnet
-from speaker.dataplane.l2.respond import (
-    AnswerTables,
-    NodeAnswered,
-    Reply,
-    Response,
-    Use,
-    UsedByOther,
-    respond_arp,
-    respond_ndp,
 )
 from speaker.dataplane.l2.routes import Gateway, read_routes
 from speaker.dataplane.l2.sockets import AddressFilter, Full, PacketSockets
@@ -51,7 +52,7 @@ MAX_READS: Final = 64
 """Largest number of frames that are read before other tasks run."""
 
 MAX_SENDS: Final = 32
-"""Largest number of announcements that are sent before other tasks run."""
+"""Largest number of gratuitous ARP transmissions before other tasks run."""
 
 _FULL_PAUSE: Final = 0.01
 _ERROR_PAUSE: Final = 0.1
@@ -62,8 +63,8 @@ _ROUTE_PROBES: Final = 8
 OnUsed = Callable[[bytes, bytes, Use], None]
 """Called when another sender uses a VIP, with the VIP, the MAC address and the kind of use."""
 
-OnNodeAnswered = Callable[[bytes, bytes, str], None]
-"""Called when another node answers a query, with the IP and MAC address and the interface."""
+OnNodeReplied = Callable[[bytes, bytes, str], None]
+"""Called when another node replies to an ARP ping, with the IP address, the MAC address and the interface."""
 
 OnLinksChanged = Callable[[], None]
 """Called when the interfaces, their carriers or their subnets may have changed."""
@@ -77,7 +78,7 @@ OnLinkEvent = Callable[[str, Link], None]
 
 
 class Layer2Driver:
-    """Answers for VIPs and announces them on the interfaces of this node.
+    """Responds to ARP and NDP for VIPs, and sends gratuitous ARP, on the interfaces of this node.
 
     `run` does the work.  The other methods can be called at any time.
     """
@@ -90,7 +91,7 @@ class Layer2Driver:
         on_link_event: OnLinkEvent,
         on_links_changed: OnLinksChanged,
         on_addresses: OnAddresses = lambda _: None,
-        on_node_answered: OnNodeAnswered = lambda *_: None,
+        on_node_replied: OnNodeReplied = lambda *_: None,
     ) -> None:
         self.layer2 = Layer2()
         self.carrier = CarrierMonitor()
@@ -102,7 +103,7 @@ class Layer2Driver:
         """The subnets of the LANs with VIPs.  If this node loses its interface in one, it remembers that."""
         self.counted: set[bytes] = set()
         """VIPs whose frame counters have changed since the set was last cleared."""
-        self._on_used, self._on_node_answered = on_used, on_node_answered
+        self._on_used, self._on_node_replied = on_used, on_node_replied
         self._on_link_event, self._on_links_changed = on_link_event, on_links_changed
         self._on_addresses = on_addresses
         self._node_addresses: dict[str, str] = {}
@@ -112,9 +113,9 @@ class Layer2Driver:
         self._failed: set[int] = set()
         """Indexes of the interfaces whose sockets could not be opened."""
         self._unsent: deque[Transmission] = deque()
-        """Announcements that are due, but did not fit into the buffer of a socket."""
+        """Gratuitous ARP that is due, but did not fit into the buffer of a socket."""
         self._nursery: trio.Nursery | None = None
-        self._wake_announcements = Wakeup()
+        self._gratuitous_due = Wakeup()
         self._wake_reopen = Wakeup()
 
     # --------------------------------------------------------------------------------------- requests
@@ -137,23 +138,24 @@ class Layer2Driver:
     def start_responding(
         self, address: bytes, interfaces: Interfaces, owner: Mapping[str, bytes] | None = None
     ) -> None:
-        """Answer for a VIP; see `Layer2.start_responding`."""
+        """Respond for a VIP; see `Layer2.start_responding`."""
         self._apply(self.layer2.start_responding(address, interfaces, trio.current_time(), owner))
-        self._wake_announcements.set()
+        self._gratuitous_due.set()
 
     def stop_responding(self, address: bytes) -> None:
         self._apply(self.layer2.stop_responding(address))
 
-    def answer_waiting(self) -> None:
-        """Answer the queries that have arrived, before another speaker's message ends the answers for a VIP.
+    def reply_to_pending(self) -> None:
+        """Reply to the requests that have arrived, before a peer's message makes this speaker stop
+        responding.
 
-        That speaker may have read the same queries just before it began to answer.
+        That peer may have read the same requests just before it started to respond.
         """
         for sockets in tuple(self._sockets.values()):
             for sock, respond in ((sockets.arp, respond_arp), (sockets.ndp, respond_ndp)):
                 if sock is not None and sock.fileno() >= 0:
                     with contextlib.suppress(OSError):  # netlink reports the cause
-                        self._answer_frames(sockets, sock, self.layer2.tables(sockets.link.index), respond)
+                        self._handle_frames(sockets, sock, self.layer2.tables(sockets.link.index), respond)
 
     def count_frames(self) -> int:
         """Return the number of frames that this node has received from the LANs with VIPs."""
@@ -163,9 +165,9 @@ class Layer2Driver:
     def stop_gratuitous(self, address: bytes) -> None:
         self.layer2.stop_gratuitous(address)
 
-    def announce(self, address: bytes, rounds: int | None) -> None:
-        self.layer2.announce(address, rounds, trio.current_time())
-        self._wake_announcements.set()
+    def schedule_gratuitous(self, address: bytes, rounds: int | None) -> None:
+        self.layer2.schedule_gratuitous(address, rounds, trio.current_time())
+        self._gratuitous_due.set()
 
     def probe(self, address: bytes, interfaces: Interfaces) -> None:
         """Send a probe for a new VIP.  `on_used` reports hosts that have the address or probe for it."""
@@ -173,13 +175,14 @@ class Layer2Driver:
         self._apply(effects)
         self._send_once(sends)
 
-    def query(self, address: bytes, interfaces: Interfaces) -> bool:
-        """Ask which hosts have an address.  `on_used` reports them.  Return False if nothing was sent.
+    def resolve(self, address: bytes, interfaces: Interfaces) -> bool:
+        """Send an ARP request for an address.  `on_used` reports the replies.  Return False if nothing was
+        sent.
 
-        Routers with proxy ARP answer normal requests, but no probes.  So the request has this node's address,
-        if there is one in the subnet.
+        Routers with proxy ARP reply to normal requests, but not to probes.  So the request has this node's
+        address as its sender, if the node has one in the subnet.
         """
-        sends = self.layer2.query(address, interfaces)
+        sends = self.layer2.resolve(address, interfaces)
         rest = [send for send in sends if len(address) != IPV4 or not self._request(address, send.link)]
         return self._send_once(rest) or len(rest) < len(sends)
 
@@ -190,19 +193,19 @@ class Layer2Driver:
             return sockets is not None and sockets.request_from_kernel_address(address, BROADCAST)
         return False
 
-    def query_node(self, address: bytes, mac: bytes, interfaces: Interfaces = None) -> None:
-        """Send a query to another node for one of its addresses.  `on_node_answered` reports the answer."""
-        self._send_once(self.layer2.query(address, interfaces, mac))
+    def resolve_node(self, address: bytes, mac: bytes, interfaces: Interfaces = None) -> None:
+        """Send an ARP ping to another node.  `on_node_replied` reports the reply."""
+        self._send_once(self.layer2.resolve(address, interfaces, mac))
 
     def refresh_neighbour(self, address: bytes, macs: Iterable[bytes]) -> None:
-        """Let this kernel learn the MAC address of a returning node at once.  Otherwise, after a lost
-        ARP request, it would wait a second before it asks again.
+        """Let this kernel learn the MAC address of a returning node at once.
 
-        With IPv4, the other node's kernel learns this node's address from the same request.  With IPv6 it
-        does not, so the other speaker also calls this.
+        Otherwise, after a lost ARP request, the kernel would wait a second before its next request.  With
+        IPv4, the other node learns this node's address from the same request.  With IPv6 it does not, so its
+        speaker also calls this method.
         """
         if len(address) != IPV4:
-            self.query(address, None)
+            self.resolve(address, None)
             return
         for sockets in self._sockets.values():
             for mac in macs:
@@ -219,29 +222,29 @@ class Layer2Driver:
         return sent
 
     def flush(self) -> int:
-        """Send the announcements that are due, at most `MAX_SENDS`.  Return how many it tried to send.
+        """Send the gratuitous ARP that is due, for at most `MAX_SENDS` VIPs.  Return the number of attempts.
 
-        Those that do not fit into a socket's buffer wait for the next call.
+        Frames that do not fit into a socket's buffer wait for the next call.
         """
         self._unsent.extend(self.layer2.due(trio.current_time(), MAX_SENDS - len(self._unsent)))
         count = len(self._unsent)
         with contextlib.suppress(Full):
             while self._unsent:
-                self._send_announcement(self._unsent[0])
+                self._send_gratuitous(self._unsent[0])
                 self._unsent.popleft()
         return count
 
-    def _send_announcement(self, announcement: Transmission) -> None:
-        """Send the frames of an announcement.  Raises Full if the socket's buffer is full."""
-        if (sockets := self._find_sockets(announcement.link)) is None:
+    def _send_gratuitous(self, gratuitous: Transmission) -> None:
+        """Send one round of gratuitous ARP.  Raises Full if the socket's buffer is full."""
+        if (sockets := self._find_sockets(gratuitous.link)) is None:
             return
-        counters = self.layer2.counters.get(announcement.address)
+        counters = self.layer2.counters.get(gratuitous.address)
         try:
-            for frame in announcement.frames:
+            for frame in gratuitous.frames:
                 sockets.send(frame)
                 if counters is not None:
                     counters.gratuitous_sent += 1
-                    self.counted.add(announcement.address)
+                    self.counted.add(gratuitous.address)
         except OSError as problem:  # netlink reports the cause
             log.info("announcement_not_sent", interface=sockets.link.name, error=problem)
 
@@ -261,7 +264,7 @@ class Layer2Driver:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 await nursery.start(watch_links, self._table, self.update_links)
-                nursery.start_soon(self._send_announcements)
+                nursery.start_soon(self._repeat_gratuitous)
                 nursery.start_soon(self._reopen_failed)
                 task_status.started()
         finally:
@@ -276,7 +279,7 @@ class Layer2Driver:
         addresses = self._table.addresses()
         if addresses != self._node_addresses:
             self._node_addresses = addresses
-            self._on_addresses(addresses)  # first: the node must not answer for them on a new interface
+            self._on_addresses(addresses)  # first: the speaker must not respond for them on a new interface
         routes, self.gateways = read_routes()
         links = self._table.qualified(routes)
         self.lan_links = tuple(link for link in links if link.on_lan)
@@ -284,7 +287,7 @@ class Layer2Driver:
         self.carrier.update(links, now)
         self.subnets = self._find_subnets(links, routes, now)
         self._on_links_changed()
-        self._wake_announcements.set()
+        self._gratuitous_due.set()
 
     def _find_subnets(
         self, links: Iterable[Link], routes: Mapping[int, AbstractSet[Subnet]], now: float
@@ -325,10 +328,10 @@ class Layer2Driver:
                     return self._node_addresses.get(source, "")
         return ""
 
-    async def _send_announcements(self) -> None:
+    async def _repeat_gratuitous(self) -> None:
         while True:
             deadline = trio.current_time() + _FULL_PAUSE if self._unsent else self.layer2.next_deadline()
-            await self._wake_announcements.wait(deadline)
+            await self._gratuitous_due.wait(deadline)
             began = trio.current_time()
             self.flush()
             await yield_after(began)
@@ -344,7 +347,7 @@ class Layer2Driver:
                     self._open(link)
 
     async def _listen(
-        self, sockets: PacketSockets, sock: socket.socket, respond: Callable[[bytes, AnswerTables], Response]
+        self, sockets: PacketSockets, sock: socket.socket, respond: Callable[[bytes, ReplyTables], Response]
     ) -> None:
         tables = self.layer2.tables(sockets.link.index)
         while sock.fileno() >= 0:  # it may be closed during a pause
@@ -354,7 +357,7 @@ class Layer2Driver:
                 return
             began = trio.current_time()
             try:
-                more = self._answer_frames(sockets, sock, tables, respond)
+                more = self._handle_frames(sockets, sock, tables, respond)
             except OSError as problem:  # the interface went down
                 log.info("interface_error", interface=sockets.link.name, error=problem)
                 await trio.sleep(_ERROR_PAUSE)
@@ -362,14 +365,14 @@ class Layer2Driver:
             if more:
                 await yield_after(began)
 
-    def _answer_frames(
+    def _handle_frames(
         self,
         sockets: PacketSockets,
         sock: socket.socket,
-        tables: AnswerTables,
-        respond: Callable[[bytes, AnswerTables], Response],
+        tables: ReplyTables,
+        respond: Callable[[bytes, ReplyTables], Response],
     ) -> bool:
-        """Read and answer waiting frames.  Return True if there may be more.
+        """Read the waiting frames, and reply to them.  Return True if there may be more.
 
         Raises OSError if the interface fails.
         """
@@ -391,8 +394,8 @@ class Layer2Driver:
                 if response.reply is not None:
                     self._send(sockets, response.reply)
                 self._on_used(response.address, response.mac, response.use)
-            elif isinstance(response, NodeAnswered):
-                self._on_node_answered(response.address, response.mac, sockets.link.name)
+            elif isinstance(response, NodeReplied):
+                self._on_node_replied(response.address, response.mac, sockets.link.name)
         return True
 
     @staticmethod

@@ -1,11 +1,10 @@
-"""Decides when to send the gratuitous ARP and NDP announcements of each VIP.
+"""Schedules the gratuitous ARP of each VIP, and the unsolicited neighbor advertisements for IPv6.
 
-As in MetalLB, a VIP is announced at once and then every 1.1 s, five times in all.  Linux accepts one update
-of a neighbor per second (`locktime`), so it accepts each of these announcements.  Two more announcements
-follow soon after the first one.  Otherwise, if the first one was lost, traffic would go to a dead node for
-another second.
+As in MetalLB, the first frame leaves at once and then one every 1.1 s, five in all.  Linux accepts one update
+of a neighbor entry per second (`locktime`), so it accepts each of these frames.  Two more frames follow soon
+after the first.  Otherwise, if the first was lost, traffic would go to a dead node for another second.
 
-A request to announce a VIP again takes effect at once, but at most every `MIN_INTERVAL` seconds.
+A request to repeat the gratuitous ARP takes effect at once, but at most every `MIN_INTERVAL` seconds.
 """
 
 from __future__ import annotations
@@ -19,12 +18,13 @@ from typing import Final, Generic, TypeVar
 
 INTERVAL: Final = 1.1
 GAPS: Final = (0.05, 0.15, 0.9, INTERVAL, INTERVAL, INTERVAL)
-"""Seconds between the announcements of a VIP that this node has taken over."""
+"""Seconds between the rounds of gratuitous ARP after a takeover."""
 ROUNDS: Final = 1 + len(GAPS)
-"""Number of these announcements."""
+"""Number of these rounds."""
 MIN_INTERVAL: Final = 0.05
-"""Shortest time in seconds between two announcements of a VIP.  Ten members that return together request ten
-announcements, but one is enough."""
+"""Shortest time in seconds between two rounds for a VIP.  Ten peers that return together request ten rounds,
+but one is enough.
+"""
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -32,15 +32,15 @@ Key = TypeVar("Key", bound=Hashable)
 @dataclass(slots=True)
 class _Run:
     left: int
-    """Number of announcements that are still to be sent."""
+    """Number of rounds that are still to be sent."""
     due_at: float
     ticket: int
     """Number of the valid queue entry.  Older entries of the same key are ignored."""
     sent_at: float = -float("inf")
 
 
-class AnnouncementSchedule(Generic[Key]):
-    """The announcements that are still to be sent.  First announcements are sent before repeated ones."""
+class GratuitousSchedule(Generic[Key]):
+    """The rounds of gratuitous ARP that are still to be sent.  First rounds leave before repetitions."""
 
     def __init__(self) -> None:
         self._runs: dict[Key, _Run] = {}
@@ -55,10 +55,7 @@ class AnnouncementSchedule(Generic[Key]):
         return len(self._runs)
 
     def start(self, key: Key, now: float, rounds: int = ROUNDS) -> None:
-        """Announce `key` now, and then repeat the announcement until it was sent `rounds` times.
-
-        `rounds`: 1 to `ROUNDS`.
-        """
+        """Schedule `rounds` rounds for `key`, from 1 to `ROUNDS`.  The first is due now."""
         run = self._runs.get(key)
         if run is not None:
             run.left = max(run.left, rounds)
@@ -73,7 +70,7 @@ class AnnouncementSchedule(Generic[Key]):
         self._runs.pop(key, None)
 
     def due(self, now: float, limit: int) -> list[Key]:
-        """Return at most `limit` keys to announce now.  The caller must announce them."""
+        """Return at most `limit` keys whose next round is due.  The caller must send their frames."""
         keys: list[Key] = []
         while self._fresh and len(keys) < limit:
             ticket, key = self._fresh.popleft()
@@ -99,7 +96,7 @@ class AnnouncementSchedule(Generic[Key]):
         heapq.heappush(self._repeats, (run.due_at, ticket, key))
 
     def next_deadline(self) -> float:
-        """Return the time of the next announcement.  It may be in the past.  Infinity: there is none."""
+        """Return the time of the next round, which may be in the past; infinity if there is none."""
         while self._fresh and not self._valid(*self._fresh[0]):
             self._fresh.popleft()
         if self._fresh:

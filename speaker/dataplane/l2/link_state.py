@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.carrier import IPV4, CarrierMonitor
 from speaker.dataplane.l2.links import Link
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.ipc.messages import Vip
 
@@ -22,4 +22,4 @@ class LinkState(msgspec.Struct, frozen=True):
         if vip.in_subnet:
             return not self.subnets.works(address, names, parse_subnets(vip.subnets))
         # VIPs of both IP versions have the restriction 0, and must not fail together.
-        return self.carrier.lost(names, now, len(address) if vip.restriction else IPV4)
+        return self.carrier.lost(names, now, len(address) if vip.network_id else IPV4)

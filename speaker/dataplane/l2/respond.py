@@ -56,41 +56,41 @@ class UsedByOther(NamedTuple):
     """The reply to the frame, if it is also a request."""
 
 
-class NodeAnswered(NamedTuple):
-    """Another node has answered a query for one of its own addresses."""
+class NodeReplied(NamedTuple):
+    """Another node has replied to an ARP ping."""
 
     address: bytes
     mac: bytes
 
 
-Response: TypeAlias = Reply | UsedByOther | NodeAnswered | Drop
+Response: TypeAlias = Reply | UsedByOther | NodeReplied | Drop
 
 
 @dataclass(slots=True)
-class AnswerTables:
-    """The prepared answers of one interface.  The tables change with the desired state and the interfaces."""
+class ReplyTables:
+    """The prepared replies of one interface.  The tables change with the desired state and the interfaces."""
 
     mac: bytes
     arp: Mapping[bytes, bytes] = field(default_factory=dict)
     """For each IPv4 address, the part of the reply that is the same for all requests."""
     ndp: Mapping[bytes, ndp.Template] = field(default_factory=dict)
     """For each IPv6 address, the advertisement without its destination."""
-    answered: AbstractSet[bytes] = frozenset()
-    """Addresses that this node answers for on any interface."""
+    responding: AbstractSet[bytes] = frozenset()
+    """Addresses for which this speaker responds on any interface."""
     vips: AbstractSet[bytes] = frozenset()
     """All VIPs of the cluster.  Messages in which other senders use them are reported."""
     probed: AbstractSet[bytes] = frozenset()
     """Addresses for which this node sends probes."""
-    queried_nodes: AbstractSet[bytes] = frozenset()
-    """Addresses of other nodes for which this node sends queries."""
+    pinged_nodes: AbstractSet[bytes] = frozenset()
+    """Addresses of the nodes that get ARP pings."""
     own_macs: AbstractSet[bytes] = frozenset()
     """MAC addresses of all interfaces of this node, since two may be on one network."""
 
     def refusal(self, address: bytes) -> Drop:
-        return Drop.NOT_MATCH_INTERFACE if address in self.answered else Drop.ANNOUNCE_IP
+        return Drop.NOT_MATCH_INTERFACE if address in self.responding else Drop.ANNOUNCE_IP
 
 
-def respond_arp(frame: bytes, tables: AnswerTables) -> Response:
+def respond_arp(frame: bytes, tables: ReplyTables) -> Response:
     """Decide how to respond to an Ethernet frame with an ARP message."""
     try:
         message = arp.decode(frame)
@@ -109,8 +109,8 @@ def respond_arp(frame: bytes, tables: AnswerTables) -> Response:
         )
     if isinstance(reply, bytes):
         return Reply(message.target_ip, reply)
-    if reply is Drop.ARP_REPLY and message.sender_ip in tables.queried_nodes:
-        return NodeAnswered(message.sender_ip, message.sender_mac)
+    if reply is Drop.ARP_REPLY and message.sender_ip in tables.pinged_nodes:
+        return NodeReplied(message.sender_ip, message.sender_mac)
     if (
         message.target_ip in tables.probed
         and message.operation == arp.Operation.REQUEST
@@ -122,7 +122,7 @@ def respond_arp(frame: bytes, tables: AnswerTables) -> Response:
     return reply
 
 
-def _arp_reply(message: arp.Arp, tables: AnswerTables) -> bytes | Drop:
+def _arp_reply(message: arp.Arp, tables: ReplyTables) -> bytes | Drop:
     if message.operation != arp.Operation.REQUEST:
         return Drop.ARP_REPLY
     if message.ether_destination not in (BROADCAST, tables.mac):
@@ -133,7 +133,7 @@ def _arp_reply(message: arp.Arp, tables: AnswerTables) -> bytes | Drop:
     return arp.reply(middle, message.sender_mac, message.sender_ip)
 
 
-def respond_ndp(frame: bytes, tables: AnswerTables) -> Response:
+def respond_ndp(frame: bytes, tables: ReplyTables) -> Response:
     """Decide how to respond to an Ethernet frame with a neighbor message."""
     try:
         message = ndp.decode(frame)
@@ -152,10 +152,10 @@ def respond_ndp(frame: bytes, tables: AnswerTables) -> Response:
     return _ndp_reply(message, tables)
 
 
-def _used_by_advertiser(message: ndp.NeighbourAdvertisement, tables: AnswerTables) -> Response:
+def _used_by_advertiser(message: ndp.NeighbourAdvertisement, tables: ReplyTables) -> Response:
     to_group = is_group(message.ether_destination)
-    if message.target in tables.queried_nodes and message.ether_destination == tables.mac:
-        return NodeAnswered(message.target, message.target_link_layer or message.ether_source)
+    if message.target in tables.pinged_nodes and message.ether_destination == tables.mac:
+        return NodeReplied(message.target, message.target_link_layer or message.ether_source)
     if message.target not in tables.vips or not (to_group or message.ether_destination == tables.mac):
         return Drop.MESSAGE_TYPE
     mac = message.target_link_layer or message.ether_source
@@ -164,7 +164,7 @@ def _used_by_advertiser(message: ndp.NeighbourAdvertisement, tables: AnswerTable
     return UsedByOther(message.target, mac, Use.ANNOUNCED if to_group else Use.ANSWERED)
 
 
-def _ndp_reply(message: ndp.NeighbourSolicitation, tables: AnswerTables) -> Response:
+def _ndp_reply(message: ndp.NeighbourSolicitation, tables: ReplyTables) -> Response:
     to_group = is_group(message.ether_destination)
     if not to_group and message.ether_destination != tables.mac:
         return Drop.ETHERNET_DESTINATION
@@ -181,7 +181,7 @@ def _ndp_reply(message: ndp.NeighbourSolicitation, tables: AnswerTables) -> Resp
     return Reply(message.target, ndp.advertise(template, asker, message.source))
 
 
-def _respond_to_probe(message: ndp.NeighbourSolicitation, tables: AnswerTables) -> Response:
+def _respond_to_probe(message: ndp.NeighbourSolicitation, tables: ReplyTables) -> Response:
     """Respond to the duplicate address detection of another host (RFC 4862 sections 5.4.3 and 5.4.4)."""
     if message.target in tables.ndp:
         # The asker has no address yet, so the advertisement goes to all nodes (RFC 4861 section 7.2.4).

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, get_args
 
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Interfaces
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.subnets import Subnets, parse_subnets
 from speaker.dataplane.ownership.election import OwnerElection
 from speaker.dataplane.ownership.retransmits import RecordRetransmitter

@@ -415,12 +415,12 @@ class Ownership:
         successors = (self._election.find_speaker(vip.entry, without=node) for vip in sample)
         return {name for name in successors if name is not None}
 
-    def list_examples(self, restriction: int, *, is_ipv6: bool | None = None) -> dict[str, str]:
+    def list_examples(self, network_id: int, *, is_ipv6: bool | None = None) -> dict[str, str]:
         """Return one VIP of each node that owns VIPs in a network.  `is_ipv6` None: of either IP version."""
         return {
             vip.owner: vip.address
             for vip in self._vips.values()
-            if vip.owner and vip.entry.restriction == restriction and is_ipv6 in (None, ":" in vip.address)
+            if vip.owner and vip.entry.network_id == network_id and is_ipv6 in (None, ":" in vip.address)
         }
 
     def is_witness(self, address: str) -> bool:

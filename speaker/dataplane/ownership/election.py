@@ -154,11 +154,11 @@ class OwnerElection:
 
     def can_respond(self, speaker: str, vip: Vip) -> bool:
         """Return whether a speaker runs, and an interface of its node works for the VIP."""
-        return self.peers.can_respond(speaker, vip.restriction)
+        return self.peers.can_respond(speaker, vip.network_id)
 
     def reaches(self, node: str, vip: Vip, interfaces: Interfaces) -> bool:
         """Return whether a node's speaker can respond for the VIP, or its kernel replies on `interfaces`."""
-        if not self.peers.works(node, vip.restriction):
+        if not self.peers.works(node, vip.network_id):
             return False
         return node not in self.peers.away or is_on_lan(self.peers.away_macs.get(node, ()), interfaces)
 
@@ -170,7 +170,7 @@ class OwnerElection:
 
     def has_interface(self, entries: Iterable[Vip]) -> bool:
         """Return whether an interface of this node works for one of these entries."""
-        return any(self.peers.has_interface(self.me, entry.restriction) for entry in entries)
+        return any(self.peers.has_interface(self.me, entry.network_id) for entry in entries)
 
     def list_speakers(self, vip: Vip, without: str | None = None) -> Iterator[str]:
         """Yield the candidates whose speaker can respond for the VIP."""
@@ -200,7 +200,7 @@ class OwnerElection:
         if not vip.tiers:  # MetalLB's election
             return next(self.list_speakers(vip, without), None)
         others = (name for name in vip.candidates if name != without)
-        return find_speaker(self.peers, others, vip.restriction)
+        return find_speaker(self.peers, others, vip.network_id)
 
     def find_desired_node(self, state: VipState) -> str | None:
         """Return the node that should own a VIP; None if none can.
@@ -212,7 +212,7 @@ class OwnerElection:
         moves = vip.candidates[0] != state.first_candidate_at_takeover or (
             node == self.me and state.address in self.provisional
         )
-        return find_owner(self.peers, vip.candidates, vip.restriction, vip.tiers, node, moves=moves)
+        return find_owner(self.peers, vip.candidates, vip.network_id, vip.tiers, node, moves=moves)
 
 
 def _is_cut_off(connectivity: Connectivity) -> bool:

@@ -85,8 +85,8 @@ class Facts(msgspec.Struct, kw_only=True, gc=False):
 def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
     """Return the facts about a VIP."""
     election, record = context.election, vip.record or NO_RECORD
-    me, peers, restriction = election.me, election.peers, vip.entry.restriction
-    owner_works = peers.works(record.node, restriction)
+    me, peers, network_id = election.me, election.peers, vip.entry.network_id
+    owner_works = peers.works(record.node, network_id)
     facts = Facts(
         me=me,
         has_joined=context.may_respond,
@@ -98,8 +98,8 @@ def collect_facts(context: Context, vip: VipState, now: float) -> Facts:
         record=record,
         is_untried=context.is_untried(vip),
         owner_works=owner_works,
-        owner_runs=peers.can_respond(record.node, restriction),
-        responder_runs=record.speaker not in ("", me) and peers.can_respond(record.speaker, restriction),
+        owner_runs=peers.can_respond(record.node, network_id),
+        responder_runs=record.speaker not in ("", me) and peers.can_respond(record.speaker, network_id),
     )
     if record.speaker not in ("", me) and now < vip.self_reported_at + TURN_TIMEOUT:
         # After a partition, the responder's record can arrive before gossip knows that the responder is back.

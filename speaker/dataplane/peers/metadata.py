@@ -106,7 +106,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     unable: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNABLE)
     ] = ()
-    """Values of `Vip.restriction` for which this node has no working interface now, from `list_unable`."""
+    """Values of `Vip.network_id` for which this node has no working interface now, from `list_unable`."""
     addresses: Annotated[
         tuple[Annotated[bytes, msgspec.Meta(max_length=16)], ...], msgspec.Meta(max_length=MAX_MACS)
     ] = ()
@@ -138,7 +138,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     unheard: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
-    """Values of `Vip.restriction` for which peers get no ARP replies from this node (`self_check`)."""
+    """Values of `Vip.network_id` for which peers get no ARP replies from this node (`self_check`)."""
     cut_off: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_UNHEARD)
     ] = ()
@@ -148,7 +148,7 @@ class MemberMetadata(msgspec.Struct, frozen=True, array_like=True):
     missing: Annotated[
         tuple[Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)], ...], msgspec.Meta(max_length=MAX_MISSING)
     ] = ()
-    """Values of `Vip.restriction` that name only interfaces which this node never had."""
+    """Values of `Vip.network_id` that name only interfaces which this node never had."""
     failover_ms: Annotated[int, msgspec.Meta(ge=0, lt=1 << 32)] = 0
     """The speaker's `--failover-time` in milliseconds; 0 for the default."""
 
@@ -220,13 +220,13 @@ def list_macs(links: Sequence[Link], addresses: Mapping[str, bytes]) -> dict[byt
     return macs | {mac: address for mac, address in ports.items() if mac not in macs}
 
 
-def list_unable(failed: AbstractSet[int], restrictions: AbstractSet[int]) -> tuple[int, ...]:
+def list_unable(failed: AbstractSet[int], network_ids: AbstractSet[int]) -> tuple[int, ...]:
     """Return the value of `MemberMetadata.unable`.
 
-    `failed`: the `restrictions` for which no interface works.  If more than `MAX_UNABLE` have failed and as
+    `failed`: the `network_ids` for which no interface works.  If more than `MAX_UNABLE` have failed and as
     many still work, the result omits some.
     """
-    working = restrictions - failed
+    working = network_ids - failed
     if len(failed) > MAX_UNABLE > len(working):
         return (*sorted(working), ALL_BUT)
     return tuple(sorted(failed))[:MAX_UNABLE]

@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from memberlist import Node, State
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.links import Interfaces, is_selected
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.peers import metadata as member_metadata
 from speaker.dataplane.peers.away_nodes import AwayNodes, Peer, Target
 from speaker.dataplane.peers.mac_table import MemberMacs

@@ -14,9 +14,9 @@ import trio
 from crier.ops import logs
 from memberlist import Statistics
 from speaker.dataplane.bfd import Sessions
-from speaker.dataplane.l2.answers import Layer2, pack
 from speaker.dataplane.l2.driver import Layer2Driver
 from speaker.dataplane.l2.links import Subnet
+from speaker.dataplane.l2.responder import Layer2, pack
 from speaker.dataplane.l2.routes import Gateway
 from speaker.dataplane.own_state import OwnState
 from speaker.dataplane.ownership.core import Ownership

@@ -63,7 +63,7 @@ class _Test:
 class Change:
     """This node is cut off from the LAN of a VIP, or is back there."""
 
-    restriction: int
+    network_id: int
     address: str
     is_cut_off: bool
 
@@ -82,7 +82,7 @@ class CutOffTest:
         """For each VIP, the speakers that want to know whether this one gets an answer, and since when."""
 
     @property
-    def restrictions(self) -> tuple[int, ...]:
+    def network_ids(self) -> tuple[int, ...]:
         """See `MemberMetadata.cut_off`."""
         return tuple(self._tests)
 
@@ -97,15 +97,15 @@ class CutOffTest:
         # Without a common subnet, the VIP may be on another LAN than this node and its clients.
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return {}
-        restriction = vip.entry.restriction
-        if restriction in self._tests or now < self._quiet_until.get(restriction, now):
+        network_id = vip.entry.network_id
+        if network_id in self._tests or now < self._quiet_until.get(network_id, now):
             return {}
-        if not self._ownership.peers.has_interface(self._ownership.me, restriction):
+        if not self._ownership.peers.has_interface(self._ownership.me, network_id):
             return {}  # the cause is known, and the node would stay out after its carrier has returned
-        self._quiet_until[restriction] = now + SUSPICION_TIMEOUT
-        examples = self._ownership.list_examples(restriction)
+        self._quiet_until[network_id] = now + SUSPICION_TIMEOUT
+        examples = self._ownership.list_examples(network_id)
         own = examples.pop(self._ownership.me, None)
-        self._suspicions[restriction] = _Suspicion(now, address, own, self._query(examples.values(), now))
+        self._suspicions[network_id] = _Suspicion(now, address, own, self._query(examples.values(), now))
         others = speakers - {self._ownership.me}
         ordered = dict.fromkeys(
             name for name in chain(vip.entry.candidates, sorted(others)) if name in others
@@ -122,9 +122,9 @@ class CutOffTest:
 
     def other_got_answer(self, address: str) -> None:
         """Handle the report of another speaker that it gets an answer for a VIP."""
-        for restriction, suspicion in tuple(self._suspicions.items()):
+        for network_id, suspicion in tuple(self._suspicions.items()):
             if address == suspicion.own:
-                del self._suspicions[restriction]
+                del self._suspicions[network_id]
             elif address == suspicion.address:
                 suspicion.lan_works = True
 
@@ -137,37 +137,37 @@ class CutOffTest:
     def decide(
         self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float
     ) -> list[Change]:
-        """Update `restrictions`, and return the changes.  `unheard`: see `Availability.unheard`."""
+        """Update `network_ids`, and return the changes.  `unheard`: see `Availability.unheard`."""
         changes = [*filter(None, (self._test_again(each, now) for each in tuple(self._tests)))]
-        for restriction, suspicion in tuple(self._suspicions.items()):
+        for network_id, suspicion in tuple(self._suspicions.items()):
             has_room = len(self._tests) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, restriction, speakers, unheard)
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
             if now >= suspicion.since + SUSPICION_TIMEOUT or self._find_answered(
                 suspicion.compared, suspicion.since
             ):
-                del self._suspicions[restriction]
+                del self._suspicions[network_id]
             elif is_allowed and _is_proven(suspicion, now):
-                del self._suspicions[restriction]
-                self._tests[restriction] = _Test(now)
-                self._hold_downs.setdefault(restriction, HoldDown()).fail(now)
-                changes.append(Change(restriction, suspicion.address, is_cut_off=True))
+                del self._suspicions[network_id]
+                self._tests[network_id] = _Test(now)
+                self._hold_downs.setdefault(network_id, HoldDown()).fail(now)
+                changes.append(Change(network_id, suspicion.address, is_cut_off=True))
         return changes
 
-    def _test_again(self, restriction: int, now: float) -> Change | None:
+    def _test_again(self, network_id: int, now: float) -> Change | None:
         """Evaluate the last queries on a LAN from which this node is cut off, and request the next ones."""
-        test, hold_down = self._tests[restriction], self._hold_downs[restriction]
+        test, hold_down = self._tests[network_id], self._hold_downs[network_id]
         if now < test.at + RETRY_INTERVAL:
             return None
         if answered := self._find_answered(test.addresses, test.at):
             hold_down.succeed(now)
         else:
             hold_down.fail(now)
-        examples = self._ownership.list_examples(restriction)
+        examples = self._ownership.list_examples(network_id)
         if not hold_down.is_down or not examples:  # without VIPs, nothing could ever end the fault
-            del self._tests[restriction]
-            return Change(restriction, answered, is_cut_off=False)
+            del self._tests[network_id]
+            return Change(network_id, answered, is_cut_off=False)
         examples.pop(self._ownership.me, None)
-        self._tests[restriction] = _Test(now, self._query(examples.values(), now))
+        self._tests[network_id] = _Test(now, self._query(examples.values(), now))
         return None
 
     def _find_answered(self, addresses: Iterable[str], since: float) -> str:

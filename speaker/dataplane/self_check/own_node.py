@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 
-from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership import messages
 from speaker.dataplane.ownership.core import Ownership
 from speaker.dataplane.ownership.effects import Effect, ReportEvent, SendGossip
@@ -28,12 +28,12 @@ class OwnNodeTests:
     @property
     def cut_off(self) -> tuple[int, ...]:
         """See `MemberMetadata.cut_off`."""
-        return self._cut_off.restrictions
+        return self._cut_off.network_ids
 
     @property
     def unheard(self) -> tuple[int, ...]:
         """See `MemberMetadata.unheard`.  Older speakers read only this list."""
-        return tuple(dict.fromkeys((*self.cut_off, *self._unheard.restrictions)))[:MAX_UNHEARD]
+        return tuple(dict.fromkeys((*self.cut_off, *self._unheard.network_ids)))[:MAX_UNHEARD]
 
     @property
     def _speakers(self) -> AbstractSet[str]:
@@ -59,7 +59,7 @@ class OwnNodeTests:
             if change.is_cut_off:
                 effects.append(ReportEvent("cut_off", change.address, cut_off.ADVICE))
             else:
-                self._unheard.forget(change.restriction)  # it was unheard only because it was cut off
+                self._unheard.forget(change.network_id)  # it was unheard only because it was cut off
                 effects.append(ReportEvent("connected", change.address, "this node is no longer cut off"))
         return effects
 

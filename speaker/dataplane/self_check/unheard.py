@@ -44,7 +44,7 @@ class UnheardOwner:
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}
-        self.restrictions: tuple[int, ...] = ()
+        self.network_ids: tuple[int, ...] = ()
         """See `MemberMetadata.unheard`."""
 
     def reported(self, address: str, witness: str, speakers: AbstractSet[str], now: float) -> list[str]:
@@ -57,14 +57,14 @@ class UnheardOwner:
         if vip is None or not (vip.entry.tiers and vip.entry.in_subnet):
             return []
         others = [name for name in vip.entry.candidates if name in speakers and name != self._ownership.me]
-        restriction = vip.entry.restriction
-        if witness not in others or restriction in self.restrictions:
+        network_id = vip.entry.network_id
+        if witness not in others or network_id in self.network_ids:
             return []
-        suspicion = self._suspicions.get(restriction)
+        suspicion = self._suspicions.get(network_id)
         if suspicion is not None and now < suspicion.since + SUSPICION_TIMEOUT:
             suspicion.witnesses.add(witness)
             return []
-        suspicion = self._suspicions[restriction] = _Suspicion(
+        suspicion = self._suspicions[network_id] = _Suspicion(
             address, now, self._list_similar(vip), {witness}
         )
         for each in suspicion.compared:
@@ -75,29 +75,29 @@ class UnheardOwner:
 
     def _list_similar(self, vip: VipState) -> tuple[str, ...]:
         """Return one VIP for each of some other nodes, with the same LAN and IP version."""
-        found = self._ownership.list_examples(vip.entry.restriction, is_ipv6=":" in vip.address)
+        found = self._ownership.list_examples(vip.entry.network_id, is_ipv6=":" in vip.address)
         found.pop(self._ownership.me, None)
         return tuple(found.values())[:MAX_ASKED]
 
     def decide(self, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]], now: float) -> str:
-        """Return the VIP because of which `restrictions` has grown; "" if it has not.
+        """Return the VIP because of which `network_ids` has grown; "" if it has not.
 
         `unheard`: see `Availability.unheard`.
         """
-        for restriction, suspicion in tuple(self._suspicions.items()):
-            has_room = len(self.restrictions) < MAX_UNHEARD
-            is_allowed = has_room and may_give_up(self._ownership.me, restriction, speakers, unheard)
+        for network_id, suspicion in tuple(self._suspicions.items()):
+            has_room = len(self.network_ids) < MAX_UNHEARD
+            is_allowed = has_room and may_give_up(self._ownership.me, network_id, speakers, unheard)
             if now >= suspicion.since + SUSPICION_TIMEOUT:
-                del self._suspicions[restriction]
+                del self._suspicions[network_id]
             elif is_allowed and len(suspicion.witnesses) >= WITNESSES and self._are_others_heard(suspicion):
-                del self._suspicions[restriction]
-                self.restrictions += (restriction,)
+                del self._suspicions[network_id]
+                self.network_ids += (network_id,)
                 return suspicion.address
         return ""
 
-    def forget(self, restriction: int) -> None:
+    def forget(self, network_id: int) -> None:
         """Undo the decision about a network, because another test has shown that the fault is gone."""
-        self.restrictions = tuple(each for each in self.restrictions if each != restriction)
+        self.network_ids = tuple(each for each in self.network_ids if each != network_id)
 
     def _are_others_heard(self, suspicion: _Suspicion) -> bool:
         if not suspicion.compared:
@@ -106,8 +106,8 @@ class UnheardOwner:
 
 
 def may_give_up(
-    me: str, restriction: int, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]]
+    me: str, network_id: int, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]]
 ) -> bool:
     """Return whether most speakers remain in a network if this one gives up.  Else the test is suspect."""
-    given_up = {name for name, network in unheard if network == restriction and name in speakers}
+    given_up = {name for name, network in unheard if network == network_id and name in speakers}
     return 2 * len(given_up | {me}) < len(speakers)

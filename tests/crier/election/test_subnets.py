@@ -83,7 +83,7 @@ def test_without_a_subnet_for_the_vip_or_with_metallbs_election_all_nodes_are_ca
     known = dict.fromkeys("abc", IN_V4) | {"d": ""}
     for found in (planned(known, ELSEWHERE), planned(known, V4, metallb_election=True), planned({}, V4)):
         (vip,) = found.vips
-        assert (set(vip.candidates), vip.restriction, vip.in_subnet) == (set("abcd"), 0, False)
+        assert (set(vip.candidates), vip.network_id, vip.in_subnet) == (set("abcd"), 0, False)
 
 
 def test_only_interfaces_that_the_advertisement_selects_count() -> None:
@@ -100,12 +100,12 @@ def test_a_drained_node_keeps_the_vip_in_its_subnet_but_one_that_never_announces
     assert set(decided(known, V4, nodeSelectors=on_node("a", "c")).candidates) == set("ac")
 
 
-def test_all_nodes_have_the_same_restriction_for_a_subnet() -> None:
+def test_all_nodes_have_the_same_network_id_for_a_subnet() -> None:
     known = {"a": "", "b": f"{IN_V4},{IN_V6}", "c": IN_V4, "d": f"{IN_V4},{IN_V6}"}
-    each = {decided(known, V4, me=me).restriction for me in "abcd"}
+    each = {decided(known, V4, me=me).network_id for me in "abcd"}
     assert len(each) == 1
     others = {
-        decided(known, *ips, interfaces=names).restriction
+        decided(known, *ips, interfaces=names).network_id
         for ips in ([V4], [V6], [V4, V6])
         for names in ([], ["eth0", "bond1"])
     }

@@ -50,7 +50,7 @@ async def configure(plane: DataPlane, leaving: tuple[str, ...] = ()) -> None:
 
 async def test_a_take_over_queries_the_lost_node_and_reads_the_frame_counter(plane, members) -> None:
     queries = []
-    plane.l2.query_node = lambda *query: queries.append(query)
+    plane.l2.resolve_node = lambda *query: queries.append(query)
     plane.l2.count_frames = lambda: int(1000 * trio.current_time())
     plane.gossip._joined()
     await trio.sleep(1.0)
@@ -87,7 +87,7 @@ async def test_the_state_of_the_bpf_program_reaches_the_core(plane) -> None:
 
 
 async def test_a_request_for_a_self_check_wakes_the_timers(plane) -> None:
-    plane.l2.query = lambda *_: True
+    plane.l2.resolve = lambda *_: True
     plane.gossip._joined()
     await trio.sleep(30.0)
     asked_at = trio.current_time()

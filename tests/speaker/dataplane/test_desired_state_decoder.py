@@ -49,14 +49,14 @@ def read(message: DesiredState, by: DesiredStateDecoder | None = None) -> Decode
     return state
 
 
-def test_the_decoded_state_has_all_entries_addresses_and_restrictions() -> None:
-    both = (*desired().vips, *desired(candidates=("b",), interfaces=("eth1",), restriction=7).vips)
-    sixth = desired(address="2001:db8::1", restriction=9, interfaces=("eth0",)).vips
+def test_the_decoded_state_has_all_entries_addresses_and_network_ids() -> None:
+    both = (*desired().vips, *desired(candidates=("b",), interfaces=("eth1",), network_id=7).vips)
+    sixth = desired(address="2001:db8::1", network_id=9, interfaces=("eth0",)).vips
     more = desired(address="192.0.2.2").vips
     state = read(DesiredState(1, (*both, *sixth, *more)))
     assert state.entries == {"192.0.2.1": both, "2001:db8::1": sixth, "192.0.2.2": more}
     assert set(state.texts.values()) == state.entries.keys()
-    assert state.restrictions == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
+    assert state.network_ids == {0: {4: both[0]}, 9: {16: sixth[0]}}, "of 7 we are no candidate"
 
 
 @pytest.mark.parametrize(

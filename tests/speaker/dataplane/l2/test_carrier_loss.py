@@ -60,7 +60,7 @@ def test_another_node_takes_over_when_the_interface_has_no_carrier(tmp_path: Pat
             dataplane(a, tmp_path / "a", gossip=True) as first,
             dataplane(b, tmp_path / "b", gossip=True) as second,
         ):
-            vip = {"address": VIP, "candidates": ("a", "b"), "interfaces": ["eth1"], "restriction": 7}
+            vip = {"address": VIP, "candidates": ("a", "b"), "interfaces": ["eth1"], "network_id": 7}
             for running in (first, second):
                 running.set_vips(vip, seeds=(a.ipv4, b.ipv4))
             first.until_answering(VIP)

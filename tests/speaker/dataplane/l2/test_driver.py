@@ -21,11 +21,11 @@ from crier.net import rtnetlink as netlink
 from memberlist import Config, UserMessage
 from speaker.dataplane.dataplane import DataPlane
 from speaker.dataplane.l2 import driver as module
-from speaker.dataplane.l2.answers import pack
 from speaker.dataplane.l2.driver import MAX_SENDS, Layer2Driver
 from speaker.dataplane.l2.gratuitous import ROUNDS
 from speaker.dataplane.l2.link_watch import LinkFollower, read_messages
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.l2.sockets import AddressFilter, Full
 from speaker.dataplane.ownership.messages import Records, encode
 from speaker.dataplane.ownership.record import Record, group
@@ -129,7 +129,7 @@ async def test_announcements_wait_while_an_interface_is_full(
 ) -> None:
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
-            nursery.start_soon(driver._send_announcements)
+            nursery.start_soon(driver._repeat_gratuitous)
             fake_sockets.trouble["eth0"] = Full()
             for number in range(200):
                 driver.start_responding(pack(f"192.0.2.{number}"), None)
@@ -148,7 +148,7 @@ async def test_a_failing_interface_does_not_delay_the_others(
 ) -> None:
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0, ETH1) as (driver, _):
-            nursery.start_soon(driver._send_announcements)
+            nursery.start_soon(driver._repeat_gratuitous)
             fake_sockets.trouble["eth0"] = OSError(errno.ENETDOWN, "down")
             driver.start_responding(V4, None)
             driver.flush()
@@ -283,7 +283,7 @@ async def test_a_query_is_a_normal_request_because_proxies_answer_no_probes(
     async with trio.open_nursery() as nursery:
         with driving(nursery, ETH0) as (driver, _):
             for vip, sender in (("192.0.2.1", "192.0.2.99"), ("198.51.100.1", "0.0.0.0")):
-                assert driver.query(pack(vip), None)
+                assert driver.resolve(pack(vip), None)
                 ((_, frame),) = fake_sockets.sent
                 query = Ether(frame)[ARP]
                 assert (query.op, query.psrc, query.pdst) == (1, sender, vip)

@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS, AnnouncementSchedule
+from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS, GratuitousSchedule
 
 
-def play(schedule: AnnouncementSchedule[str], until: float, now: float = 0.0) -> list[tuple[float, str]]:
+def play(schedule: GratuitousSchedule[str], until: float, now: float = 0.0) -> list[tuple[float, str]]:
     """Run the schedule without delays.  Return the time and the VIP of each announcement."""
     sent: list[tuple[float, str]] = []
     while (at := max(schedule.next_deadline(), now)) <= until:
@@ -17,7 +17,7 @@ def play(schedule: AnnouncementSchedule[str], until: float, now: float = 0.0) ->
 
 
 def test_metallbs_cadence_and_two_early_ones() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
     assert [at for at, _ in play(schedule, 100.0)] == [0.0, 0.05, 0.2, 1.1, 2.2, 3.3, 4.4]
     assert len(schedule) == 0
@@ -25,7 +25,7 @@ def test_metallbs_cadence_and_two_early_ones() -> None:
 
 
 def test_a_repeated_start_announces_at_once_and_extends_the_rounds() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
     assert schedule.due(0.0, 10) == ["a"]
     assert [at for at, _ in play(schedule, 0.3)] == [0.05, 0.2]
@@ -34,7 +34,7 @@ def test_a_repeated_start_announces_at_once_and_extends_the_rounds() -> None:
 
 
 def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     for number in range(10):
         schedule.start("a", number / 1000)
     assert schedule.due(0.01, 10) == ["a"]
@@ -45,7 +45,7 @@ def test_many_starts_at_the_same_time_cause_one_announcement() -> None:
 
 
 def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0)
     schedule.due(0.0, 10)
     schedule.stop("a")
@@ -56,7 +56,7 @@ def test_a_stopped_schedule_is_silent_and_a_new_start_is_immediate() -> None:
 
 
 def test_first_announcements_go_before_repeated_ones() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     for key in "abc":
         schedule.start(key, 0.0, rounds=2)
     schedule.due(0.0, 10)
@@ -66,7 +66,7 @@ def test_first_announcements_go_before_repeated_ones() -> None:
 
 
 def test_late_calls_neither_shift_nor_crowd_the_rounds() -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     schedule.start("a", 0.0, rounds=4)
     schedule.due(0.0, 10)
     assert schedule.due(1.3, 10) == ["a"]
@@ -85,7 +85,7 @@ def test_late_calls_neither_shift_nor_crowd_the_rounds() -> None:
 def test_the_number_of_rounds_is_bounded_and_none_follow_a_stop(
     steps: list[tuple[str, str, float]], limit: int
 ) -> None:
-    schedule: AnnouncementSchedule[str] = AnnouncementSchedule()
+    schedule: GratuitousSchedule[str] = GratuitousSchedule()
     allowed = dict.fromkeys("abcd", 0)
     now = 0.0
     for key, action, wait in steps:

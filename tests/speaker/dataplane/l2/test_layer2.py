@@ -9,10 +9,18 @@ from hypothesis import strategies as st
 
 from crier.net import ndp
 from crier.net.arp import ETHERNET_IPV4, Arp
-from speaker.dataplane.l2.answers import CloseLink, JoinGroup, Layer2, LeaveGroup, LinkEffect, OpenLink, pack
 from speaker.dataplane.l2.gratuitous import INTERVAL, ROUNDS
 from speaker.dataplane.l2.links import Interfaces, Link
 from speaker.dataplane.l2.respond import Drop, Reply, respond_arp
+from speaker.dataplane.l2.responder import (
+    CloseLink,
+    JoinGroup,
+    Layer2,
+    LeaveGroup,
+    LinkEffect,
+    OpenLink,
+    pack,
+)
 from tests.crier.net.scapy_arp import oracle
 
 ETH0 = Link(2, "eth0", b"\2\0\0\0\0\1", arp=True, ndp=True, carrier=True)
@@ -41,7 +49,7 @@ def test_a_vip_of_another_node_is_answered_with_its_hardware_address_and_never_a
     core.set_links([ETH0, ETH1], 0.0)
     for address in (V4, V6):
         core.start_responding(address, None, 0.0, {"eth0": owner})
-        core.announce(address, None, 0.0)
+        core.schedule_gratuitous(address, None, 0.0)
         assert core.interfaces(address) == ("eth0",), "the owner is not on the other network"
     assert due(core, 10.0) == []
     reply = core.tables(ETH0.index).arp[V4]
@@ -105,7 +113,7 @@ def test_announcements_wait_for_the_carrier() -> None:
     core = Layer2()
     core.set_links([replace(ETH0, carrier=False)], 0.0)
     core.start_responding(V4, None, 0.0)
-    core.announce(V4, None, 0.0)
+    core.schedule_gratuitous(V4, None, 0.0)
     assert core.due(0.0, 10) == []
     assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
     core.set_links([ETH0], 1.0)
@@ -135,7 +143,7 @@ def test_a_vip_that_is_no_longer_announced_is_still_answered() -> None:
     core.stop_gratuitous(V4)
     assert due(core, 0.0) == [("eth0", V6, 1)]
     assert isinstance(respond_arp(oracle_request(V4), core.tables(2)), Reply)
-    core.announce(V4, 2, 0.01)
+    core.schedule_gratuitous(V4, 2, 0.01)
     assert due(core, 0.01) == [("eth0", V4, 2)]
     assert core.stop_responding(V4) == []
     assert core.stop_responding(V6) == [LeaveGroup(2, GROUP)]

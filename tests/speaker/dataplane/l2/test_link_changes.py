@@ -12,9 +12,9 @@ import pytest
 
 from bgp_lite.host.netlink import encode_attribute
 from crier.net.rtnetlink import AddressGone, AddressSeen
-from speaker.dataplane.l2.answers import Layer2
 from speaker.dataplane.l2.link_watch import LinkFollower
 from speaker.dataplane.l2.links import Excluded, Link, LinkTable
+from speaker.dataplane.l2.responder import Layer2
 from speaker.dataplane.peers.metadata import list_macs
 from tests.speaker.dataplane.l2.link_tables import MAC, PERMANENT, seen, table
 from tests.speaker.lan import lan

@@ -90,7 +90,7 @@ class Station:
         address = ip_address(vip.address).packed
         if vip.in_subnet:
             return not self.found.works(address, None, parse_subnets(vip.subnets))
-        return self.carrier.lost(None, now + 9, len(address) if vip.restriction else 4)
+        return self.carrier.lost(None, now + 9, len(address) if vip.network_id else 4)
 
     def answers_on(self, vip: Vip) -> Interfaces:
         lan = parse_subnets(vip.subnets)
@@ -149,7 +149,7 @@ class Cluster:
         for key, (interface, *addresses) in SERVICES.items():
             first = vips[addresses[0]]
             owner = find_owner(
-                self._availability(vips.values()), first.candidates, first.restriction, first.tiers
+                self._availability(vips.values()), first.candidates, first.network_id, first.tiers
             )
             connected = {n for n, s in self.stations.items() if s.is_connected(interface, addresses)}
             if owner is not None:
@@ -177,9 +177,7 @@ class Cluster:
     def _availability(self, vips: Iterable[Vip]) -> Availability:
         unable = {
             name: frozenset(
-                vip.restriction
-                for vip in vips
-                if name in vip.candidates and station.has_failed(vip, self.now)
+                vip.network_id for vip in vips if name in vip.candidates and station.has_failed(vip, self.now)
             )
             for name, station in self.stations.items()
         }

@@ -22,9 +22,9 @@ from scapy.packet import Packet
 
 from crier.net import arp, ndp
 from speaker.dataplane.l2.respond import (
-    AnswerTables,
     Drop,
     Reply,
+    ReplyTables,
     Response,
     Use,
     UsedByOther,
@@ -43,14 +43,14 @@ def octets(text: str) -> bytes:
     return bytes.fromhex(text.replace(":", "")) if text.count(":") == 5 else ip_address(text).packed
 
 
-def tables() -> AnswerTables:
+def tables() -> ReplyTables:
     mac = octets(MINE)
     known = frozenset(octets(vip) for vip in (VIP4, ELSEWHERE4, VIP6, ELSEWHERE6))
-    return AnswerTables(
+    return ReplyTables(
         mac,
         arp={octets(VIP4): arp.reply_middle(mac, octets(VIP4))},
         ndp={octets(VIP6): ndp.template(mac, octets(VIP6), ndp.SOLICITED)},
-        answered=known,
+        responding=known,
         vips=known,
         own_macs=frozenset({mac, octets(OTHER_OF_MINE)}),
     )
@@ -231,7 +231,7 @@ def test_another_host_that_probes_for_the_same_address_is_reported() -> None:
     assert respond_arp(bytes(request(UNKNOWN4)), probing) is Drop.ANNOUNCE_IP, "a host that wants to reach it"
 
 
-HANDLERS: list[Callable[[bytes, AnswerTables], Response]] = [respond_arp, respond_ndp]
+HANDLERS: list[Callable[[bytes, ReplyTables], Response]] = [respond_arp, respond_ndp]
 SEEDS = [request(), request(op=2, ip=VIP4), solicit(), solicit(to=MINE, destination=VIP6), advertise()]
 
 

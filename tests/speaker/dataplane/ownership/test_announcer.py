@@ -367,7 +367,7 @@ def test_all_nodes_agree_on_the_first_candidate_that_works(
         announcer.handle_first_contact(0.0)
         announcer.tick(RECORD_SYNC_TIME)
     for vip in vips:
-        able = [name for name in vip.candidates if vip.restriction not in unable.get(name, ())]
+        able = [name for name in vip.candidates if vip.network_id not in unable.get(name, ())]
         assert [name for name in "abcd" if nodes[name].owns(vip.address)] == able[:1]
 
 

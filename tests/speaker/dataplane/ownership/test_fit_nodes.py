@@ -154,7 +154,7 @@ def test_an_owner_believes_two_candidates_at_about_the_same_time() -> None:
     assert not unheard.decide(SPEAKERS, set(), later)
     unheard.reported(VIP, "b", SPEAKERS, later)
     assert not unheard.decide(SPEAKERS, {("b", 7)}, later), "most speakers must remain"
-    assert (unheard.decide(SPEAKERS, {("b", 8)}, later), unheard.restrictions) == (VIP, (7,))
+    assert (unheard.decide(SPEAKERS, {("b", 8)}, later), unheard.network_ids) == (VIP, (7,))
 
 
 def test_witnesses_that_may_be_on_another_lan_do_not_count() -> None:

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from memberlist import UserMessage
-from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership.context import RETURN_DELAY
 from speaker.dataplane.ownership.effects import CheckVipReplies, SendGossip, SendGratuitous
 from speaker.dataplane.ownership.messages import (

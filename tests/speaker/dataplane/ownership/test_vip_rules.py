@@ -175,7 +175,7 @@ def test_services_that_share_a_vip_combine_their_rules_for_interfaces() -> None:
     (lan,) = parse_subnets(("10.0.0.0/24",))
     node = Node("a")
     node.ownership.update_subnets(Subnets({lan: ("eth1",)}, links=frozenset({"eth0", "eth1"})), node.now)
-    entries = (entry("ab"), entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), restriction=7))
+    entries = (entry("ab"), entry("ac", in_subnet=True, subnets=("10.0.0.0/24",), network_id=7))
     effects = node.ownership.apply_changes({VIP: entries}, node.now)
     assert acts(effects) == [StartResponding(VIP, frozenset({"eth1"}))]
     assert node.sees("abcd", unable={"a": {7}}) == [], "an interface works for the first Service"

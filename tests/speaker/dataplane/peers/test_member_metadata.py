@@ -48,13 +48,13 @@ def test_the_away_nodes_of_an_older_speaker_are_read() -> None:
 @pytest.mark.parametrize(("failing", "working"), [(0, 9), (5, 200), (MAX_UNABLE, 0), (100, 0), (200, 10)])
 def test_all_members_learn_which_vips_lose_their_interfaces(failing: int, working: int) -> None:
     """One interface can have hundreds of VLANs, each with VIPs of its own."""
-    restrictions = set(range(failing + working))
+    network_ids = set(range(failing + working))
     made = MemberMetadata(
-        (b"123456",) * MAX_MACS, member_metadata.list_unable(set(range(failing)), restrictions)
+        (b"123456",) * MAX_MACS, member_metadata.list_unable(set(range(failing)), network_ids)
     )
     read = member_metadata.decode(member_metadata.encode(made))
     available = Availability(unable={"a": frozenset(read.unable)})
-    assert {each for each in restrictions if not available.has_interface("a", each)} == set(range(failing))
+    assert {each for each in network_ids if not available.has_interface("a", each)} == set(range(failing))
 
 
 def test_metadata_of_other_programs_counts_as_empty() -> None:

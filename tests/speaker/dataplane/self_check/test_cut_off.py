@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import pytest
 
 from memberlist import UserMessage
-from speaker.dataplane.l2.answers import pack
+from speaker.dataplane.l2.responder import pack
 from speaker.dataplane.ownership.effects import CheckVipReplies, Effect, NoteVipReply, SendGossip
 from speaker.dataplane.ownership.peer_protocol import PeerProtocol
 from speaker.dataplane.ownership.record import Record

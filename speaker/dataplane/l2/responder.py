@@ -1,8 +1,8 @@
-"""Decides which requests each interface answers, and when it announces VIPs.  Does no I/O.
+"""Decides for which VIPs each interface responds, and when it sends gratuitous ARP.  Does no I/O.
 
-A VIP is announced on an interface when the interface starts to answer for it.  This happens when the node
-takes the VIP over, and when the interface appears, changes its MAC address or gets its carrier back.  If
-this node answers with the MAC address of another node, it never announces the VIP.
+An interface sends gratuitous ARP when it starts to respond for a VIP.  That happens when the node takes the
+VIP over, and when the interface appears, changes its MAC address or gets its carrier back.  A stand-in, which
+responds with the MAC address of another node (proxy ARP), sends no gratuitous ARP.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from crier.net import arp, ndp
-from speaker.dataplane.l2.gratuitous import ROUNDS, AnnouncementSchedule
+from speaker.dataplane.l2.gratuitous import ROUNDS, GratuitousSchedule
 from speaker.dataplane.l2.links import Interfaces, Link, is_selected
-from speaker.dataplane.l2.respond import AnswerTables
+from speaker.dataplane.l2.respond import ReplyTables
 
 _IPV4: Final = 4
 
@@ -30,17 +30,23 @@ class OpenLink:
 
 @dataclass(frozen=True, slots=True)
 class CloseLink:
+    """Close the sockets of an interface."""
+
     link: Link
 
 
 @dataclass(frozen=True, slots=True)
 class JoinGroup:
+    """Join a solicited-node multicast group on the interface with this index."""
+
     index: int
     group: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class LeaveGroup:
+    """Leave a solicited-node multicast group on the interface with this index."""
+
     index: int
     group: bytes
 
@@ -59,7 +65,7 @@ LinkEffect: TypeAlias = OpenLink | CloseLink | JoinGroup | LeaveGroup
 
 @dataclass(slots=True)
 class VipCounters:
-    """Numbers of frames about one VIP since this node first answered for it."""
+    """Numbers of frames about one VIP since this speaker first responded for it."""
 
     requests_received: int = 0
     responses_sent: int = 0
@@ -71,7 +77,7 @@ class _Interface:
     """One interface in use."""
 
     link: Link
-    tables: AnswerTables
+    tables: ReplyTables
     arp: dict[bytes, bytes]
     """The same as `tables.arp`, but it can be changed."""
     ndp: dict[bytes, ndp.Template]
@@ -80,18 +86,18 @@ class _Interface:
 
 
 class Layer2:
-    """Decides what each interface answers and announces.  Addresses are bytes; `pack` converts them."""
+    """Keeps the reply tables and the gratuitous ARP schedule of all interfaces.  Addresses are packed."""
 
     def __init__(self) -> None:
         self._interfaces: dict[int, _Interface] = {}
-        self._answered: dict[bytes, Interfaces] = {}
+        self._responding: dict[bytes, Interfaces] = {}
         self._vips: set[bytes] = set()
         self._owner_macs: dict[bytes, Mapping[str, bytes]] = {}
-        """For VIPs of other nodes, the owner's MAC address on each interface of this node."""
-        self._queried_nodes: set[bytes] = set()
+        """For the VIPs for which this speaker stands in: the owner's MAC address on each local interface."""
+        self._pinged_nodes: set[bytes] = set()
         self._probed: dict[bytes, Interfaces] = {}
         self._own_macs: set[bytes] = set()
-        self._schedule: AnnouncementSchedule[tuple[bytes, int]] = AnnouncementSchedule()
+        self._schedule: GratuitousSchedule[tuple[bytes, int]] = GratuitousSchedule()
         self.counters: dict[bytes, VipCounters] = {}
 
     # --------------------------------------------------------------------------------------- requests
@@ -111,8 +117,8 @@ class Layer2:
             if index not in self._interfaces:
                 interface = self._interfaces[index] = self._new_interface(link)
                 effects.append(OpenLink(link))
-                for address, interfaces in self._answered.items():
-                    self._add_answer(interface, address, interfaces, now, effects)
+                for address, interfaces in self._responding.items():
+                    self._add_reply(interface, address, interfaces, now, effects)
         self._own_macs.clear()
         for interface in self._interfaces.values():
             self._own_macs.update((interface.link.mac, *interface.link.ports))
@@ -121,20 +127,17 @@ class Layer2:
     def set_vips(self, addresses: Iterable[bytes]) -> None:
         """Set all VIPs of the cluster.  The driver reports when other senders use them."""
         wanted = set(addresses)
-        self._vips.clear()  # `AnswerTables.vips` is this object
+        self._vips.clear()  # `ReplyTables.vips` is this object
         self._vips.update(wanted)
         for address in [
-            known for known in self.counters if known not in wanted and known not in self._answered
+            known for known in self.counters if known not in wanted and known not in self._responding
         ]:
             del self.counters[address]
 
-    def set_queried_nodes(self, addresses: Iterable[bytes]) -> None:
-        """Set the addresses of other nodes for which this one sends queries.
-
-        The driver reports the answers.
-        """
-        self._queried_nodes.clear()
-        self._queried_nodes.update(addresses)
+    def set_pinged_nodes(self, addresses: Iterable[bytes]) -> None:
+        """Set the addresses of the nodes that get ARP pings.  The driver reports their replies."""
+        self._pinged_nodes.clear()
+        self._pinged_nodes.update(addresses)
 
     def start_responding(
         self,
@@ -143,57 +146,57 @@ class Layer2:
         now: float,
         owner_macs: Mapping[str, bytes] | None = None,
     ) -> list[LinkEffect]:
-        """Answer for a VIP on these interfaces, and announce it on those that are new.
+        """Respond for a VIP on these interfaces, and schedule gratuitous ARP on those that are new.
 
-        `owner_macs`: if another node has the VIP, its MAC address on each interface of this node that
-        reaches it.  Answer with this address, and announce nothing.
+        `owner_macs`: for a stand-in, the owner's MAC address on each local interface that reaches the owner.
+        The replies then contain that address, and no gratuitous ARP is sent.
         """
         effects: list[LinkEffect] = []
         if owner_macs != self._owner_macs.get(address):
             for interface in self._interfaces.values():
-                self._remove_answer(interface, address, effects)
+                self._remove_reply(interface, address, effects)
             self._owner_macs.pop(address, None)
             if owner_macs is not None:
                 self._owner_macs[address] = owner_macs
-        self._answered[address] = interfaces
+        self._responding[address] = interfaces
         self._probed.pop(address, None)
         self.counters.setdefault(address, VipCounters())
         for interface in self._interfaces.values():
-            self._add_answer(interface, address, interfaces, now, effects)
+            self._add_reply(interface, address, interfaces, now, effects)
         return effects
 
     def stop_responding(self, address: bytes) -> list[LinkEffect]:
-        """Stop answering and probing for an address."""
+        """Stop responding and probing for an address."""
         effects: list[LinkEffect] = []
-        self._answered.pop(address, None)
+        self._responding.pop(address, None)
         self._owner_macs.pop(address, None)
         self._probed.pop(address, None)
         for interface in self._interfaces.values():
-            self._remove_answer(interface, address, effects)
+            self._remove_reply(interface, address, effects)
         return effects
 
     def stop_gratuitous(self, address: bytes) -> None:
-        """Stop announcing a VIP, but continue to answer for it."""
+        """Send no more gratuitous ARP for a VIP, but keep responding for it."""
         for index in self._interfaces:
             self._schedule.stop((address, index))
 
-    def announce(self, address: bytes, rounds: int | None, now: float) -> None:
-        """Announce a VIP again on each interface that answers for it.
+    def schedule_gratuitous(self, address: bytes, rounds: int | None, now: float) -> None:
+        """Repeat the gratuitous ARP of a VIP on each interface that responds for it.
 
-        `rounds`: number of announcements.  If None, as many as for a new VIP.
+        `rounds`: number of repetitions.  If None, as many as after a takeover.
         """
         for index, interface in self._interfaces.items():
-            is_answered = address in interface.arp or address in interface.ndp
-            if is_answered and interface.link.carrier and address not in self._owner_macs:
+            is_responding = address in interface.arp or address in interface.ndp
+            if is_responding and interface.link.carrier and address not in self._owner_macs:
                 self._schedule.start((address, index), now, ROUNDS if rounds is None else rounds)
 
     # ---------------------------------------------------------------------------------------- queries
 
     def probe(self, address: bytes, interfaces: Interfaces) -> tuple[list[LinkEffect], list[Transmission]]:
-        """Ask whether another host has an address before this node answers for it.
+        """Build an ARP probe, to detect another host with the address before this node uses it.
 
-        From now on, probes of other hosts for the address are reported.  For IPv6, its multicast group is
-        joined first (RFC 4862 section 5.4.2).
+        From now on, other hosts' probes for the address are reported.  For IPv6, the address's multicast
+        group is joined first (RFC 4862 section 5.4.2).
         """
         self._probed[address] = interfaces
         effects: list[LinkEffect] = []
@@ -207,10 +210,10 @@ class Layer2:
                 sends.append(Transmission(interface.link, address, (ndp.probe(mac, address),)))
         return effects, sends
 
-    def query(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> list[Transmission]:
-        """Ask which hosts have an address.  The query changes no neighbor table.
+    def resolve(self, address: bytes, interfaces: Interfaces, receiver: bytes = b"") -> list[Transmission]:
+        """Build an ARP request that shows which hosts have an address, and changes no neighbor table.
 
-        `receiver`: MAC address of the host to ask.  If empty, all hosts get the query.
+        `receiver`: the MAC address for a unicast request.  If empty, all hosts get the request.
         """
         sends: list[Transmission] = []
         for interface in self._interfaces_for(address, interfaces):
@@ -235,7 +238,7 @@ class Layer2:
         return self._schedule.next_deadline()
 
     def due(self, now: float, limit: int) -> list[Transmission]:
-        """Return at most `limit` announcements to send now, new VIPs first."""
+        """Return at most `limit` transmissions of gratuitous ARP that are due, new VIPs first."""
         sends: list[Transmission] = []
         for address, index in self._schedule.due(now, limit):
             link = self._interfaces[index].link
@@ -251,8 +254,8 @@ class Layer2:
     def links(self) -> tuple[Link, ...]:
         return tuple(interface.link for interface in self._interfaces.values())
 
-    def tables(self, index: int) -> AnswerTables:
-        """Return the answers of an interface.  The object is replaced when the interface is opened again."""
+    def tables(self, index: int) -> ReplyTables:
+        """Return the reply tables of an interface.  They are replaced when the interface is opened again."""
         return self._interfaces[index].tables
 
     def groups(self, index: int) -> AbstractSet[bytes]:
@@ -260,7 +263,7 @@ class Layer2:
         return self._interfaces[index].groups.keys()
 
     def interfaces(self, address: bytes) -> tuple[str, ...]:
-        """Return the names of the interfaces that answer for an address, sorted."""
+        """Return the names of the interfaces that respond for an address, sorted."""
         interfaces = self._interfaces.values()
         return tuple(
             sorted(
@@ -275,19 +278,19 @@ class Layer2:
     def _new_interface(self, link: Link) -> _Interface:
         replies: dict[bytes, bytes] = {}
         advertisements: dict[bytes, ndp.Template] = {}
-        tables = AnswerTables(  # its fields change together with these dictionaries and sets
+        tables = ReplyTables(  # its fields change together with these dictionaries and sets
             mac=link.mac,
             arp=replies,
             ndp=advertisements,
-            answered=self._answered.keys(),
+            responding=self._responding.keys(),
             vips=self._vips,
             probed=self._probed.keys(),
-            queried_nodes=self._queried_nodes,
+            pinged_nodes=self._pinged_nodes,
             own_macs=self._own_macs,
         )
         return _Interface(link, tables, replies, advertisements)
 
-    def _add_answer(
+    def _add_reply(
         self,
         interface: _Interface,
         address: bytes,
@@ -298,7 +301,7 @@ class Layer2:
         link = interface.link
         macs = self._owner_macs.get(address, {link.name: link.mac})
         if not is_selected(link.name, interfaces) or link.name not in macs:
-            self._remove_answer(interface, address, effects)
+            self._remove_reply(interface, address, effects)
             return
         if address in interface.arp or address in interface.ndp:
             return
@@ -314,7 +317,7 @@ class Layer2:
         if link.carrier and address not in self._owner_macs:
             self._schedule.start((address, link.index), now)
 
-    def _remove_answer(self, interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
+    def _remove_reply(self, interface: _Interface, address: bytes, effects: list[LinkEffect]) -> None:
         self._schedule.stop((address, interface.link.index))
         interface.arp.pop(address, None)
         interface.ndp.pop(address, None)
