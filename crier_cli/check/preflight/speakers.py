@@ -148,8 +148,8 @@ class CrierSpeakers:
         # One node answers for a shared address.  The data plane chooses it from the first entry.
         for address in decision.addresses:
             if candidates and self._users[address] > 1:
-                first = next(layer2.find_vips(address))
-                candidates = tuple(each for each in first.candidates if only_on is None or each in candidates)
+                first = next((each.candidates for each in layer2.find_vips(address)), ())
+                candidates = tuple(each for each in first if only_on is None or each in candidates)
         return candidates
 
     def explain_layer2(self, key: str, node: str) -> str:

@@ -179,6 +179,18 @@ def test_of_two_local_services_with_one_address_and_different_nodes_the_newer_on
     assert (change.service, change.change) == ("default/new", "unannounced")
 
 
+def test_local_services_whose_only_common_node_is_excluded_are_reported():
+    shared = {"external_traffic_policy": "Local", "annotations": {"metallb.io/allow-shared-ip": "key"}}
+    old, new = (
+        service(name, "192.0.2.1", created=day, **shared) for name, day in (("old", "1"), ("new", "2"))
+    )
+    slices = slice_of("old", endpoint("n1"), endpoint("n2")), slice_of("new", endpoint("n1"), endpoint("n3"))
+    result = preflight(
+        old, new, slices=slices, nodes=(node("n1", EXCLUDED), node("n2", EXCLUDED), node("n3"))
+    )
+    assert [(each.service, each.change) for each in result.changes] == [("default/new", "unannounced")]
+
+
 def test_a_node_that_stops_announcing_a_served_service_is_listed():
     nodes = node("n1", network_unavailable=True), node("n2")
     result = preflight(WEB, running=installed(tag="v0.13.9"), nodes=nodes, **BGP)
