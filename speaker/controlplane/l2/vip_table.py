@@ -75,7 +75,9 @@ def _prefer_common_nodes(
         return entries
     narrowed, common = local[0], set(local[0].only_on or ())
     for entry in local[1:]:
-        if both := common.intersection(entry.only_on or ()):
+        # An entry that has all common nodes stays whole: its other nodes take over if these cannot serve.
+        both = common.intersection(entry.only_on or ())
+        if both and both != common:
             narrowed, common = entry, both
     by_age.remove(narrowed)
     return msgspec.structs.replace(narrowed, only_on=tuple(sorted(common))), *by_age

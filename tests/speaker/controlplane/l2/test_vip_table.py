@@ -11,6 +11,7 @@ from speaker.ipc.messages import GroupedVip
     [
         (("ab", "bc"), ["b", "ab"]),
         (("ab", "c"), ["ab", "c"]),
+        (("a", "abc"), ["a", "abc"]),
         (("abc", "d", "cd"), ["c", "abc", "d"]),
         ((None, "c"), ["c", None]),
         (("ab", "ab"), ["ab"]),
