@@ -80,7 +80,7 @@ async def receive_routes(routes, peer, node, stream):
     def read(nlri):
         return {(str(each).removesuffix("/32"), peer, node) for each in decode_prefixes(nlri, Family.IPV4)}
 
-    capabilities = struct.pack("!BBBBI", 2, 6, 65, 4, ROUTER_ASN)  # four-octet AS numbers
+    capabilities = struct.pack("!BBBBI", 2, 6, 65, 4, ROUTER_ASN)  # 4-byte AS numbers
     opening = struct.pack("!BHHIB", 4, ROUTER_ASN, 0, 1, len(capabilities)) + capabilities
     data = b""
     with suppress(trio.BrokenResourceError):
