@@ -25,7 +25,8 @@ from crier_cli.common.election import elect, without
 from crier_cli.common.output import Output
 from crier_cli.drain.command import count_outgoing
 from crier_cli.why.command import Explanation, Step, explain, render, render_all
-from tests.crier_cli.builders import change_documents, cluster, examine, pod
+from tests.crier.diagnosis.builders import UP, with_sessions
+from tests.crier_cli.builders import NODES, change_documents, cluster, examine, pod
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 VIP = "10.20.30.1"
@@ -282,3 +283,16 @@ def test_other_nodes_show_whether_a_silent_server_is_down(
     found = why(change_documents(state, gateways=lambda node: () if node == "iris3" else gateways))
     assert found.conclusion.startswith("Its egress fails: default/web: on iris3") == bool(words)
     assert (found.healthy, words in found.conclusion) == (not words, True)
+
+
+@pytest.mark.parametrize(("silent_on", "is_healthy"), [(NODES, True), (NODES[:1], False)])
+def test_with_bgp_a_dead_server_does_not_prove_a_missing_path(
+    silent_on: tuple[str, ...], is_healthy: bool
+) -> None:
+    def report(node: str) -> EgressStatus:
+        address = change(REPLIED, unreplied=("192.0.2.9",) if node in silent_on else ())
+        return sends(
+            node, EgressProblem("no_path", ("iris2",), "no test frame returns"), addresses=(address,)
+        )
+
+    assert why(with_sessions(with_egress(report), **dict.fromkeys(NODES, UP))).healthy == is_healthy

@@ -254,10 +254,13 @@ def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) ->
         return "warning" if has_senders else "error"
     if kind in _OF_RECEIVERS and all(vip.is_only_routed for vip, _ in survey.verdicts if key in vip.services):
         # A speaker does not know to which nodes the routers send its replies.
-        reports = (each for each in _list_reports(survey, nodes) if each.service == key)
-        return (
-            "error" if any(each.unreplied for report in reports for each in report.addresses) else "warning"
-        )
+        services = (each for each in _list_reports(survey, nodes) if each.service == key)
+        reports = [address for each in services for address in each.addresses]
+        # A server that replies to no node is down, if others in its network reply.
+        silent = [{*each.unreplied} for each in reports]
+        down = set.intersection(*silent) if len(silent) > 1 else set()
+        has_losses = any(map(_list_unanswered, reports)) or any(each - down for each in silent)
+        return "error" if has_losses else "warning"
     return "error" if kind in _BREAKING else "warning"
 
 
