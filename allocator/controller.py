@@ -91,7 +91,7 @@ class Controller:
         self.nodes: Mirror[Node] = Mirror(Node.decode)
         self.states: Mirror[ConfigurationState] = Mirror(ConfigurationState.decode)
         """All ConfigurationStates.  Each running speaker has one."""
-        self.node_records: Mirror[NodeFacts] = Mirror(NodeFacts.decode)
+        self.node_leases: Mirror[NodeFacts] = Mirror(NodeFacts.decode)
         """The facts that speakers publish about their nodes, such as their addresses."""
         self.peers: Mirror[BgpPeerObject] = Mirror(BgpPeerObject.decode)
         self.l2_advertisements: Mirror[L2AdvertisementObject] = Mirror(L2AdvertisementObject.decode)
@@ -165,7 +165,7 @@ class Controller:
                 for watch_nodes, resource, mirror in (
                     (everywhere, NODES, self.nodes),
                     (ours, CONFIGURATION_STATES, self.states),
-                    (records, LEASES, self.node_records),
+                    (records, LEASES, self.node_leases),
                     (ours, BGP_PEERS, self.peers),
                 ):
                     nursery.start_soon(watch_nodes, resource, mirror, self._on_node_change)
@@ -185,7 +185,7 @@ class Controller:
 
     async def _wait_for_nodes(self) -> None:
         deadline = trio.current_time() + NODES_TIMEOUT
-        needed = (self.nodes, self.states, self.node_records, self.peers, self.l2_advertisements)
+        needed = (self.nodes, self.states, self.node_leases, self.peers, self.l2_advertisements)
         while not all(mirror.synced for mirror in needed) and trio.current_time() < deadline:
             await self._wakeup.wait(deadline)
 
@@ -260,7 +260,7 @@ class Controller:
         """Use the newest nodes, and what their speakers publish."""
         self._nodes_changed = False
         nodes, states = self.nodes.objects, self.states.objects.values()
-        records = combine(self.node_records.objects.values(), states)
+        records = combine(self.node_leases.objects.values(), states)
         hosts = find_other_hosts(records, self.peers.objects.values())
         own = self._node_addresses.update(nodes.values(), records, now)
         self.allocator.set_node_addresses({**hosts, **own})
@@ -270,7 +270,7 @@ class Controller:
         subnet_addresses = find_subnet_addresses(nodes.values(), subnets)
         self.allocator.set_suspects(find_pod_ranges(nodes.values()), subnet_addresses, taken)
         self._placement.set_nodes(nodes, states, records)
-        if self.node_records.synced:
+        if self.node_leases.synced:
             self._egress.set_speakers(states, records, now)
 
     def _read_peers(self) -> bool:

@@ -16,7 +16,7 @@ from crier.kube.model.node_facts import NodeFacts
 from crier.kube.model.service import Service
 from crier.kube.model.states import ConfigurationState
 
-PATIENCE: Final = 30.0
+WARNING_GRACE_PERIOD: Final = 30.0
 """Seconds until a Service gets the warning that no speaker has `--egress`.  Users apply the component and the
 Service together, and the first new speaker needs some time to start."""
 
@@ -47,7 +47,7 @@ class EgressWarnings:
         is_off = bool(running) and running.isdisjoint(able)
         if is_off != self._is_off:
             self._is_off = is_off
-            self._due = dict.fromkeys(sorted(self._asking), now + PATIENCE) if is_off else {}
+            self._due = dict.fromkeys(sorted(self._asking), now + WARNING_GRACE_PERIOD) if is_off else {}
             for key in self._asking:
                 self.reported.replace(key, ())
 
@@ -74,7 +74,7 @@ class EgressWarnings:
         else:
             self._asking.add(key)
             if self._is_off:
-                self._due[key] = now + PATIENCE
+                self._due[key] = now + WARNING_GRACE_PERIOD
         return self.reported.replace(key, ())
 
     def _is_ours(self, service: Service) -> bool:

@@ -167,6 +167,8 @@ def node_refused(service: str, wanted: str, reason: str, node: str) -> ServiceEv
 
 
 class ReportedEvents:
+    """Remembers the Events that were last recorded for each Service, so that none is recorded twice."""
+
     def __init__(self) -> None:
         self._current: dict[str, frozenset[ServiceEvent]] = {}
         """The events that apply to each Service."""

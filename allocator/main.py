@@ -18,7 +18,7 @@ from allocator.settings import PROGRAM, Settings, parse
 from allocator.term import Terms
 from crier import __version__
 from crier.kube import metrics_server
-from crier.kube.access import SHORT_PATIENCE, NoCluster
+from crier.kube.access import SHORT_CONNECTION_TIMEOUT, NoCluster
 from crier.kube.client import Api
 from crier.ops import logs
 from crier.ops.http.server import Guard, Handler, Request, Response, serve
@@ -54,7 +54,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     warn_of_mistakes(settings, os.environ)
     gc.set_threshold(GC_THRESHOLD)
     try:
-        api = Api.connect(kubeconfig=settings.kubeconfig).with_patience(SHORT_PATIENCE)
+        api = Api.connect(kubeconfig=settings.kubeconfig).with_patience(SHORT_CONNECTION_TIMEOUT)
     except NoCluster as problem:
         _exit_with_error(str(problem))
     try:
@@ -74,7 +74,7 @@ async def run(api: Api, settings: Settings) -> None:
     only_webhook = settings.webhook_mode == "onlywebhook"
     failover = None
     if settings.pod_failover and not only_webhook:
-        failover = PodFailover(api.with_patience(SHORT_PATIENCE), settings)
+        failover = PodFailover(api.with_patience(SHORT_CONNECTION_TIMEOUT), settings)
     terms = Terms(api, settings, failover=failover)
     documents: dict[str, Handler] = {"/metrics": terms.show_metrics, "/status": terms.show_status}
     routes = documents | PROBES

@@ -40,12 +40,14 @@ import enum
 import struct
 from typing import Final, NamedTuple
 '''
-STRUCTURE: Final = """
+STRUCTURE: Final = '''
 
 {constant}: Final = struct.Struct("<{format}")
 
 
 class {name}(NamedTuple):
+    """`struct {c_name}` of the BPF program."""
+
 {fields}
 
     def pack(self) -> bytes:
@@ -54,7 +56,7 @@ class {name}(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> {name}:
         return cls(*{constant}.unpack(data))
-"""
+'''
 NUMBERS: Final = {"__u8": ("B", 1), "__u16": ("H", 2), "__u32": ("I", 4), "__u64": ("Q", 8)}
 """The letter for the module `struct`, and the size of each type that Python reads as a number."""
 BYTES: Final = {"node_t": 8, "__be16": 2, "__be32": 4}
@@ -122,6 +124,7 @@ def translate_structure(node: dict[str, Any], sizes: dict[str, int]) -> str:
         return ""
     return STRUCTURE.format(
         name=name_class(node),
+        c_name=node["name"],
         constant=node["name"].upper(),
         format=" ".join(each.letters for each in fields),
         fields="\n".join(each.declare() for each in fields if each.name != "unused"),

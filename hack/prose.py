@@ -2,7 +2,8 @@
 """Checks terminology and docstring style: `hack/prose.py [PATH ...]`, by default in all files.
 
 It reads docstrings, comments, and Markdown outside of code blocks, and reports synonyms for terms that the
-project has settled on, and function docstrings that do not start with a verb.  Exit status 1 if it finds any.
+project has settled on, function docstrings that do not start with a verb, and, in the product, public classes
+with methods but no docstring, and retired names.  Exit status 1 if it finds any.
 """
 
 from __future__ import annotations
@@ -36,6 +37,21 @@ NOT_A_VERB: Final = re.compile(
     r")\b"
 )
 """Matches a function's docstring that does not start with a verb."""
+
+PRODUCT: Final = ("allocator", "bgp_lite", "crier", "crier_cli", "memberlist", "speaker")
+RETIRED_NAMES: Final = {
+    "restriction": "network_id",
+    "StartAnswering": "StartResponding",
+    "StopAnswering": "StopResponding",
+    "can_answer": "can_respond",
+    "may_answer": "may_respond",
+    "Dialogue": "PeerProtocol",
+    "Confirmation": "OwnershipReply",
+    "INSIST": "REASSERT",
+    "APPOINT": "ASSIGN",
+    "PATIENCE": "a name that ends in _TIMEOUT or _GRACE_PERIOD",
+}
+"""Identifiers that the product no longer uses, and what to write instead."""
 
 PROPERTY: Final = frozenset({"property", "cached_property", "setter", "fixture", "composite"})
 
@@ -86,9 +102,25 @@ def markdown(path: Path) -> Iterator[tuple[int, str, bool]]:
             yield number, re.sub(r"`[^`]*`|<!--.*?-->", "`x`", line.lstrip("#*-| 0123456789.")), False
 
 
+def check_definitions(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield line number and complaint for each class without a purpose, and each use of a retired name."""
+    source = path.read_text(encoding="utf-8")
+    for node in ast.walk(ast.parse(source)):
+        if not isinstance(node, ast.ClassDef) or node.name.startswith("_"):
+            continue
+        has_methods = any(isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef) for each in node.body)
+        if has_methods and not ast.get_docstring(node):
+            yield node.lineno, f"class {node.name} needs a docstring that says what it is for"
+    for token in tokenize.generate_tokens(io.StringIO(source).readline):
+        if token.type == tokenize.NAME and token.string in RETIRED_NAMES:
+            yield token.start[0], f"{token.string} is retired: write {RETIRED_NAMES[token.string]}"
+
+
 def findings(path: Path) -> Iterator[str]:
     """Yield one line for each sentence that breaks a rule."""
     name = str(path.relative_to(CHECKOUT))
+    if path.suffix == ".py" and name.partition("/")[0] in PRODUCT:
+        yield from (f"{name}:{line}: {complaint}" for line, complaint in check_definitions(path))
     for line, text, function in python(path) if path.suffix == ".py" else markdown(path):
         words = " ".join(text.split())
         if function:

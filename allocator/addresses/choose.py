@@ -51,6 +51,8 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
+    """The reason why a Service gets no address, with what would cure it."""
+
     reason: RefusalReason
     text: str
     pools: tuple[tuple[str, str], ...] = ()

@@ -32,6 +32,8 @@ INTERVAL: Final = 1.0
 
 
 class FormerAddressesLease:
+    """Reads and writes the Lease that reserves the former addresses of Services."""
+
     def __init__(self, api: Api, namespace: str) -> None:
         self._api = api
         self._namespace = namespace

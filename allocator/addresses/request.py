@@ -33,6 +33,8 @@ class RequestError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AddressRequest:
+    """What one Service asks of the allocator: IP families, addresses, a pool, and sharing."""
+
     service: str
     """The Service, as `namespace/name`."""
     namespace: str

@@ -18,7 +18,7 @@ from allocator.leader.election import (
     WriteLease,
 )
 from allocator.leader.fence import Fence
-from crier.kube.access import SHORT_PATIENCE
+from crier.kube.access import SHORT_CONNECTION_TIMEOUT
 from crier.kube.client import Api
 from crier.kube.errors import AlreadyExists, ApiError, Conflict, NotFound
 from crier.kube.model.errors import DecodeError
@@ -52,7 +52,7 @@ class LeaderElector:
         self.candidate = LeaseCandidate(identity, rng=random.Random(), now=now())
         self.elected = trio.Event()
         # The idle connections of other clients may all lead to one dead API server.
-        self._api = api.with_patience(SHORT_PATIENCE)
+        self._api = api.with_patience(SHORT_CONNECTION_TIMEOUT)
         self._fence = fence
         self._namespace = namespace
         self._now = now

@@ -49,6 +49,8 @@ class Pause:
 
 
 class OverwriteDetector:
+    """Notices when another client keeps undoing the writes to a Service, and pauses these writes."""
+
     def __init__(self) -> None:
         self.undone = 0
         """Number of writes that another client undid within `UNDO_WINDOW` seconds."""

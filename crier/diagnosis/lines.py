@@ -45,6 +45,8 @@ class SessionLine:
 
 @dataclass(frozen=True, slots=True)
 class NodeLine:
+    """One node and its speaker, as a row of the table of nodes."""
+
     name: str
     speaker: str
     """Name of the speaker's pod; "" if the node has none."""

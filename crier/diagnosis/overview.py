@@ -71,6 +71,8 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Overview:
+    """The state of a cluster at one moment, as `crier status` and the status page show it."""
+
     at: str
     """Time at which the cluster was read, as text (RFC 3339)."""
     namespace: str

@@ -48,6 +48,8 @@ class Survey:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
+    """One check of `crier doctor`: its name, the data that it needs, and its function."""
+
     name: str
     well: str
     needs: tuple[str, ...]

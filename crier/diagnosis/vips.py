@@ -60,6 +60,8 @@ class Cause:
 
 @dataclass(frozen=True, slots=True)
 class VipLine:
+    """One VIP with its Services, its owner and its health, as a row of the table of VIPs."""
+
     address: str
     services: tuple[str, ...]
     pool: str
@@ -126,7 +128,7 @@ class _Observer:
         self._cluster = cluster
         self._index = pool_index(cluster)
         self._overwritten = find_overwritten(cluster, self._index)
-        self._holders = find_node_addresses(cluster.nodes.values(), cluster.node_records)
+        self._holders = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
         self._reports = _read_reports(cluster)
         self._kube_proxies = read_kube_proxies(cluster)
         self._has_kube_proxy = cluster.has_kube_proxy

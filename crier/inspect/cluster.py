@@ -223,7 +223,7 @@ class ClusterState:
         return {node: services[service] for node, services in plans.items() if service in services}
 
     @property
-    def node_records(self) -> tuple[NodeFacts, ...]:
+    def node_leases(self) -> tuple[NodeFacts, ...]:
         """The facts that speakers publish about their nodes."""
         return combine(self.leases, self.states)
 

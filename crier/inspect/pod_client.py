@@ -38,7 +38,7 @@ TOKEN_SECONDS: Final = 600
 TOKEN_RETRY: Final = 5.0
 """Seconds until the next request for a token after one that failed."""
 DEFAULT_PORT: Final = 9120
-PATIENCE: Final = 8.0
+REQUEST_TIMEOUT: Final = 8.0
 MAX_AT_ONCE: Final = 16
 
 T = TypeVar("T")
@@ -68,7 +68,9 @@ class _TokenWire(msgspec.Struct, frozen=True):
 class PodClient:
     """Fetches documents from Crier's pods.  `patience`: seconds to wait for a pod's answer."""
 
-    def __init__(self, api: Api, namespace: str, via: Via = Via.PROXY, patience: float = PATIENCE) -> None:
+    def __init__(
+        self, api: Api, namespace: str, via: Via = Via.PROXY, patience: float = REQUEST_TIMEOUT
+    ) -> None:
         # the certificates are self-signed, and urllib3 would log a warning for each request
         urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
         self._api = api

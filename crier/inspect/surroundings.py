@@ -30,6 +30,8 @@ NOT_NEEDED: Final = "`crier doctor` reads them"
 
 
 class ObjectName(NamedTuple):
+    """The kind, namespace and name of an API object."""
+
     kind: str
     namespace: str
     name: str

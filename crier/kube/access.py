@@ -26,9 +26,9 @@ TOKEN_LIFETIME: Final = 60.0
 POOL_SIZE: Final = 32
 """Limit for idle connections that are kept open."""
 
-PATIENCE: Final = 20.0
+DEAD_CONNECTION_TIMEOUT: Final = 20.0
 """Seconds without a packet from the API server after which the kernel closes a connection."""
-SHORT_PATIENCE: Final = 3.0
+SHORT_CONNECTION_TIMEOUT: Final = 3.0
 """The same for clients that must reach another API server soon, if there are several."""
 
 

@@ -16,7 +16,7 @@ from urllib3.connection import HTTPSConnection
 from urllib3.util import create_urllib3_context, resolve_cert_reqs
 
 from crier.kube.access import (
-    PATIENCE,
+    DEAD_CONNECTION_TIMEOUT,
     SERVICE_HOST,
     Access,
     NoCluster,
@@ -99,7 +99,7 @@ class _ConnectionPool(urllib3.HTTPSConnectionPool):
 class Transport:
     """Sends requests to one API server. Several threads can use it at the same time."""
 
-    def __init__(self, access: Access, *, patience: float = PATIENCE) -> None:
+    def __init__(self, access: Access, *, patience: float = DEAD_CONNECTION_TIMEOUT) -> None:
         """`patience`: seconds after which a silent API server counts as dead (see `socket_options`)."""
         self.host = access.host
         self._access = access

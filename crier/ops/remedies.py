@@ -7,6 +7,8 @@ from typing import NamedTuple
 
 
 class Remedy(NamedTuple):
+    """What a user should do about a fault: in words, and perhaps as a shell command."""
+
     words: str = ""
     """A short sentence.  If the command must run on a node, it ends with `on node-1`."""
     command: str = ""

@@ -63,6 +63,8 @@ class CliError(Exception):
 
 
 class Parser(argparse.ArgumentParser):
+    """The `ArgumentParser` of the subcommands of `crier`, with their help output and usage errors."""
+
     def error(self, message: str) -> NoReturn:
         """Print one line that names the flag and the mistake, and exit."""
         Output(sys.stderr).say(f"{self.prog}: {message}")

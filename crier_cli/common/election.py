@@ -86,8 +86,8 @@ def elect(cluster: ClusterState) -> Election:
     configuration, faults = Configuration.read(cluster.pools.values(), cluster.l2_advertisements)
     pools = configuration.pools
     services = {key: with_own_addresses(each, pools) for key, each in cluster.services.items()}
-    hosts = find_confirmed_hosts(cluster.node_records, cluster.peers)
-    own = find_confirmed_addresses(cluster.nodes.values(), cluster.node_records)
+    hosts = find_confirmed_hosts(cluster.node_leases, cluster.peers)
+    own = find_confirmed_addresses(cluster.nodes.values(), cluster.node_leases)
     speakers = read_availability(cluster)
     view = ClusterView(
         services,
@@ -96,7 +96,7 @@ def elect(cluster: ClusterState) -> Election:
         configuration,
         without_own_api_servers(hosts | own, services.values()),
         has_metallb_election(cluster),
-        find_node_subnets(cluster.nodes, cluster.node_records),
+        find_node_subnets(cluster.nodes, cluster.node_leases),
     )
     flag = cluster.speaker_flag
     options = ServiceOptions(flag("lb-class"), flag("ignore-exclude-lb") == "true")

@@ -40,6 +40,8 @@ INVISIBLE: Final = "FRR runs its BGP sessions, and Crier cannot see their routes
 
 @dataclass(frozen=True, slots=True)
 class Moved:
+    """The result of moving the addresses of some Services to another node."""
+
     addresses: tuple[str, ...]
     services: tuple[str, ...]
     before: str

@@ -28,6 +28,8 @@ _STILL_SENDING: Final = OF_OTHER_PODS | EGRESS_DOUBTS
 
 @dataclass(frozen=True, slots=True)
 class SourcePorts:
+    """One node's SNAT source ports for an address, and its evidence of replies."""
+
     address: str
     ports: int
     """The number of source ports that the node has for new flows."""

@@ -13,6 +13,8 @@ from typing import Any
 
 
 class Parser(argparse.ArgumentParser):
+    """An `ArgumentParser` that refuses an option which is repeated with another value."""
+
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self.register("action", None, _Once)

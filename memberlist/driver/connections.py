@@ -24,6 +24,8 @@ LONG_INTERVAL: Final = 60.0
 
 
 class Connections:
+    """Owns the idle TCP connection to each watched member, and reports when one is closed."""
+
     def __init__(
         self, tasks: TaskGroup, wire: Wire, timeout: float, changed: Callable[[Address, bool], None]
     ) -> None:

@@ -29,6 +29,8 @@ pings and their answers wait behind those.  Meanwhile, neither side suspects the
 
 
 class Isolation:
+    """Tracks whether this member is cut off from the network, so that it does not accuse healthy members."""
+
     def __init__(self, table: MemberTable, watch_interval: float, now: float) -> None:
         self._table, self._interval = table, watch_interval
         self.is_isolated = False

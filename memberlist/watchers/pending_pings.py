@@ -28,6 +28,8 @@ class Pending(NamedTuple):
 
 
 class PendingPings:
+    """The table of pings that wait for an ack, with a limit for each member."""
+
     def __init__(self) -> None:
         self._pings: dict[int, Pending] = {}
         """By sequence number."""

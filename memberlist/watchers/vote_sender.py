@@ -33,6 +33,8 @@ MAX_REPEATED: Final = 250
 
 
 class VoteSender:
+    """Sends this watcher's votes against suspected members to the other members."""
+
     def __init__(
         self,
         config: Config,

@@ -23,6 +23,8 @@ SHORT: Final = 2
 
 
 class PeerForms:
+    """Remembers which form of the gossip key each member uses, to encrypt for it in that form."""
+
     def __init__(self) -> None:
         self._last: dict[Address, int] = {}
         """The form of the last message from each address."""

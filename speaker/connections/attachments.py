@@ -28,6 +28,8 @@ class Position(enum.Enum):
 
 
 class Attachments:
+    """Attaches the BPF program to interfaces, ahead of the programs of other software, and detaches it."""
+
     def __init__(self, installation: Installation, copies: Sequence[Copy], *, use_tcx: bool) -> None:
         self._installation = installation
         self._copies = copies

@@ -103,6 +103,8 @@ class GrowingTable:
 
 
 class FlowTables:
+    """Maintains the BPF maps of flows: removes expired entries, grows the maps, and counts the flows."""
+
     def __init__(
         self, maps: Mapping[str, Map], pin_dir: Path, overflow_size: int, all_streams: int = 0
     ) -> None:

@@ -20,6 +20,8 @@ def _shorten(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Installation:
+    """The names of one installation's files, pinned BPF maps and nftables tables on a node."""
+
     name: str
     """Stands for the namespace and the loadBalancerClass.  Classic tc filters have this name."""
     node: str

@@ -47,6 +47,8 @@ RATE: Final = struct.Struct("<Q Q")
 
 
 class Rate(NamedTuple):
+    """`struct rate` of the BPF program."""
+
     interval: int = 0
     burst: int = 0
 
@@ -62,6 +64,8 @@ SETTINGS: Final = struct.Struct("<8s Q 16s 16s 16s 16s I I I I B B B 5x")
 
 
 class Settings(NamedTuple):
+    """`struct settings` of the BPF program."""
+
     node: bytes = bytes(8)
     speaker_until: int = 0
     questions: bytes = bytes(16)
@@ -88,6 +92,8 @@ LINK: Final = struct.Struct("<I 6s 2x")
 
 
 class Link(NamedTuple):
+    """`struct link` of the BPF program."""
+
     interface: int = 0
     mac: bytes = bytes(6)
 
@@ -112,6 +118,8 @@ VIP: Final = struct.Struct("<8s I 4x")
 
 
 class Vip(NamedTuple):
+    """`struct vip` of the BPF program."""
+
     former: bytes = bytes(8)
     flags: int = 0
 
@@ -134,6 +142,8 @@ PING_RANGE: Final = struct.Struct("<I 16s 16s")
 
 
 class PingRange(NamedTuple):
+    """`struct ping_range` of the BPF program."""
+
     bits: int = 0
     vip: bytes = bytes(16)
     client: bytes = bytes(16)
@@ -150,6 +160,8 @@ PORT_KEY: Final = struct.Struct("<16s 2s B 1x")
 
 
 class PortKey(NamedTuple):
+    """`struct port_key` of the BPF program."""
+
     vip: bytes = bytes(16)
     port: bytes = bytes(2)
     protocol: int = 0
@@ -172,6 +184,8 @@ PORT: Final = struct.Struct("<8s Q I I")
 
 
 class Port(NamedTuple):
+    """`struct port` of the BPF program."""
+
     table: bytes = bytes(8)
     paid_until: int = 0
     rows: int = 0
@@ -189,6 +203,8 @@ BLOCK_KEY: Final = struct.Struct("<8s I I")
 
 
 class BlockKey(NamedTuple):
+    """`struct block_key` of the BPF program."""
+
     table: bytes = bytes(8)
     rows: int = 0
     block: int = 0
@@ -205,6 +221,8 @@ BLOCK: Final = struct.Struct("<128s 128s")
 
 
 class Block(NamedTuple):
+    """`struct block` of the BPF program."""
+
     first: bytes = bytes(128)
     second: bytes = bytes(128)
 
@@ -220,6 +238,8 @@ SHARING_KEY: Final = struct.Struct("<8s 8s")
 
 
 class SharingKey(NamedTuple):
+    """`struct sharing_key` of the BPF program."""
+
     table: bytes = bytes(8)
     node: bytes = bytes(8)
 
@@ -235,6 +255,8 @@ SENDERS: Final = struct.Struct("<2048s")
 
 
 class Senders(NamedTuple):
+    """`struct senders` of the BPF program."""
+
     of_block: bytes = bytes(2048)
 
     def pack(self) -> bytes:
@@ -249,6 +271,8 @@ PEER_KEY: Final = struct.Struct("<8s I 4x")
 
 
 class PeerKey(NamedTuple):
+    """`struct peer_key` of the BPF program."""
+
     node: bytes = bytes(8)
     link: int = 0
 
@@ -264,6 +288,8 @@ PEER: Final = struct.Struct("<6s B B Q Q Q")
 
 
 class Peer(NamedTuple):
+    """`struct peer` of the BPF program."""
+
     mac: bytes = bytes(6)
     answers: int = 0
     takes_new: int = 0
@@ -283,6 +309,8 @@ ORDER: Final = struct.Struct("<512s H B 5x")
 
 
 class Order(NamedTuple):
+    """`struct order` of the BPF program."""
+
     nodes: bytes = bytes(512)
     version: int = 0
     confirms: int = 0
@@ -299,6 +327,8 @@ FLOW_KEY: Final = struct.Struct("<16s 16s 2s 2s B 3x")
 
 
 class FlowKey(NamedTuple):
+    """`struct flow_key` of the BPF program."""
+
     client: bytes = bytes(16)
     vip: bytes = bytes(16)
     client_port: bytes = bytes(2)
@@ -317,6 +347,8 @@ ARRIVAL: Final = struct.Struct("<I I B B B B")
 
 
 class Arrival(NamedTuple):
+    """`struct arrival` of the BPF program."""
+
     interface: int = 0
     second: int = 0
     ttl: int = 0
@@ -347,6 +379,8 @@ FLOW: Final = struct.Struct("<8s I I I H H")
 
 
 class Flow(NamedTuple):
+    """`struct flow` of the BPF program."""
+
     node: bytes = bytes(8)
     expires: int = 0
     since: int = 0
@@ -366,6 +400,8 @@ LIMITS: Final = struct.Struct("<Q Q Q Q Q Q Q Q")
 
 
 class Limits(NamedTuple):
+    """`struct limits` of the BPF program."""
+
     questions: int = 0
     udp_questions: int = 0
     handshakes: int = 0
@@ -387,6 +423,8 @@ COUNTERS: Final = struct.Struct("<Q Q Q Q Q Q Q Q Q Q Q Q Q Q")
 
 
 class Counters(NamedTuple):
+    """`struct counters` of the BPF program."""
+
     questions: int = 0
     not_asked: int = 0
     needed: int = 0
@@ -414,6 +452,8 @@ TRAFFIC: Final = struct.Struct("<Q Q")
 
 
 class Traffic(NamedTuple):
+    """`struct traffic` of the BPF program."""
+
     connections: int = 0
     packets: int = 0
 

@@ -24,6 +24,8 @@ MAX_AT_ONCE: Final = 32
 
 
 class LostNodes:
+    """The data plane's access to the BPF map of failed nodes, which it updates before a failover."""
+
     def __init__(self, lost: Map) -> None:
         self._lost = lost
 

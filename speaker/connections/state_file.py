@@ -40,6 +40,8 @@ def read(file: Path) -> State:
 
 
 class StateFile:
+    """The file in which a speaker leaves the state of the BPF program for its successor."""
+
     def __init__(self, file: Path) -> None:
         self._file = file
         self.state = read(file)

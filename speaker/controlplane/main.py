@@ -48,7 +48,7 @@ from speaker.controlplane.kube_proxy import KubeProxyWatch
 from speaker.controlplane.l2.announced_services import AnnouncedServices
 from speaker.controlplane.l2.plan import L2Plan, L2Planner
 from speaker.controlplane.node_facts.collect import FactCollector
-from speaker.controlplane.node_facts.writer import NodeRecordWriter
+from speaker.controlplane.node_facts.writer import NodeLeaseWriter
 from speaker.controlplane.pages import health as probes
 from speaker.controlplane.pages.handlers import Documents, Planned
 from speaker.controlplane.pages.health import Probes
@@ -192,7 +192,7 @@ class ControlPlane:
             lambda: self._facts.annotate(is_needed=self._node_record.needs_annotations),
             on_error,
         )
-        self._node_record = NodeRecordWriter(
+        self._node_record = NodeLeaseWriter(
             api,
             settings,
             self.dataplane,
@@ -202,7 +202,7 @@ class ControlPlane:
             on_error=on_error,
         )
         self._node_reports = NodeReportWriter(api, settings, self.dataplane, self.watches, on_error)
-        self._claims = ClaimsWriter(api, settings, self.watches.node_records, on_error)
+        self._claims = ClaimsWriter(api, settings, self.watches.node_leases, on_error)
 
     def _make_egress(self) -> Egress:
         from speaker.controlplane.egress.driver import Egress  # other speakers need no memory for it
@@ -241,7 +241,7 @@ class ControlPlane:
             l2_statuses=self._l2_statuses.wake,
             bgp_statuses=self._bgp_statuses.wake,
             config_states=self._config_state.wake,
-            node_records=self._on_node_records,
+            node_leases=self._on_node_leases,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._link.send_waiting)
@@ -545,7 +545,7 @@ class ControlPlane:
                 nursery.start_soon(writer.run)
                 writer.wake()
 
-    def _on_node_records(self) -> None:
+    def _on_node_leases(self) -> None:
         self._wake_fact_writers()
         self._claims.wake()
         if self._egress is not None:

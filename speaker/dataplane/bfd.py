@@ -66,6 +66,8 @@ class _Session:
 
 
 class Sessions:
+    """The BFD sessions with the routers, and their status reports."""
+
     def __init__(self, *, changed: Callable[[], None], happened: ReportEvent, rng: random.Random) -> None:
         """`changed` is called when the snapshot changes, `happened` when a session comes up or goes down."""
         self._changed = changed

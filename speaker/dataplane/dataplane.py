@@ -49,6 +49,8 @@ _MANY: Final = 1000
 
 
 class DataPlane:
+    """The data plane's I/O loop: passes frames, gossip and timers to the core, and performs its effects."""
+
     def __init__(
         self,
         settings: DataPlaneSettings,

@@ -49,6 +49,8 @@ class _Entry(NamedTuple):
 
 @dataclass(slots=True)
 class DecodedState:
+    """The desired state after decoding, with the indexes that the data plane needs."""
+
     entries: dict[str, tuple[Vip, ...]] = field(default_factory=dict)
     """The `Vip` entries of the desired state, by address.  An address has several if Services share it but
     differ in candidates."""
@@ -81,6 +83,8 @@ class DecodedState:
 
 
 class DesiredStateDecoder:
+    """Turns a `LazyDesiredState` into a `DecodedState`, in batches."""
+
     def __init__(self, node: str) -> None:
         self._node = node
         self._known: dict[bytes, _Entry] = {}

@@ -79,6 +79,8 @@ class _Start:
 
 
 class Supervisor:
+    """Starts the control plane, and restarts it when it exits or hangs."""
+
     def __init__(
         self,
         command: Sequence[str],

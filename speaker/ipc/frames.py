@@ -12,6 +12,8 @@ READ_SIZE: Final = 64 * 1024
 
 
 class FrameReader:
+    """Splits the byte stream of the socket into length-prefixed messages."""
+
     def __init__(self, stream: trio.abc.ReceiveStream) -> None:
         self._stream = stream
         self._buffer = bytearray()

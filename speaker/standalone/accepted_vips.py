@@ -28,6 +28,8 @@ be less than `kernel.LIFETIME`."""
 
 
 class AcceptedVips:
+    """Makes this machine's kernel accept packets for exactly the VIPs that the machine owns."""
+
     def __init__(self, interface: str) -> None:
         """`interface`: the interface that announces the VIPs."""
         self._interface = interface

@@ -62,6 +62,8 @@ def _rank_before_failing(ranks: Iterable[int]) -> int:
 
 
 class Election:
+    """Ranks the machines for each VIP by their health checks, for the speaker without Kubernetes."""
+
     def __init__(
         self, me: str, peers: AbstractSet[str], vips: Sequence[Address], *, needs_majority: bool
     ) -> None:

@@ -8,7 +8,7 @@ from math import inf
 import trio
 
 from allocator.controller import EVENT_REPEAT_INTERVAL
-from allocator.egress_warnings import PATIENCE, EgressWarnings
+from allocator.egress_warnings import WARNING_GRACE_PERIOD, EgressWarnings
 from crier.kube.model.node_facts import EGRESS_PORTS_ANNOTATION, NodeFacts, record_document
 from crier.kube.model.service import Service
 from crier.kube.model.states import NODE_NAME_LABEL, ConfigurationState
@@ -38,8 +38,8 @@ def test_no_warning_while_speakers_start_or_one_has_the_flag() -> None:
     run_speakers(warnings, 0, "")  # only the controller
     assert review(warnings, 0, MAIL) == review(warnings, 1000) == []
     run_speakers(warnings, 1000, "a", "b")  # they have not written their Leases yet
-    assert review(warnings, 1000 + PATIENCE - 1) == []
-    run_speakers(warnings, 1000 + PATIENCE - 1, "a", "b", able="b")
+    assert review(warnings, 1000 + WARNING_GRACE_PERIOD - 1) == []
+    run_speakers(warnings, 1000 + WARNING_GRACE_PERIOD - 1, "a", "b", able="b")
     assert (review(warnings, 2000), warnings.next_at) == ([], inf)
 
 
@@ -48,8 +48,8 @@ def test_the_lease_of_a_speaker_that_has_ended_does_not_count() -> None:
     run_speakers(warnings, 0, "a", able="b")
     assert review(warnings, 100, MAIL) == []
     assert review(warnings, 110, MAIL) == [], "a change of the Service does not delay the warning"
-    assert warnings.next_at == 100 + PATIENCE
-    assert review(warnings, 100 + PATIENCE) == ["EgressOff"]
+    assert warnings.next_at == 100 + WARNING_GRACE_PERIOD
+    assert review(warnings, 100 + WARNING_GRACE_PERIOD) == ["EgressOff"]
     assert review(warnings, 200, MAIL) == review(warnings, 1000) == []
     assert len(warnings.reported.warnings) == 1
 
@@ -96,7 +96,7 @@ async def test_a_missing_component_gets_an_event_until_a_speaker_has_the_flag() 
         await cluster.api.create(CONFIGURATION_STATES, {**state, "metadata": metadata}, namespace=SYSTEM)
         await cluster.add_pool("one", "192.0.2.0/29")
         await cluster.serve("mail", annotations=ASKS, selector=PODS)
-        await trio.sleep(PATIENCE + 5)
+        await trio.sleep(WARNING_GRACE_PERIOD + 5)
         ((name, message, _),) = cluster.events_with("EgressOff")
         assert name == "mail"
         assert "add the component egress" in message

@@ -65,7 +65,7 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
     cluster, vips = survey.cluster, survey.cluster.vips
     yield from (finding for finding in _by_cause(survey) if finding.check == DUPLICATES)
     yield from join("Address", _other_hosts(survey))
-    for address, holder in find_node_addresses(cluster.nodes.values(), cluster.node_records).items():
+    for address, holder in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
         if (pool := survey.index.containing(address)) is not None and str(address) not in vips:
             text = f"{address} of pool {pool.name} is also an address of {holder}"
             yield Finding("error", text, free_address(str(address), holder, survey.namespace), grade="seen")

@@ -116,7 +116,7 @@ def annotations_(survey: Survey) -> Iterator[Finding]:
 def external_ips(survey: Survey) -> Iterator[Finding]:
     """Find addresses in spec.externalIPs that neither Crier nor a node answers for."""
     cluster = survey.cluster
-    answered = {*cluster.vips, *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_records))}
+    answered = {*cluster.vips, *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_leases))}
     for key, service in sorted(cluster.services.items()):
         unknown = [address for address in service.external_ips if address not in answered]
         if unknown and service.is_load_balancer and cluster.serves(service):

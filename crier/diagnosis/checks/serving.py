@@ -73,8 +73,8 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
 def other_hosts(survey: Survey) -> Iterator[Finding]:
     """Find pools that are larger than the free addresses.  A Service that has such an address is an error."""
     cluster = survey.cluster
-    of_nodes = find_node_addresses(cluster.nodes.values(), cluster.node_records)
-    for address, host in find_other_hosts(cluster.node_records, cluster.peers).items():
+    of_nodes = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
+    for address, host in find_other_hosts(cluster.node_leases, cluster.peers).items():
         pool = survey.index.containing(address)
         if pool is None or address in of_nodes or str(address) in cluster.vips:
             continue

@@ -39,6 +39,8 @@ _NO_SANDBOX: Final = _ConditionWire("PodReadyToStartContainers", "False")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalPod(Namespaced):
+    """A pod on this speaker's node, with the fields that egress SNAT needs."""
+
     namespace: str
     name: str
     uid: str = ""

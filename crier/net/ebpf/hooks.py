@@ -77,6 +77,8 @@ def has_tcx() -> bool:
 
 
 class Tcx:
+    """Attaches BPF programs to one direction of an interface with tcx, which Linux has since 6.6."""
+
     def __init__(self, interface: int, direction: Direction) -> None:
         self._interface = interface
         self._type = direction.attach_type

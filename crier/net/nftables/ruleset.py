@@ -88,6 +88,8 @@ class Hook(NamedTuple):
 
 
 class Table(NamedTuple):
+    """The wanted content of an nftables table: its sets, its chains, and the hooks of its base chains."""
+
     sets: Mapping[str, Set]
     chains: Mapping[str, tuple[bytes, ...]]
     """The rules of each chain."""

@@ -26,6 +26,8 @@ _SO_SNDBUFFORCE: Final = 32
 
 
 class KernelTable:
+    """One nftables table in the kernel.  It remembers the last write, to send only the differences."""
+
     def __init__(self, name: str, family: int = NFPROTO_INET) -> None:
         self._requests = Requests(family, name)
         self._written: Table | None = None

@@ -24,7 +24,7 @@ UNCONFIRMED: Final = 5.0
 """Longest time in seconds for which the API server may take to show the announcement."""
 FAILURE: Final = 15.0
 """Seconds after which a new session that is not up counts as failed."""
-PATIENCE: Final = 20.0
+TURN_TIMEOUT: Final = 20.0
 """Seconds after which a node is passed over if it is its turn and it reports nothing new."""
 RECHECK: Final = 0.25
 """Seconds between two checks while a session waits or is renewed."""
@@ -198,6 +198,6 @@ class Turns:
             first = min(busy)[1]
             if (first, nodes[first]) != self._first:
                 self._first, self._first_since = (first, nodes[first]), now
-            if first == self._me or now - self._first_since < PATIENCE:
+            if first == self._me or now - self._first_since < TURN_TIMEOUT:
                 return first
             self._passed_over[first] = nodes[first]

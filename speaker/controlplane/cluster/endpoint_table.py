@@ -35,6 +35,8 @@ class Place(NamedTuple):
 
 
 class EndpointTable:
+    """Indexes the EndpointSlices by their Service."""
+
     def __init__(self, slices: Mirror[EndpointNodes], nodes: Mirror[Node], me: str) -> None:
         """`slices` must have been created with `keep_changes=True`, and nothing else may take its changes."""
         self._me = me

@@ -18,6 +18,8 @@ REPLACE_TIME: Final = 10.0
 
 
 class MissingSpeakers:
+    """Tracks the nodes that have lost their speaker pod and get no new one, as after a new taint."""
+
     def __init__(self, node: str) -> None:
         """`node`: the name of this speaker's node."""
         self._node = node

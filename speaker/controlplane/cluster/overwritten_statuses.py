@@ -16,6 +16,8 @@ from crier.kube.model.service import Service
 
 
 class OverwrittenStatuses:
+    """Remembers Crier's addresses of each Service, in case another load balancer overwrites its status."""
+
     def __init__(self) -> None:
         self.restored: dict[str, Service] = {}
         """The Services whose status has something else than the controller wrote, with its addresses."""

@@ -21,6 +21,8 @@ _ANYWHERE: Final = EndpointSlice(
 
 
 class UnreadySenders:
+    """Keeps Services with egress SNAT announced while they have no ready pod, so that replies arrive."""
+
     def __init__(self) -> None:
         self.slices: dict[str, tuple[EndpointSlice, ...]] = {}
         """The slices that replace those of such Services."""

@@ -64,7 +64,7 @@ class Listeners:
     l2_statuses: Callable[[], None]
     bgp_statuses: Callable[[], None]
     config_states: Callable[[], None]
-    node_records: Callable[[], None]
+    node_leases: Callable[[], None]
 
 
 class Watches:
@@ -84,7 +84,7 @@ class Watches:
         self.l2_statuses = Mirror(ServiceL2Status.decode, keep_changes=True)
         self.config_states = Mirror(ConfigurationState.decode, keep_changes=True)
         """The ConfigurationStates of all speakers.  Those of older speakers have facts about their nodes."""
-        self.node_records = Mirror(NodeFacts.decode, keep_changes=True)
+        self.node_leases = Mirror(NodeFacts.decode, keep_changes=True)
         self.api_endpoints = Mirror(EndpointSlice.decode)
         """The EndpointSlices of the API server's own Service."""
         self.bgp_peers = Mirror(BgpPeerObject.decode, keep_changes=True)
@@ -166,9 +166,9 @@ class Watches:
             start(ours, resources.SERVICE_L2_STATUSES, self.l2_statuses, listeners.l2_statuses)
             start(ours, resources.CONFIGURATION_STATES, self.config_states, self._config_states_changed)
             records = functools.partial(ours, label_selector=SELECTOR)
-            start(records, resources.LEASES, self.node_records, self._node_records_changed)
+            start(records, resources.LEASES, self.node_leases, self._node_leases_changed)
             api_slices = functools.partial(follow, namespace="default", label_selector=_API_SERVICE)
-            start(api_slices, resources.ENDPOINT_SLICES, self.api_endpoints, listeners.node_records)
+            start(api_slices, resources.ENDPOINT_SLICES, self.api_endpoints, listeners.node_leases)
             own = functools.partial(ours, label_selector=own_label)
             start(own, resources.SERVICE_BGP_STATUSES, self.bgp_statuses, listeners.bgp_statuses)
             if settings.bgp_type is BgpType.FRR:
@@ -187,13 +187,13 @@ class Watches:
         self._update_node_facts()
         self._listeners.config_states()
 
-    def _node_records_changed(self) -> None:
+    def _node_leases_changed(self) -> None:
         self._update_node_facts()
-        self._listeners.node_records()
+        self._listeners.node_leases()
 
     def find_records(self) -> tuple[NodeFacts, ...]:
         """Return what the speakers have published about their nodes."""
-        return combine(self.node_records.objects.values(), self.config_states.objects.values())
+        return combine(self.node_leases.objects.values(), self.config_states.objects.values())
 
     def _update_node_facts(self) -> None:
         """Request a new plan if a speaker has published something else about its node."""
@@ -244,7 +244,7 @@ class Watches:
 
         Search only after a change.
         """
-        mirrors: tuple[Mirror[Any], ...] = self.nodes, self.node_records, self.config_states, self.bgp_peers
+        mirrors: tuple[Mirror[Any], ...] = self.nodes, self.node_leases, self.config_states, self.bgp_peers
         changed = {key for mirror in mirrors for key in mirror.take_changes()}
         if not changed and configuration is self._configuration:
             return
@@ -306,7 +306,7 @@ class Watches:
 
     def speakers_without_record(self) -> frozenset[str]:
         """Return the nodes whose speakers run, but publish nothing in a Lease."""
-        records = {record.node for record in self.node_records.objects.values()}
+        records = {record.node for record in self.node_leases.objects.values()}
         return frozenset(state.node for state in self.config_states.objects.values()) - records - {""}
 
     def speaker_addresses(self) -> dict[str, str]:

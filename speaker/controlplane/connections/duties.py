@@ -11,6 +11,8 @@ from crier.kube.model.node import ALL_ADDRESSES, Node
 
 
 class Duties(NamedTuple):
+    """The interfaces on which the BPF program must run, and the VIPs from which this node is drained."""
+
     interfaces: frozenset[str] | None = None
     """The names and patterns in the L2Advertisements; None if packets can come on any interface."""
     drained: frozenset[str] = frozenset()

@@ -20,6 +20,8 @@ class Result(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HookResults:
+    """The results of the test frames at each interface to which the BPF program is attached."""
+
     results: tuple[Result, ...] = ()
 
     @property

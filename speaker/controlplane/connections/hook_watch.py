@@ -37,6 +37,8 @@ _INTERFACE_OF_EVENT: Final = struct.Struct("=20xi")
 
 
 class HookWatch:
+    """The task that attaches the BPF program to the LAN interfaces, and tests it there."""
+
     def __init__(
         self,
         program: KeepingProgram,

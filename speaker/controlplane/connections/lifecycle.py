@@ -26,6 +26,8 @@ class Attract:
 
 
 class Lifecycle:
+    """The state machine of the BPF program on this node, from its loading to its removal."""
+
     def __init__(self, *, is_wanted: bool, balances: bool) -> None:
         """`is_wanted`: False with `--keep-connections=false`.  `balances`: True with `--balance`."""
         self._is_wanted = is_wanted

@@ -32,6 +32,8 @@ class NodeState(NamedTuple):
 
 
 class LocalSharing:
+    """Reviews the Services with `crier.dev/share-local`, and reports those that this node cannot serve."""
+
     def __init__(self) -> None:
         self._services: Mapping[str, PlannedService] = {}
         self._groups: list[list[PlannedService]] = []

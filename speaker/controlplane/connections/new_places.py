@@ -13,7 +13,7 @@ from typing import Final
 
 from speaker.controlplane.connections.plan import Place
 
-PATIENCE: Final = 5.0
+READY_TIMEOUT: Final = 5.0
 """Seconds after which a place counts as ready without an answer, because a firewall may block the port."""
 
 
@@ -33,7 +33,7 @@ class NewPlaces:
         """Apply all places that the API has now.  Those of the first call are older than this speaker."""
         if self._known is not None:
             for place in places - self._known:
-                self._waiting[place] = now + PATIENCE
+                self._waiting[place] = now + READY_TIMEOUT
         self._known = places
         self._waiting = {place: until for place, until in self._waiting.items() if place in places}
 

@@ -21,6 +21,8 @@ ANSWER_TIME: Final = 0.02
 
 
 class PathTests:
+    """The task that sends the test frames of `Paths`, and passes the replies back to it."""
+
     def __init__(self, paths: Paths, dataplane: DataPlaneState, changed: Callable[[], None]) -> None:
         """`changed` is called if the paths have changed."""
         self._paths = paths

@@ -96,6 +96,8 @@ class _Path:
 
 
 class Paths:
+    """Tracks the layer 2 path to each peer, over which the BPF program forwards packets, by test frames."""
+
     def __init__(self, node: str, wait: float, rng: random.Random) -> None:
         """`wait`: seconds after which a silent node counts as dead."""
         self._me, self._wait, self._rng = node_id(node), wait, rng

@@ -63,6 +63,8 @@ def _choose_port(number: int) -> int:
 
 
 class ProbeSocket:
+    """The packet socket that sends the test frames to other nodes."""
+
     def __init__(self) -> None:
         """Open a socket that receives nothing.  Raises OSError without the capability NET_RAW."""
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)

@@ -28,6 +28,8 @@ SETS: Final = {
 
 
 class Report:
+    """Builds the status and the metrics of connection persistence and of balancing."""
+
     def __init__(self, settings: Settings, dataplane: DataPlaneState, keeper: Keeper) -> None:
         self._settings = settings
         self._dataplane = dataplane

@@ -85,6 +85,8 @@ def give_back(sock: socket.socket, spares: list[Spare], hooks: Container[int]) -
 
 
 class SpareHolder:
+    """The task that delays the copy of a datagram while the BPF program searches for the flow's node."""
+
     def __init__(self, find_hooks: Callable[[], Container[int]]) -> None:
         """`find_hooks` returns the interfaces that have the program."""
         self._find_hooks = find_hooks

@@ -24,6 +24,8 @@ MAX_QUESTIONS: Final = 64
 
 
 class Spreading:
+    """Plans each node's share of a Service's new connections, for `--balance`."""
+
     def __init__(self, dataplane: DataPlaneState, paths: Paths, changed: Callable[[], None]) -> None:
         """`changed` is called if `plan` would have another result."""
         self._dataplane, self._paths, self._changed = dataplane, paths, changed

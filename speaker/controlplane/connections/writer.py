@@ -31,6 +31,8 @@ log = logs.get(__name__)
 
 
 class MapWriter:
+    """The task that writes the plan, the members and the interfaces into the BPF program's maps."""
+
     def __init__(
         self,
         settings: Settings,

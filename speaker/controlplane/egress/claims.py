@@ -11,6 +11,8 @@ from crier.kube.model.node_facts import NodeFacts
 
 
 class PublishedClaims:
+    """The source port claims in all nodes' Leases, indexed by node and by address."""
+
     def __init__(self) -> None:
         self._texts: dict[str, str] = {}
         self._of_nodes: dict[str, dict[Address, Claim]] = {}

@@ -81,6 +81,8 @@ class _TimedThread:
 
 
 class Egress:
+    """The driver of egress SNAT: watches this node's pods, writes the nftables table, and scans conntrack."""
+
     def __init__(
         self,
         settings: Settings,
@@ -150,7 +152,7 @@ class Egress:
     # ----------------------------------------------------------------------------------------------- the plan
 
     def _plan(self, lease: ClaimsWriter) -> None:
-        planner, sources, records = self._planner, self._sources, self._watches.node_records
+        planner, sources, records = self._planner, self._sources, self._watches.node_leases
         if sources is None or not records.synced:
             return
         planner.claims.update(records.objects.values())
@@ -189,7 +191,7 @@ class Egress:
 
     def _plan_translation(self) -> Translation:
         if self._planner.needs_table and (own := self._dataplane.addresses) is not None:
-            self._networks.update(self._nodes, self._watches.node_records.objects.values(), own)
+            self._networks.update(self._nodes, self._watches.node_leases.objects.values(), own)
         return self._planner.plan_translation(self._networks.surroundings)
 
     def _build_table(self, wanted: Translation) -> Table:

@@ -137,6 +137,8 @@ class _History:
 
 
 class Evidence:
+    """Remembers which servers have replied to SNATed flows, and judges whether the return path works."""
+
     def __init__(self, *, inherits_flows: bool) -> None:
         """`inherits_flows`: conntrack may have entries from the time of an earlier speaker."""
         self._seen = None if inherits_flows else bytearray()

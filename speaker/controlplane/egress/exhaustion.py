@@ -31,6 +31,8 @@ class Exhaustion(NamedTuple):
 
 
 class ExhaustedPorts:
+    """Tracks the addresses for which SNAT finds no free source port on this node."""
+
     def __init__(self) -> None:
         self.recent: dict[Address, Exhaustion] = {}
         self.drops: Counter[Address] = Counter()

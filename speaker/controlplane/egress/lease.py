@@ -29,6 +29,8 @@ class _Annotations(NamedTuple):
 
 
 class ClaimsWriter(Writer):
+    """The task that publishes this node's source port claims in its Lease."""
+
     kind = resources.LEASES.kind
 
     def __init__(
@@ -46,7 +48,7 @@ class ClaimsWriter(Writer):
 
     async def write(self) -> float:
         name = speaker_name(self._node)
-        record = self._records.objects.get(f"{self._namespace}/{name}")  # `NodeRecordWriter` creates it
+        record = self._records.objects.get(f"{self._namespace}/{name}")  # `NodeLeaseWriter` creates it
         wanted, (sent, awaited_until) = self._wanted, self._sent
         if record is None or (self._settings.egress and wanted.claims is None):
             return math.inf

@@ -40,6 +40,8 @@ class Scan(NamedTuple):
 
 
 class Monitor:
+    """Turns the conntrack scans and the BPF program's observations into the problems of egress SNAT."""
+
     def __init__(
         self,
         node: str,

@@ -31,6 +31,8 @@ _BEHIND_DEFAULT_ROUTE: Final = {4: ip_address("192.88.99.1"), 6: ip_address("200
 
 
 class Networks:
+    """Tracks which interfaces, subnets and next hops lead out of the cluster, and so need SNAT."""
+
     def __init__(self) -> None:
         self.surroundings = Surroundings()
         self._inputs: tuple[object, ...] = ()

@@ -22,6 +22,8 @@ from speaker.controlplane.egress.translation import find_senders, list_source_po
 
 
 class EgressPlanner:
+    """Plans egress SNAT on this node: the port claims, the nftables table, and the steering of replies."""
+
     def __init__(self, node: str, rng: random.Random) -> None:
         self._node, self._rng = node, rng
         self.claims = PublishedClaims()

@@ -28,6 +28,8 @@ class SelectedPods:
 
 @dataclass(slots=True)
 class NodePods:
+    """This node's pods that get SNAT, by their Service and by their IP address."""
+
     of_services: dict[str, SelectedPods] = field(default_factory=dict)
     """Only the Services that select any."""
     by_address: dict[Address, Source | None] = field(default_factory=dict)

@@ -74,6 +74,8 @@ def _take(blocks: Blocks, count: int, first: int = 0) -> Blocks:
 
 
 class OwnPorts:
+    """Claims blocks of source ports for one address, and chooses the blocks for this node's new flows."""
+
     def __init__(self, node: str, claim: Claim, rng: random.Random) -> None:
         """`claim`: what an earlier speaker of this node has published."""
         self._node, self._rng = node, rng

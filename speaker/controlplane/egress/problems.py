@@ -22,7 +22,7 @@ from speaker.controlplane.egress.return_paths import DoubtfulNetwork
 from speaker.controlplane.egress.rules import WAIT_TIME, Sender, Surroundings
 from speaker.controlplane.egress.sources import Source
 
-PATIENCE: Final = 10.0
+PROBLEM_GRACE_PERIOD: Final = 10.0
 """Seconds for which a problem of the network must last.  Each start of a speaker causes a short one."""
 _MAY_PASS: Final = frozenset({"no_ports", "no_path", "not_passed_on"})
 _OF_NETWORKS: Final = frozenset({"no_replies", "doubtful_network"})
@@ -158,7 +158,7 @@ class LastingProblems:
         lasting = [
             (key, each)
             for key, each in found
-            if each.kind not in _MAY_PASS or now >= self._since[key, each.kind] + PATIENCE
+            if each.kind not in _MAY_PASS or now >= self._since[key, each.kind] + PROBLEM_GRACE_PERIOD
         ]
         self.of_services = {}
         for key, each in lasting:

@@ -23,6 +23,8 @@ _WITH_PORTS: Final = frozenset({IPPROTO_TCP, IPPROTO_UDP, IPPROTO_SCTP})
 
 
 class Destination(NamedTuple):
+    """The server address, protocol and port of an egress flow."""
+
     server: bytes
     protocol: int
     port: int

@@ -17,6 +17,8 @@ BURST_PART: Final = 1 / 8
 
 
 class ScanSchedule:
+    """Paces the conntrack scans by their CPU time and by the growth of the table."""
+
     def __init__(self) -> None:
         self._due_at = -math.inf
         self._rested_at = -math.inf

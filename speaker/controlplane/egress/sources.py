@@ -32,6 +32,8 @@ class Source(NamedTuple):
 
 
 class Sources(NamedTuple):
+    """The Services with egress SNAT, and the ports of their addresses that SNAT must not use."""
+
     services: tuple[Source, ...] = ()
     """The oldest first, but those without addresses last."""
     ports: Mapping[Address, frozenset[ServicePort]] = {}

@@ -68,6 +68,8 @@ def find_mismatch(
 
 
 class StaleFlows:
+    """Deletes the UDP entries in conntrack that have an outdated SNAT, with a limit on retries."""
+
     def __init__(self) -> None:
         self._tries: Counter[int] = Counter()
         """The deletions of each flow since it last had the right source, by the hash of its tuple."""

@@ -81,6 +81,8 @@ Change: TypeAlias = Assigned | Withdrawn | NoInterface | AddressUsedByNode | Lef
 
 
 class AnnouncedServices:
+    """The Services for whose VIPs this speaker responds.  Each update returns the changes."""
+
     def __init__(self, node: str) -> None:
         self._node = node
         self._without_interface: set[tuple[str, str]] = set()

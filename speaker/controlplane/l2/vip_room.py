@@ -21,6 +21,8 @@ _HEAD: Final = 3
 
 
 class MessageBudget:
+    """Tracks the encoded size of each Service's VIPs, and finds the Services that exceed the limit."""
+
     def __init__(self) -> None:
         self._total = 0
         self._sizes: dict[str, tuple[int, str]] = {}

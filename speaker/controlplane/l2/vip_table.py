@@ -11,6 +11,8 @@ from speaker.ipc.messages import GroupedVip
 
 
 class VipTable:
+    """The VIP entries of the desired state, which are updated one Service at a time."""
+
     def __init__(self) -> None:
         self.vips: tuple[GroupedVip, ...] = ()
         """The VIPs, sorted by address.  Services that share an address and its rules share one entry."""

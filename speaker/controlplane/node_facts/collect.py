@@ -16,6 +16,8 @@ from speaker.ipc.dataplane_state import DataPlaneState
 
 
 class FactCollector:
+    """Builds the facts that this speaker publishes in its node's Lease, such as addresses and subnets."""
+
     def __init__(
         self,
         dataplane: DataPlaneState,
@@ -48,7 +50,7 @@ class FactCollector:
         if addresses is None or configuration is None:
             return ""
         api_servers = set(self._api_server)
-        speakers = (record.node for record in self._watches.node_records.objects.values())
+        speakers = (record.node for record in self._watches.node_leases.objects.values())
         if other_hosts.reports_endpoints(self._node, speakers):
             api_servers |= other_hosts.read_endpoints(self._watches.api_endpoints.objects.values())
         return format_annotation(other_hosts.list_gateways(addresses, configuration.pools), api_servers)

@@ -27,6 +27,8 @@ MAX_INTERFACES: Final = 8
 
 
 class NodeMacs:
+    """Maps the MAC addresses of conflicting hosts to the cluster's nodes."""
+
     def __init__(self) -> None:
         self.nodes: dict[str, str] = {}
         """The node of each MAC address that has turned out to be a node's."""

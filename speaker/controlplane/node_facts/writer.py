@@ -103,7 +103,7 @@ def _is_used_by_host(vip: VipStatus) -> bool:
     return vip.anomaly in USED and any(":" in name for name in vip.answered_by)
 
 
-class NodeRecordWriter(Writer):
+class NodeLeaseWriter(Writer):
     """Writes the Lease with the record of this node."""
 
     kind = resources.LEASES.kind
@@ -121,7 +121,7 @@ class NodeRecordWriter(Writer):
     ) -> None:
         """`on_change` is called if `needs_annotations` has changed."""
         super().__init__(api, settings, on_error)
-        self._records, self._nodes = watches.node_records, watches.nodes
+        self._records, self._nodes = watches.node_leases, watches.nodes
         self._dataplane, self._facts = dataplane, facts
         self._on_change = on_change
         self._refused = False

@@ -53,6 +53,8 @@ class Planned(NamedTuple):
 
 
 class Documents:
+    """The HTTP handlers of the speaker's JSON documents."""
+
     def __init__(
         self,
         settings: Settings,

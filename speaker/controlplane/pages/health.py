@@ -28,6 +28,8 @@ BGP_TIMEOUT: Final = 30.0
 
 
 class Probes:
+    """The HTTP handlers of the speaker's liveness and readiness probes."""
+
     def __init__(
         self,
         gossip_key_file: Path | None,

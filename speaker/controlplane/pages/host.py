@@ -36,7 +36,7 @@ KERNEL: Final = (
     "net.ipv6.conf.all.forwarding",
 )
 """Settings for the whole node.  Only the host's network namespace has the first ones."""
-PATIENCE: Final = 4.0
+CHECKS_TIMEOUT: Final = 4.0
 """Longest time in seconds for all checks.  The server ends a request after 5 s."""
 LAST_LOOK: Final = 0.5
 """Longest time in seconds for reading the MAC addresses of the other nodes after the checks."""
@@ -93,7 +93,7 @@ async def document(
     async def check(member: MemberStatus) -> None:
         ports.append(await _check_speaker(member, settings, ping, neighbours))
 
-    with trio.move_on_after(PATIENCE):  # on a busy node, the document lacks what takes longer
+    with trio.move_on_after(CHECKS_TIMEOUT):  # on a busy node, the document lacks what takes longer
         async with trio.open_nursery() as nursery:
             nursery.start_soon(add_excluded)
             nursery.start_soon(add_routes)

@@ -10,6 +10,8 @@ from speaker.ipc.messages import MemberPinged, PingMember
 
 
 class PingRequests:
+    """Sends `PingMember` requests to the data plane, and matches the results to their callers."""
+
     def __init__(self, send: Callable[[PingMember], None]) -> None:
         """`send` passes a message to the data plane."""
         self._send = send

@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from crier.kube import resources
-from crier.kube.access import SHORT_PATIENCE
+from crier.kube.access import SHORT_CONNECTION_TIMEOUT
 from crier.kube.client import Api
 from crier.kube.errors import NotFound
 from crier.kube.model.errors import DecodeError
@@ -74,7 +74,7 @@ class NodeReportWriter(Writer):
         on_error: Callable[[str], None],
     ) -> None:
         # The dead node may have had an API server.  So each report uses a new connection.
-        super().__init__(api.with_patience(SHORT_PATIENCE), settings, on_error)
+        super().__init__(api.with_patience(SHORT_CONNECTION_TIMEOUT), settings, on_error)
         self._dataplane = dataplane
         self._nodes, self._list_speakers = watches.nodes, watches.speaker_nodes
         self._lost = LostNodes(settings.node_name)

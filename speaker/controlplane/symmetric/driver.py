@@ -30,6 +30,8 @@ CHECK_INTERVAL: Final = 2.0
 
 
 class SymmetricRouting:
+    """The task for `crier.dev/gateways`.  It loads the `Worker` only when there is work."""
+
     def __init__(
         self,
         settings: Settings,

@@ -38,6 +38,8 @@ class Footprint(msgspec.Struct, frozen=True):
 
 
 class KernelRouting:
+    """Owns this installation's routing rules, routes and nftables table for symmetric routing."""
+
     def __init__(self, table_name: str, file: Path, layout: Layout) -> None:
         self._table, self._file, self._layout = KernelTable(table_name), file, layout
         self.footprint = Footprint()

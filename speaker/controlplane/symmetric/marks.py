@@ -28,6 +28,8 @@ class Flow(IntEnum):
 
 
 class Marks(NamedTuple):
+    """Encodes a gateway's number and a routing mode in the bits of `mask`, for fwmark and conntrack mark."""
+
     mask: int
 
     @property

@@ -14,7 +14,7 @@ from crier.kube.model.gateways import Gateway, InvalidGateways, parse_gateways
 from crier.kube.model.pool import Pool
 from speaker.ipc.messages import LanLink, NodeAddresses
 
-PATIENCE: Final = 10.0
+GATEWAY_GRACE_PERIOD: Final = 10.0
 """Seconds for which a gateway may be silent or without an interface.  A link that flaps takes less."""
 
 
@@ -115,6 +115,8 @@ def _find_unnumbered(
 
 
 class ReturnPathPlanner:
+    """Chooses the gateways that reply to ARP or NDP, and gives each a stable number for its marks."""
+
     def __init__(self, max_gateways: int, numbers: Mapping[str, int]) -> None:
         """`numbers`: those that the previous speaker has given to its uplinks."""
         self._max_gateways = max_gateways
@@ -133,7 +135,9 @@ class ReturnPathPlanner:
         self, wanted: Collection[PoolGateway], replying: Iterable[Uplink], now: float
     ) -> list[ReturnPath]:
         """Return the paths whose gateway has replied lately.  A silent one would black-hole the replies."""
-        self._replied_at = {key: at for key, at in self._replied_at.items() if now < at + PATIENCE}
+        self._replied_at = {
+            key: at for key, at in self._replied_at.items() if now < at + GATEWAY_GRACE_PERIOD
+        }
         self._replied_at |= {uplink.key: now for uplink in replying}
         networks: dict[Uplink, set[Network]] = {}
         for each in wanted:
@@ -167,7 +171,7 @@ class ReturnPathPlanner:
             state, name = self._find_state(each.uplink, error), (each.pool, each.gateway)
             if state != "active":
                 since = self._unusable_since[name] = before.get(name, now)
-                state = state if now >= since + PATIENCE else "waiting"
+                state = state if now >= since + GATEWAY_GRACE_PERIOD else "waiting"
             interface = each.uplink.interface if each.uplink else ""
             reason = "; ".join(sorted(set(self._taken.values()))) if state == "mark_conflict" else error
             found.append(GatewayStatus(each.pool, str(each.gateway), interface, state, reason))

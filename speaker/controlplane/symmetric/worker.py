@@ -36,6 +36,8 @@ REPLY_TIME: Final = 0.1
 
 
 class Worker:
+    """Runs one round of symmetric routing: resolves the gateways, plans, and writes to the kernel."""
+
     def __init__(self, settings: Settings, installation: Installation) -> None:
         layout = Layout(
             Marks(settings.return_path_mask), settings.return_path_table, settings.return_path_priority

@@ -12,6 +12,8 @@ from speaker.ipc.messages import Vip
 
 
 class LinkState(msgspec.Struct, frozen=True):
+    """This node's interfaces, with their subnets and their carriers."""
+
     links: tuple[Link, ...] = ()
     subnets: Subnets = msgspec.field(default_factory=Subnets)
     carrier: CarrierMonitor = msgspec.field(default_factory=CarrierMonitor)

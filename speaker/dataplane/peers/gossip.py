@@ -112,6 +112,8 @@ class _GossipDelegate(Delegate):
 
 
 class Gossip:
+    """This speaker's memberlist member: joins the seeds, sends messages, and publishes the metadata."""
+
     def __init__(
         self,
         config: Config,

@@ -39,6 +39,8 @@ class MemberMacs:
 
 @dataclass(slots=True)
 class MacTable:
+    """Maps MAC addresses to speakers, to tell a peer's frame from the frame of a foreign host."""
+
     path: Path = ARP_TABLE
     has_gossip: bool = True
     """False if no speaker can report its MAC addresses.  Then any sender may be one."""

@@ -17,6 +17,8 @@ Snapshot: TypeAlias = Callable[[], Awaitable[EncodedDataPlaneMessage]]
 
 
 class Outbox:
+    """A bounded queue for the control plane: the events, and a mark for each snapshot that has changed."""
+
     def __init__(self, snapshots: Mapping[str, Snapshot]) -> None:
         """`snapshots`: functions that create the snapshots.  A new control plane gets all, in this order."""
         self._snapshots = dict(snapshots)

@@ -69,6 +69,8 @@ class Change:
 
 
 class CutOffTest:
+    """Decides for each network whether this node is cut off, from its own ARP requests and its peers'."""
+
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}

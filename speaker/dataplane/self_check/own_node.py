@@ -20,6 +20,8 @@ from speaker.dataplane.self_check.unheard import UnheardOwner
 
 
 class OwnNodeTests:
+    """Combines the tests for a node that is cut off, and for a node whose ARP replies get lost."""
+
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._unheard = UnheardOwner(ownership, monitor)

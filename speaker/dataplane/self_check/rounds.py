@@ -24,6 +24,8 @@ REQUEST_TIMEOUT: Final = 10.0
 
 
 class SelfChecks:
+    """Schedules the self-checks, which are ARP requests for VIPs, and evaluates their replies."""
+
     def __init__(
         self,
         ownership: Ownership,

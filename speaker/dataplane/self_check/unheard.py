@@ -41,6 +41,8 @@ class _Suspicion:
 
 
 class UnheardOwner:
+    """Collects the peers' reports that this node's ARP replies do not arrive, for each network."""
+
     def __init__(self, ownership: Ownership, monitor: VipMonitor) -> None:
         self._ownership, self._monitor = ownership, monitor
         self._suspicions: dict[int, _Suspicion] = {}

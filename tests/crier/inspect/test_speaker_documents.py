@@ -77,7 +77,7 @@ def test_a_node_yields_while_others_keep_all_its_vips() -> None:
 async def test_the_command_reads_the_host_document_that_speakers_write(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(host, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     async with listener:
         other = MemberStatus("iris2", "127.0.0.1", listener.socket.getsockname()[1], "alive", True)

@@ -13,7 +13,7 @@ from speaker.connections.layout import PingRange, PortFlag, VipFlag
 from speaker.connections.node_ids import node_id
 from speaker.connections.shares import Port, Share
 from speaker.controlplane.connections import vips
-from speaker.controlplane.connections.new_places import PATIENCE, NewPlaces
+from speaker.controlplane.connections.new_places import READY_TIMEOUT, NewPlaces
 from speaker.controlplane.connections.plan import Place, SharePlanner
 from speaker.controlplane.l2.plan import plan
 from speaker.ipc.messages import VipStatus
@@ -140,7 +140,7 @@ def test_a_kube_proxy_that_cannot_be_asked_delays_an_endpoint_only_for_a_while()
     new = NewPlaces()
     new.update(frozenset(), 0.0)
     new.update({Place("default/web", "a")}, 1.0)
-    new.answered({}, 1.0 + PATIENCE)
+    new.answered({}, 1.0 + READY_TIMEOUT)
     assert not new.waiting
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
-from speaker.controlplane.bgp.turns import FAILED, PATIENCE, RECHECK, Turns, format_annotation, parse
+from speaker.controlplane.bgp.turns import FAILED, RECHECK, TURN_TIMEOUT, Turns, format_annotation, parse
 
 TOR = BgpPeer(name="tor", my_asn=64500, peer_asn=65000, address=ip_address("192.0.2.1"), connect_time=1)
 SPINE = replace(TOR, name="spine", address=ip_address("192.0.2.2"))
@@ -138,7 +138,7 @@ def test_a_node_that_hangs_is_passed_over() -> None:
     cluster.edit(hold_time=30)
     cluster.run(0.5)  # all have announced the change
     cluster.nodes[0].hangs = cluster.nodes[2].hangs = True
-    cluster.run(2 * PATIENCE + 10)
+    cluster.run(2 * TURN_TIMEOUT + 10)
     assert cluster.have(hold_time=30) == ["node-1", "node-3"]
     assert cluster.most_down == 1
 

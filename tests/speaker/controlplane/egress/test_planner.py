@@ -15,7 +15,12 @@ from speaker.connections.node_ids import NO_NODE, node_id
 from speaker.connections.shares import Port
 from speaker.controlplane.cluster.unready_senders import UnreadySenders
 from speaker.controlplane.egress import report
-from speaker.controlplane.egress.problems import PATIENCE, LastingProblems, NodeState, find_bypassing
+from speaker.controlplane.egress.problems import (
+    PROBLEM_GRACE_PERIOD,
+    LastingProblems,
+    NodeState,
+    find_bypassing,
+)
 from speaker.controlplane.egress.rules import Surroundings
 from speaker.controlplane.l2.plan import plan
 from tests.speaker.controlplane import builders
@@ -29,7 +34,7 @@ def list_sources(planner):
     return {str(each): sender.address and str(sender.address) for each, sender in planner.senders.items()}
 
 
-def list_problems(planner, now=PATIENCE, **state):
+def list_problems(planner, now=PROBLEM_GRACE_PERIOD, **state):
     problems, state = LastingProblems(), NodeState("a", planner.ports.keys())._replace(**state)
     found = problems.update(planner.pods, state, 0.0) + problems.update(planner.pods, state, now)
     return [(key, each.kind, *each.subjects) for key, each in found]
@@ -136,7 +141,7 @@ def test_faults_of_the_network_count_if_they_last_and_concern_the_owner():
     planner = planned(sources_of(service()), pod("mail", POD))
     owners = dict.fromkeys(VIPS, "b")
     assert list_problems(planner, owners=owners, unreached={"b", "c"}) == [("default/mail", "no_path", "b")]
-    assert list_problems(planner, PATIENCE - 1, owners=owners, unreached={"b"}) == []
+    assert list_problems(planner, PROBLEM_GRACE_PERIOD - 1, owners=owners, unreached={"b"}) == []
     assert list_problems(planner, owners=owners, not_passing={"c"}) == []
     assert list_problems(planner, not_passing={"a", "c"}) == [("default/mail", "not_passed_on", "c")]  # BGP
     assert list_problems(planner, kernel_error="no such file") == [("default/mail", "no_rules")]

@@ -133,7 +133,7 @@ async def test_a_speaker_with_another_key_is_recognised(tmp_path: Path) -> None:
 
 
 async def test_a_speaker_that_gossip_has_forgotten_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(host, "PATIENCE", PATIENCE)
+    monkeypatch.setattr(host, "CHECKS_TIMEOUT", PATIENCE)
     ours = settings("iris1", "--ml-bindaddr=127.0.0.1", "--ml-labels=a=b", f"--ml-bindport={free_port()}")
     found = await host.document(ours, (), {"iris1": "127.0.0.1", "iris2": "127.0.0.1"}, ping=ping)
     (port,) = found.gossip

@@ -8,7 +8,7 @@ from crier.kube.model.gateways import explain_invalid, parse_gateways
 from crier.net.policy_routing import Rule
 from speaker.controlplane.symmetric.marks import Marks
 from speaker.controlplane.symmetric.neighbors import find_taken_numbers
-from speaker.controlplane.symmetric.plan import PATIENCE, ReturnPathPlanner, locate_gateways
+from speaker.controlplane.symmetric.plan import GATEWAY_GRACE_PERIOD, ReturnPathPlanner, locate_gateways
 from speaker.ipc.messages import InterfaceSubnet, LanLink, NodeAddresses
 from tests.speaker.controlplane.builders import ad_object, configuration, pool_object
 
@@ -67,9 +67,9 @@ def test_only_a_gateway_that_replies_is_used():
         return len(paths), planner.describe(wanted, "", now)[0].state
 
     assert step(0, replies=False) == (0, "waiting")
-    assert step(PATIENCE, replies=False) == (0, "no_reply")
+    assert step(GATEWAY_GRACE_PERIOD, replies=False) == (0, "no_reply")
     assert step(20, replies=True) == step(21, replies=False) == (1, "active")
-    assert step(20 + PATIENCE, replies=False) == (0, "waiting")
+    assert step(20 + GATEWAY_GRACE_PERIOD, replies=False) == (0, "waiting")
 
 
 def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
@@ -80,8 +80,11 @@ def test_an_uplink_keeps_its_number_and_gives_it_up_only_when_it_is_gone():
         return [path.number for path in planner.plan(wanted, [each.uplink for each in wanted], now)]
 
     assert numbers(0, new, old, late) == [2, 1]
-    assert [planner.describe([late], "", now)[0].state for now in (0, PATIENCE)] == ["waiting", "no_mark"]
-    assert numbers(PATIENCE, new, late) == [2, 1]
+    assert [planner.describe([late], "", now)[0].state for now in (0, GATEWAY_GRACE_PERIOD)] == [
+        "waiting",
+        "no_mark",
+    ]
+    assert numbers(GATEWAY_GRACE_PERIOD, new, late) == [2, 1]
 
 
 @pytest.mark.parametrize(
@@ -112,7 +115,7 @@ def test_a_gateway_leaves_a_mark_to_another_program_and_names_it_if_none_is_left
     assert plan(2) == [1, 3]
     assert plan(2, 3) == [1]
     planner.describe(wanted, "", 0)
-    works, refused = planner.describe(wanted, "", PATIENCE)
+    works, refused = planner.describe(wanted, "", GATEWAY_GRACE_PERIOD)
     assert (works.state, works.error, refused.state) == ("active", "", "mark_conflict")
     assert "10.1.0.2/24, because KubeSpan uses fwmark 0x40/0x60" in refused.problem
 
