@@ -135,7 +135,9 @@ class ClientPath:
     def find_replies(self, clients: Mapping[str, Sequence[ClientFlows]]) -> Iterator[ClientFlows]:
         """Yield the flows that prove a path.  Over UDP, nothing shows whether a reply has passed a router."""
         for node in sorted(self._vip.serving & clients.keys()):
-            is_asymmetric = find_asymmetry(self._cluster, node, self._vip) is not None
+            asymmetry = find_asymmetry(self._cluster, node, self._vip)
+            # A flow that is in conntrack has not bypassed the gateway's rules.
+            is_asymmetric = asymmetry is not None and not asymmetry.has_active_gateway
             for each in clients[node]:
                 may_be_lost = each.protocol == "UDP" and each.is_routed and is_asymmetric
                 if each.address == self._vip.address and each.replied > each.unreplied and not may_be_lost:

@@ -126,13 +126,15 @@ def _describe_gap(results: Results, words: str, gap: Finding, doubts: Sequence[F
     unknown = (each for each in results.steps if (each.check, each.severity) == (StepName.ANSWER, "warning"))
     reason = (*doubts, *unknown, gap)[0] if gap.severity == "skipped" else gap
     grade = reason.shown_grade if not results.path.is_idle else ""
-    untested = (*_list_untested(results), str(gap))
-    return Conclusion("unconfirmed", f"{words}: {progress}, but {reason}", reason.remedy, grade, untested)
+    text, untested = f"{words}: {progress}, but {reason}", (*_list_untested(results), str(gap))
+    if asymmetry := _describe_asymmetry(results):
+        text = f"{text.removesuffix('.')}. {asymmetry}"
+    return Conclusion("unconfirmed", text, reason.remedy, grade, untested)
 
 
 def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -> Conclusion:
     """Name the proof, and the clients for which it does not hold."""
-    path, _, own, replies = results
+    path, own = results.path, results.own
     opened, untested = [each for each in own if each.open_ports], tuple(_list_untested(results))
     if len(opened) < len(path.addresses) or any(port.protocol != "TCP" for port in path.service.ports):
         words += " from this machine, and" if opened else ":"
@@ -141,15 +143,21 @@ def _describe_success(results: Results, words: str, doubts: Sequence[Finding]) -
         text = f"{words} from this machine: connections open and close. No request was sent."
     else:
         text = f"{words} from this machine, as far as a handshake shows."
-    asymmetry = path.find_asymmetry([each.location.source for each in opened])
-    if asymmetry and not any(each.is_routed for each in replies):
-        text += f" Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
-        untested += (ROUTED_CLIENTS,)
+    if asymmetry := _describe_asymmetry(results):
+        text += f" {asymmetry}"
     for doubt in doubts:
         if doubt.is_problem and not (opened and doubt.grade == "possible"):  # a connection disproves a guess
             text += f" Other clients may fail: {doubt}"
             return Conclusion("works", text, doubt.remedy, doubt.grade, untested)
     return Conclusion("works", text, untested=untested)
+
+
+def _describe_asymmetry(results: Results) -> str:
+    """Return a sentence about an asymmetric return path, unless a client behind a router has got replies."""
+    asymmetry = results.path.find_asymmetry([each.location.source for each in results.own if each.open_ports])
+    if not asymmetry or any(each.is_routed for each in results.replies):
+        return ""
+    return f"Not tested: {ROUTED_CLIENTS}: {asymmetry}; {asymmetry.advice}."
 
 
 def _list_untested(results: Results) -> Iterator[str]:
@@ -158,3 +166,5 @@ def _list_untested(results: Results) -> Iterator[str]:
         yield StepName.EGRESS
     if ranges := some(results.path.service.source_ranges):
         yield f"whether your clients are in its loadBalancerSourceRanges ({ranges})"
+    if _describe_asymmetry(results):
+        yield ROUTED_CLIENTS

@@ -116,7 +116,12 @@ def test_the_annotation_makes_routing_symmetric_and_leaves_nothing(lab):
     set_gateways(lab, GATEWAYS, ["active"] * 2)
     incoming, outgoing = connect(lab, "echo"), lab.open_calls(lab.start_pods())
     lab.check(outgoing)
-    wait_until(lambda: why(lab, "echo"), lambda text: "this machine: " in text and "annotate" not in text)
+    for attempt in eventually():
+        with attempt:
+            assert sources(incoming) == {*SERVER}  # only recent replies count as proof for UDP
+            conclusion = why(lab, "echo")
+            assert conclusion.startswith("It works")
+            assert "Not tested" not in conclusion
     lab.move("node-2", "echo")
     lab.stop_speaker("node-3")
     assert sources(incoming) == {*SERVER}

@@ -34,14 +34,14 @@ class Asymmetry(NamedTuple):
         return f"{node} gets {vip.address} on {inward}, but its default route is on {outward}"
 
     @property
+    def has_active_gateway(self) -> bool:
+        return self.gateway is not None and self.gateway.state == "active"
+
+    @property
     def advice(self) -> str:
         if self.gateway is None:
             return f"if a firewall drops replies, annotate pool {self.vip.pool} with {GATEWAYS_ANNOTATION}"
-        return (
-            _BYPASSED
-            if self.gateway.state == "active"
-            else f"the gateway {self.gateway.gateway} is not in use"
-        )
+        return _BYPASSED if self.has_active_gateway else f"the gateway {self.gateway.gateway} is not in use"
 
 
 def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry | None:

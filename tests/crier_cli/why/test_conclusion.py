@@ -147,3 +147,6 @@ def test_only_a_routed_client_tests_an_asymmetric_return_path(
     found = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {}, from_here(3))
     assert found.healthy
     assert ("Not tested: clients behind a router" in found.conclusion) == is_limited
+    untested = explain(with_host(HEALTHY, "iris1", routes=routes), WEB, {})
+    assert untested.verdict == "unconfirmed"
+    assert ("Not tested: clients behind a router" in untested.conclusion) == (default == "eth1")
