@@ -149,6 +149,7 @@ class _Steps:
                 yield _comment(f"commit {chart}: Flux uninstalls a release whose chart changes its name")
                 source = self._describe_source(chart)
                 yield _comment(f"point spec.chart of the same HelmRelease at {source}: {_GUIDE}#flux")
+                yield _comment("in the same commit, set spec.upgrade.crds: Skip; the chart updates the CRDs")
             case Tool.FLUX_KUSTOMIZATION:
                 yield _comment(
                     f"in one commit, replace MetalLB by {source}, and remove suspend: {_GUIDE}#flux"

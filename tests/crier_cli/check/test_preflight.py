@@ -400,6 +400,7 @@ def test_the_steps_match_the_installation(metadata, tool, words):
     result = preflight(running=installed(**metadata))
     assert (result.installation.tool, result.installation.version) == (tool, "v0.16.1")
     assert words in script(result)
+    assert ("spec.upgrade.crds: Skip" in script(result)) == (tool == "flux-helmrelease")
 
 
 @pytest.mark.parametrize(
