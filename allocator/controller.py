@@ -6,11 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from functools import partial
 from itertools import chain
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -18,7 +19,7 @@ from allocator import events
 from allocator.addresses.former import RESERVED_FOR
 from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
-from allocator.addresses.reconcile import Allocator, StatusWrite
+from allocator.addresses.reconcile import AllocationPlan, Allocator, StatusWrite
 from allocator.addresses.table import Reservation
 from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
 from allocator.egress_warnings import EgressWarnings
@@ -74,6 +75,21 @@ NODES_TIMEOUT: Final = 2.0
 MAX_FOLLOWING: Final = 32
 """While this many writes are under way, the controller changes no annotation because a VIP has moved.  After
 the failure of a node, thousands of VIPs can have moved, and new Services must not wait for them."""
+
+
+class _Changes(NamedTuple):
+    """The input of one pass.  Services are named as `namespace/name`."""
+
+    services: set[str]
+    """The Services to reconcile."""
+    received_at: Mapping[str, float]
+    """For each edited Service, `monotonic()` when the watch delivered the edit."""
+    moved: AbstractSet[str]
+    """The Services whose ServiceL2Status has changed."""
+    busy: AbstractSet[str]
+    """The Services with an unfinished write."""
+    has_first_peer: bool
+    """True if the cluster has just got its first BGPPeer."""
 
 
 class Controller:
@@ -222,35 +238,56 @@ class Controller:
             self._wakeup.set()
 
     def _reconcile(self) -> None:
-        services, now = self.services.objects, self._now()
-        received = self.services.take_change_times()
-        finished = self._queue.take_finished(received.keys(), self.services.restores)
-        changed = received.keys() | finished | self._end_pauses(now)
-        for key in received:  # a difference of the two views would visit every Service
+        """Run one pass: collect the changes, allocate addresses, report events, and queue the writes."""
+        now = self._now()
+        changes = self._collect_changes(now)
+        plan = self._allocate(changes, now)
+        for event in (*plan.events, *self._egress.review(self.services.objects, changes.received_at, now)):
+            self._report(event)
+        self._queue_writes(plan, changes, now)
+        self.reconciliations += 1
+        self.reconciled.set()
+        self._signal_changed_reservations()
+
+    def _collect_changes(self, now: float) -> _Changes:
+        """Read what the watches and the write queue have delivered since the last pass."""
+        services = self.services.objects
+        received_at = self.services.take_change_times()
+        finished = self._queue.take_finished(received_at.keys(), self.services.restores)
+        changed = received_at.keys() | finished | self._end_pauses(now)
+        for key in received_at:  # a difference of the two views would visit every Service
             if key not in services:
                 self.overwrites.forget(key)
         busy = self._queue.busy
         moved = self._placement.read_statuses(self.l2_statuses.take_changes(), self.l2_statuses.objects)
-        seen = (changed | moved) - busy
+        observed = (changed | moved) - busy
         if self._read_pools(now) | self._read_namespaces():
             changed |= services.keys() | self.allocator.table.assignments.keys()
         if self._nodes_changed or min(self._node_addresses.next_at, self._taken_until) <= now:
             self._read_nodes(now)
         self._read_advertisements()
         has_first_peer = self._read_peers()
-        self._placement.observe(seen, services, now)
+        self._placement.observe(observed, services, now)
+        return _Changes(changed, received_at, moved, busy, has_first_peer)
+
+    def _allocate(self, changes: _Changes, now: float) -> AllocationPlan:
+        """Plan the addresses of the changed Services, and of the Services whose address trial has ended."""
         trials = self.allocator.trials
-        changed.update(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
-        plan = self.allocator.reconcile(services, changed, busy, now=now)
-        self._review_trials(changed.union(moved, trials.services if has_first_peer else ()), now)
-        for event in (*plan.events, *self._egress.review(services, received, now)):
-            self._report(event)
+        keys = changes.services.union(trials.take_ended(MAX_FOLLOWING - self._queue.under_way, now))
+        plan = self.allocator.reconcile(self.services.objects, keys, changes.busy, now=now)
+        self._review_trials(keys.union(changes.moved, trials.services if changes.has_first_peer else ()), now)
+        return plan
+
+    def _queue_writes(self, plan: AllocationPlan, changes: _Changes, now: float) -> None:
+        """Queue the planned statuses with their nodes, then the annotations that follow a moved VIP."""
+        services = self.services.objects
         placed = (self._placement.place(write, services[write.service]) for write in plan.writes)
-        self._send(placed, received, now)
-        blocked, limit = busy | self._paused.keys(), MAX_FOLLOWING - self._queue.under_way
+        self._send(placed, changes.received_at, now)
+        blocked, limit = changes.busy | self._paused.keys(), MAX_FOLLOWING - self._queue.under_way
         self._send(self._placement.follow(services, blocked, limit, now), {}, now)
-        self.reconciliations += 1
-        self.reconciled.set()
+
+    def _signal_changed_reservations(self) -> None:
+        """Wake the task that stores the reserved addresses and the paused writes, if these have changed."""
         former = self.allocator.table.reservation_changes, frozenset(self._paused.items())
         if former != self._former_seen:
             self._former_seen = former
