@@ -1,4 +1,4 @@
-"""The candidates for a VIP, without a list of its own for each VIP."""
+"""A lazy list of a VIP's candidates.  Stored lists would take memory for each pair of VIP and node."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ Tiers: TypeAlias = tuple[frozenset[str], ...]
 
 
 class Candidates(Sequence[str]):
-    """Names of the nodes that may answer for a VIP, best first.  For the fields, see `sort_candidates`.
+    """Names of the nodes that may respond for a VIP, best first.  For the fields, see `sort_candidates`.
 
-    `len` and `in` cost the same in each cluster.  The order costs a hash for each node, and is not kept.
+    `len` and `in` compute no order.  Iterating costs a hash for each node, and the order is not cached.
     """
 
     __slots__ = ("group", "hashed", "not_on", "only_on", "placed_on")  # a dataclass is no list in JSON

@@ -1,7 +1,7 @@
-"""Finds the candidates for a Service: the nodes that may answer ARP and NDP requests for it, best first.
+"""Finds the candidates for a Service: the nodes that may respond to ARP and NDP for its VIPs, best first.
 
 Every speaker finds the same order, because all speakers read the same objects.  The candidates include nodes
-that are down.  `speaker/ipc/availability.py` chooses the owner among the candidates.
+that are down.  `owner.py` elects the owner among the candidates.
 
 - `NodeExclusion` names each rule that excludes a node.  `select_nodes` applies the rules that depend only on
   the node and the L2Advertisements.  `elect` applies the rules that also depend on the Service.
@@ -78,16 +78,16 @@ class ServiceDecision(msgspec.Struct, frozen=True, gc=False):
     addresses: tuple[str, ...] = ()
     """The Service's addresses in canonical form, in the order of its status."""
     candidates: tuple[str, ...] = ()
-    """Names of the nodes that may answer for the Service, best first.  Empty if there is an objection."""
+    """Names of the nodes that may respond for the Service, best first.  Empty if there is an objection."""
     tiers: tuple[int, ...] = ()
     """Sizes of the groups of equally preferred candidates; see `Vip.tiers`.  Empty if the controller has not
     placed the Service on a node."""
     interfaces: tuple[str, ...] | None = None
-    """Names and patterns of the interfaces on which this node would answer; None means all."""
+    """Names and patterns of the interfaces on which this node would respond; None means all."""
     network_id: int = 0
     """Hash of the rules that select the interfaces; see `Vip.network_id`."""
     in_subnet: tuple[str, ...] = ()
-    """Those of `addresses` that lie in the subnet of some node's interface."""
+    """The addresses that lie in the subnet of some node's interface."""
     objection: Obstacle | L2Objection | None = None
     """The reason why no node announces the Service."""
     excluded: Exclusions = msgspec.field(default_factory=dict)
@@ -110,15 +110,15 @@ class NodeSelection:
     decides."""
     excluded: Exclusions
     interfaces: tuple[str, ...] | None
-    """See `ServiceDecision`; the same for `network_id`."""
+    """This field and `network_id` are explained in `ServiceDecision`."""
     network_id: int
     draining: Mapping[str, frozenset[str]] = field(default_factory=dict)
-    """The nodes that hand over only some VIPs, and these VIPs."""
+    """For each node that is drained of only some VIPs, these VIPs."""
     subnets: SubnetNodes = field(default_factory=SubnetNodes)
     lan: tuple[str, ...] = ()
     """See `Vip.subnets`."""
     _within: dict[Zones, NodeSelection] = field(default_factory=dict, init=False, compare=False, repr=False)
-    """The results of `within`."""
+    """Cache for the results of `within`."""
 
     def within(self, zones: Zones) -> NodeSelection:
         """Return the selection without the nodes that have no interface in the subnets of a Service's VIPs.
@@ -156,7 +156,7 @@ class NodeSelection:
         )
 
     def find_draining(self, vips: Iterable[str]) -> tuple[str, ...]:
-        """Return the nodes that hand over at least one of a Service's VIPs, and so the whole Service."""
+        """Return the nodes that are drained of one of a Service's VIPs, and so of the whole Service."""
         if not self.draining:
             return ()
         return tuple(node for node, drained in self.draining.items() if not drained.isdisjoint(vips))
@@ -211,7 +211,7 @@ def _find_exclusion(node: Node, options: ServiceOptions, *, is_selected: bool) -
 
 
 def _find_interfaces(ads: Sequence[L2Advertisement], node: Node | None) -> tuple[str, ...] | None:
-    """Return the names and patterns of the interfaces on which a node answers; None means all."""
+    """Return the names and patterns of the interfaces on which a node responds; None means all."""
     if node is None:
         return None
     selecting = [ad for ad in ads if ad.selects_node(node.labels)]
@@ -332,7 +332,7 @@ def _find_subnets(
 def _select_subnets(
     ads: Sequence[L2Advertisement], node: Node, connected: Iterable[NodeSubnet]
 ) -> list[NodeSubnet]:
-    """Return those subnets of a node on whose interfaces an L2Advertisement lets it answer."""
+    """Return those subnets of a node on whose interfaces an L2Advertisement lets it respond."""
     selecting = [ad for ad in ads if ad.selects_node(node.labels)]
     return [
         subnet

@@ -19,11 +19,11 @@ def sort_candidates(
 ) -> tuple[tuple[str, ...], tuple[int, ...]]:
     """Return the candidates for a Service, best first, and the value of `Vip.tiers`.
 
-    `order`: the nodes in MetalLB's order.  Those that are in no tier are no candidates.
+    `order`: the nodes in MetalLB's order.  A node that is in no tier is not a candidate.
     `tiers`: sets of equally preferred nodes, the most preferred first.
     `placed_on`: the node that comes first in its tier, because the controller has placed the Service there.
     "" if the Service is placed on no node; then MetalLB's election decides, and no two nodes are equal.
-    `only_on`: the only nodes that can serve the Service, or None.  `not_on`: nodes that hand it over.
+    `only_on`: the only nodes that can serve the Service, or None.  `not_on`: the drained nodes.
     """
     if only_on is not None:
         order = filter(only_on.__contains__, order)

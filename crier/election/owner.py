@@ -1,6 +1,6 @@
-"""Finds the node that should have a VIP, among its candidates.  Speakers and the command `crier` use it.
+"""Elects the owner of a VIP among its candidates.  Speakers and the command `crier` use it.
 
-`speaker/dataplane/ownership/decision.py` decides how the VIP gets there.
+`speaker/dataplane/ownership/decision.py` decides how the VIP moves to that node.
 """
 
 from __future__ import annotations
@@ -30,44 +30,46 @@ def find_owner(
     candidates: Sequence[str],
     network_id: int = 0,
     tiers: Sequence[int] = (),
-    present: str | None = None,
+    recorded_owner: str | None = None,
     *,
-    moves: bool = False,
+    prefer_first: bool = False,
 ) -> str | None:
-    """Return the node that should have a VIP; None if no candidate can answer for it.
+    """Return the node that should own a VIP; None if no candidate can respond for it.
 
-    `candidates`, `network_id`, `tiers`: see `Vip`.  `present`: the node in the VIP's record, or None if
-    there is no record.  It keeps the VIP, unless it cannot serve it, or a node of a better tier can.
-    `moves`: True if the first candidate shall replace it, provided that both are in one tier.
+    `candidates`, `network_id`, `tiers`: see `Vip`.
+    `recorded_owner`: the node in the VIP's record, or None without a record.  This node keeps the VIP, unless
+    it cannot serve the VIP, or a node of a better tier can.
+    `prefer_first`: True if the first candidate shall replace an owner of the same tier.
     """
-    holder = present if present and nodes.works(present, network_id) else None
-    # Without a record, a node may have the VIP although its speaker does not run.
-    can_get = nodes.works if present is None else nodes.can_respond
-    if not tiers:  # MetalLB's speakers know none of the tests, and all must elect the same node
-        return next((name for name in candidates if name == holder or can_get(name, network_id)), None)
+    owner = recorded_owner if recorded_owner and nodes.works(recorded_owner, network_id) else None
+    # Without a record, a node may own the VIP although its speaker is down.
+    is_eligible = nodes.works if recorded_owner is None else nodes.can_respond
+    if not tiers:  # MetalLB's speakers have no health checks, and all speakers must elect the same node
+        return next((name for name in candidates if name == owner or is_eligible(name, network_id)), None)
     for tier in split(candidates, tiers):
-        if holder and holder in tier and nodes.judge(holder, network_id).verdict is not False:
-            first = tier[:1] if moves and tier[0] == candidates[0] else ()
-            return _find_serving(nodes, first, network_id, nodes.can_respond) or holder
-        if found := _find_serving(nodes, tier, network_id, can_get):
+        if owner and owner in tier and nodes.judge(owner, network_id).verdict is not False:
+            preferred = tier[:1] if prefer_first and tier[0] == candidates[0] else ()
+            return _find_healthy(nodes, preferred, network_id, nodes.can_respond) or owner
+        if found := _find_healthy(nodes, tier, network_id, is_eligible):
             return found
-    # No node is known to serve it, so a move would end connections for nothing.
-    return holder if holder and holder in candidates else find_speaker(nodes, candidates, network_id)
+    # No node is known to be healthy, so a move would reset connections for nothing.
+    return owner if owner and owner in candidates else find_speaker(nodes, candidates, network_id)
 
 
-def _find_serving(
-    nodes: Nodes, names: Iterable[str], network_id: int, can_get: Callable[[str, int], bool]
+def _find_healthy(
+    nodes: Nodes, names: Iterable[str], network_id: int, is_eligible: Callable[[str, int], bool]
 ) -> str | None:
+    """Return the first eligible node that has passed its health checks."""
     for name in names:
-        if can_get(name, network_id) and nodes.judge(name, network_id).verdict:
+        if is_eligible(name, network_id) and nodes.judge(name, network_id).verdict:
             return name
     return None
 
 
 def find_speaker(nodes: Nodes, candidates: Iterable[str], network_id: int) -> str | None:
-    """Return the first candidate whose speaker can answer, if possible one whose node can serve.
+    """Return the first candidate whose speaker can respond, if possible on a healthy node.
 
-    A test can be wrong, so a node that has failed it is still better than none.
+    A health check can be wrong, so a node that has failed one is still better than no node.
     """
     first: dict[bool | None, str] = {}
     for name in candidates:

@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 
 
 class SharedAddresses:
-    """Holds the addresses of Services."""
+    """An index from Services to their addresses, and from addresses to their Services."""
 
     def __init__(self) -> None:
         self._addresses: dict[str, tuple[str, ...]] = {}
@@ -38,7 +38,7 @@ class SharedAddresses:
     def groups(self, addresses: Iterable[str]) -> Iterator[set[str]]:
         """Yield the Services with these addresses, in groups that must be on the same node.
 
-        Two Services are in one group if they share an address, or if others connect them.
+        Two Services are in one group if they share an address, or if a chain of such Services links them.
         """
         seen: set[str] = set()
         for first in addresses:

@@ -209,10 +209,12 @@ class OwnerElection:
         this node's takeover is only provisional.
         """
         vip, node = state.entry, state.record.node if state.record is not None else None
-        moves = vip.candidates[0] != state.first_candidate_at_takeover or (
+        prefer_first = vip.candidates[0] != state.first_candidate_at_takeover or (
             node == self.me and state.address in self.provisional
         )
-        return find_owner(self.peers, vip.candidates, vip.network_id, vip.tiers, node, moves=moves)
+        return find_owner(
+            self.peers, vip.candidates, vip.network_id, vip.tiers, node, prefer_first=prefer_first
+        )
 
 
 def _is_cut_off(connectivity: Connectivity) -> bool:

@@ -88,7 +88,7 @@ def test_a_node_that_cannot_serve_loses_its_vip_even_to_a_worse_tier(fault: Serv
 @pytest.mark.parametrize("fault", [each for each in FAULTS if each is not Serving.INTERFACE_DOWN])
 def test_a_vip_stays_if_no_candidate_can_serve_it(fault: Serving) -> None:
     view, _ = look(a=fault, b=fault, c=Serving.UNCONFIRMED, other=Serving.YES)
-    assert find_owner(view, "abc", 0, (3,), "b", moves=True) == "b"
+    assert find_owner(view, "abc", 0, (3,), "b", prefer_first=True) == "b"
     assert find_owner(view, "abc", 0, (3,), "dead") == "c", "it has failed no test"
 
 

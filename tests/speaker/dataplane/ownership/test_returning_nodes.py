@@ -271,4 +271,6 @@ def test_a_node_keeps_its_vip_unless_one_of_a_better_tier_works(
     best = next(tier for tier in split(candidates, tiers) if not reachable.isdisjoint(tier))
     able = [node for node in best if node in reachable]
     assert find_owner(speakers, candidates, 0, tiers, present) == (present if present in able else able[0])
-    assert find_owner(speakers, candidates, present=present) == able[0], "MetalLB's election has no tiers"
+    assert find_owner(speakers, candidates, recorded_owner=present) == able[0], (
+        "MetalLB's election has no tiers"
+    )
