@@ -19,7 +19,8 @@ from allocator import events
 from allocator.addresses.former import RESERVED_FOR
 from allocator.addresses.former_lease import FormerAddressesLease
 from allocator.addresses.node_addresses import ReservedNodeAddresses
-from allocator.addresses.reconcile import AllocationPlan, Allocator, StatusWrite
+from allocator.addresses.reconcile import AllocationPlan, Allocator
+from allocator.addresses.status_write import StatusWrite
 from allocator.addresses.table import Reservation
 from allocator.addresses.trials import ANNOUNCED_TIME, UNSEEN_TIME
 from allocator.egress_warnings import EgressWarnings

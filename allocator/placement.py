@@ -34,7 +34,7 @@ from typing import Final
 
 from allocator import events
 from allocator.addresses.former import ANNOTATION as FORMER_ADDRESSES
-from allocator.addresses.reconcile import StatusWrite, addresses_in
+from allocator.addresses.status_write import StatusWrite, addresses_in
 from allocator.events import ServiceEvent
 from crier.election.candidates import (
     NodeSelection,

@@ -10,6 +10,6 @@
 - An address gets a new Service only after its removal from the old Service's status has been written.
 - A Service keeps its address for a while if the pool disappears, and has priority if it comes back
   (`allocator/addresses/former.py`).
-- If another host answers the probe for an address that the controller has chosen, the Service gets the next
-  one (`allocator/addresses/trials.py`).
+- If another host replies to the ARP probe for an address that the controller has chosen, the Service gets the
+  next address (`allocator/addresses/trials.py`).
 """

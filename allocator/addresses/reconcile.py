@@ -38,11 +38,11 @@ from allocator.addresses.choose import (
 from allocator.addresses.external import ExternalAddresses
 from allocator.addresses.former import FormerAddresses, is_assignable
 from allocator.addresses.request import AddressRequest, read_request
+from allocator.addresses.status_write import StatusWrite, addresses_in, plan_status_write
 from allocator.addresses.table import AllocationTable, Assignment, Reservation
 from allocator.addresses.trials import Trials
 from allocator.events import ReportedEvents, ServiceEvent
 from crier.kube.model.addresses import Address, Family, Network, family_of_all, valid_addresses
-from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
 from crier.kube.model.other_hosts import AddressUser
 from crier.kube.model.pool import Pool
 from crier.kube.model.service import Service
@@ -52,39 +52,10 @@ NamespaceLabels: TypeAlias = Mapping[str, Mapping[str, str]]
 """The labels of every namespace, by its name."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class StatusWrite:
-    """The status and annotations that a Service must get."""
-
-    service: str
-    """The Service, as `namespace/name`."""
-    uid: str
-    resource_version: str
-    """The version of the Service that the decision is based on.  The write applies to no other version."""
-    addresses: tuple[str, ...]
-    pool: str
-    """Value of the annotation `metallb.io/ip-allocated-from-pool`; "" removes it."""
-    former: str = ""
-    """Value of the annotation `crier.dev/former-addresses`; "" removes it."""
-    node: str = ""
-    """Value of the annotation `crier.dev/node`; "" removes it.  `Placement` sets it."""
-    untried: str = ""
-    """Value of the annotation `UNTRIED_ANNOTATION`; "" removes it."""
-    others: frozenset[str] = frozenset()
-    """Addresses of another load balancer that stay in the status; "" for host names."""
-    events: tuple[ServiceEvent, ...] = ()
-    """Events to record after the write."""
-    document: bytes = field(default=b"", repr=False)
-    """The Service's JSON in the version `resource_version`, or b"" if it was not kept."""
-
-    @property
-    def content(self) -> tuple[object, ...]:
-        """The fields that another client could undo."""
-        return self.addresses, self.pool, self.node, self.untried
-
-
 @dataclass(frozen=True, slots=True)
 class AllocationPlan:
+    """The result of one call of `Allocator.reconcile`."""
+
     writes: tuple[StatusWrite, ...] = ()
     """The status writes.  Those of Services that had addresses before come first."""
     events: tuple[ServiceEvent, ...] = ()
@@ -95,8 +66,8 @@ class AllocationPlan:
 class _Keep:
     """The Service keeps its addresses."""
 
-    top_up: AddressRequest | None = None
-    """Set if the Service should also get an address of the other family."""
+    second_family: AddressRequest | None = None
+    """The Service's request, if it should also get an address of the other family."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +243,7 @@ class Allocator:
         """
         self._former.now = now
         for key in changed:
-            self._note_spec_addresses(key, services.get(key))
+            self._index_spec_addresses(key, services.get(key))
         if not self.configured:
             waiting = self._explain_missing_pools(services, changed) if self._faulty_pools else ()
             return AllocationPlan(events=tuple(waiting))
@@ -281,20 +252,20 @@ class Allocator:
         cases: dict[str, _Case] = {}
         self._assess_all(services, {*changed, *due, *self._suspected} - {*busy}, cases)
         self._suspected.clear()
-        self._serve_all(cases)
+        self._allocate_all(cases)
         while self._capacity_changed:
             self._capacity_changed = False
             again = [
                 key
-                for key, may_help in self._unserved.items()
-                if may_help and key not in cases and key not in busy
+                for key, should_retry in self._unserved.items()
+                if should_retry and key not in cases and key not in busy
             ]
             self._assess_all(services, again, cases)
-            self._serve_all(cases)
+            self._allocate_all(cases)
         self._restoring = False
         return self._plan(cases)
 
-    def _note_spec_addresses(self, key: str, service: Service | None) -> None:
+    def _index_spec_addresses(self, key: str, service: Service | None) -> None:
         cluster_ips = valid_addresses(service.cluster_ips if service else ())
         external_ips = valid_addresses(service.external_ips if service else ())
         self._capacity_changed |= self.table.set_spec_addresses(key, cluster_ips, external_ips)
@@ -319,8 +290,8 @@ class Allocator:
     ) -> None:
         """Decide which of these Services keep their addresses.
 
-        All others keep theirs.  So if Services can no longer share an address, the one that has changed
-        loses it.
+        Services that are not in `keys` keep their addresses.  So if two Services can no longer share an
+        address, the changed Service loses it.
         """
         present: list[_Case] = []
         for key in keys:
@@ -346,7 +317,7 @@ class Allocator:
             self._record_change(case.before, self.table.get(key))
             self._review_trial(case)
         for case in present:  # now all Services have their addresses again, so none of these counts as free
-            self._leave_unusable(case)
+            self._replace_unusable(case)
 
     def _review_trial(self, case: _Case) -> None:
         """End the trial of the addresses that the Service has lost, or asks for by name."""
@@ -356,7 +327,7 @@ class Allocator:
         is_chosen = request is not None and not request.addresses and not request.invalid
         self.trials.keep_only(case.service.key, assignment.addresses if assignment and is_chosen else ())
 
-    def _leave_unusable(self, case: _Case) -> None:
+    def _replace_unusable(self, case: _Case) -> None:
         """Replace the Service's untried addresses that have turned out to be unusable."""
         key, request, avoided = case.service.key, case.resolved, self.table.avoided
         untried, held = self.trials.addresses(key), self.table.get(key)
@@ -456,7 +427,9 @@ class Allocator:
         key = case.service.key
         if request.invalid:
             case.events.append(events.invalid_request(key, request.invalid))
-        elif choose_former(request, self.table) is not None or self._wants_others(request, assignment):
+        elif choose_former(request, self.table) is not None or self._requests_other_addresses(
+            request, assignment
+        ):
             self.table.release(key)
             return _Allocate(request)
         if request.pool and request.pool not in self.table.pools.pools:
@@ -494,7 +467,7 @@ class Allocator:
                 return addresses
         return recorded
 
-    def _wants_others(self, request: AddressRequest, current: Assignment) -> bool:
+    def _requests_other_addresses(self, request: AddressRequest, current: Assignment) -> bool:
         """Return whether the Service asks for other addresses than it has, or for another pool."""
         if request.addresses and set(request.addresses) != set(current.addresses):
             return True
@@ -530,15 +503,15 @@ class Allocator:
 
     # ---------------------------------------------------- 2. which addresses are new
 
-    def _serve_all(self, cases: Mapping[str, _Case]) -> None:
+    def _allocate_all(self, cases: Mapping[str, _Case]) -> None:
         for case in sorted(cases.values(), key=lambda case: _oldest_first(case.service)):
             match case.decision:
                 case _Allocate(request) if self.table.get(request.service) is None:
-                    self._serve(case, request)
+                    self._allocate(case, request)
                 case _Keep(AddressRequest() as request):
-                    self._top_up(case, request)
+                    self._add_second_family(case, request)
 
-    def _serve(self, case: _Case, request: AddressRequest) -> None:
+    def _allocate(self, case: _Case, request: AddressRequest) -> None:
         leaving = self.table.leaving(request.service)
         self.table.set_leaving(request.service, ())  # a Service can get the addresses in its own status
         choice = choose(request, self.table)
@@ -567,7 +540,7 @@ class Allocator:
                 untried.append(address)
         self.trials.begin(key, untried if self.trials.expects_probe(case.service, choice.pool) else ())
 
-    def _top_up(self, case: _Case, request: AddressRequest) -> None:
+    def _add_second_family(self, case: _Case, request: AddressRequest) -> None:
         """Add an address of the missing family, from the pool of the address that the Service has."""
         assignment = self.table.get(request.service)
         if assignment is None or len(assignment.addresses) != 1:
@@ -593,7 +566,7 @@ class Allocator:
         new_events: list[ServiceEvent] = []
         for case in sorted(cases.values(), key=lambda case: _assigned_first(case.service)):
             key = case.service.key
-            if write := self._write(case):
+            if write := self._plan_write(case):
                 writes.append(write)
             self._remember_unserved(case)
             if self.table.get(key) is None and not isinstance(case.decision, _KeepWithoutPool):
@@ -609,8 +582,8 @@ class Allocator:
             self._unserved.pop(key, None)
             self._requests.pop(key, None)
             return
-        may_help = refusal is None or refusal.reason in _RELEASES_MAY_HELP
-        self._unserved[key] = may_help or self.table.reservation(key) is not None
+        should_retry = refusal is None or refusal.reason in _RELEASES_MAY_HELP
+        self._unserved[key] = should_retry or self.table.reservation(key) is not None
         if isinstance(case.request, AddressRequest):
             self._requests[key] = case.service, case.request
 
@@ -635,40 +608,18 @@ class Allocator:
             return replace(refusal, hint="correct the pool", faulty_pool=wanted)
         return refusal
 
-    def _write(self, case: _Case) -> StatusWrite | None:
+    def _plan_write(self, case: _Case) -> StatusWrite | None:
         """Return the write that the Service needs, or None if its status is correct."""
         service = case.service
         if isinstance(case.decision, _KeepWithoutPool):
             return None
-        assignment = self.table.get(service.key)
-        wanted = assignment.addresses if assignment is not None else ()
-        pool = assignment.pool if assignment is not None else ""
-        # Compare addresses, not texts: an address has several spellings, and the API adds fields.
-        same = wanted == case.recorded and len(case.recorded) == len(service.ingress_ips)
-        untried = ",".join(map(str, self.trials.addresses(service.key)))
-        # If a client has removed this annotation, the controller does not insist on it.
-        is_marked_well = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
-        if same and is_marked_well and service.annotations.get(ALLOCATED_FROM, "") == pool:
-            return None
-        old_names = () if same else deprecated(service.annotations)
-        warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
-        return StatusWrite(
-            service=service.key,
-            uid=service.uid,
-            resource_version=service.resource_version,
-            addresses=service.ingress_ips if same else tuple(str(address) for address in wanted),
-            pool=pool,
+        return plan_status_write(
+            service,
+            self.table.get(service.key),
+            untried=",".join(map(str, self.trials.addresses(service.key))),
             former=self._former.annotation(service.key),
-            untried=untried,
-            events=(*case.events_after_write, *warnings),
-            document=service.document,
+            events_after_write=case.events_after_write,
         )
-
-
-def addresses_in(service: Service) -> tuple[Address, ...]:
-    """Return the valid addresses in the Service's status, each once."""
-    # `_write` notices a host name or an invalid text, because the number of entries differs.
-    return tuple(dict.fromkeys(valid_addresses(service.ingress_ips)))
 
 
 def _wants_address(service: Service) -> bool:

@@ -1,7 +1,7 @@
-"""Knows which addresses are untried: the controller has chosen them, and they have not worked yet.
+"""Tracks which addresses are untried: the controller has chosen them, and they have not worked yet.
 
-Only an untried address is replaced if another host answers its probe.  So a forged answer moves no address
-that clients use.  The Service's annotation `UNTRIED_ANNOTATION` tells the speakers, and the next controller.
+Only an untried address is replaced if another host replies to its ARP probe.  So a forged reply moves no
+address that clients use.  The annotation `UNTRIED_ANNOTATION` tells the speakers and the next controller.
 
 A trial ends
 
@@ -31,7 +31,7 @@ still be under way.  Speakers send no probe for an address that a node has."""
 UNSEEN_TIME: Final = 30.0
 """Seconds after which a trial ends if clients may use the address without a probe."""
 MAX_MOVES: Final = 32
-"""Number of taken addresses that one Service passes.  With proxy ARP, a router answers for all addresses."""
+"""Limit on the taken addresses that one Service skips.  With proxy ARP, a router replies for all of them."""
 
 
 @dataclass(slots=True)
@@ -43,7 +43,10 @@ class _Trial:
 
 
 class Trials:
-    """Call `set_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`."""
+    """Tracks the untried addresses of each Service, and when their trials end.
+
+    Call `set_ends` after changes.  Reconcile the Services of `take_ended`, at the latest at `next_at`.
+    """
 
     def __init__(self) -> None:
         self.expects_probe: Callable[[Service, str], bool] = lambda _service, _pool: True

@@ -16,7 +16,7 @@ from typing import Final
 
 import trio
 
-from allocator.addresses.reconcile import StatusWrite
+from allocator.addresses.status_write import StatusWrite
 from allocator.writes.service_writer import Done, Stale, write_services
 from crier.kube.client import Api
 from crier.kube.errors import ApiError, Conflict, Forbidden, Invalid, TooManyRequests

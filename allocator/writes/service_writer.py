@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from allocator.addresses.former import ANNOTATION
-from allocator.addresses.reconcile import StatusWrite
+from allocator.addresses.status_write import StatusWrite
 from allocator.writes.overwrites import name_last_writer
 from crier.kube.client import Api, decode_document
 from crier.kube.errors import ApiError, Conflict, NotFound, TooManyRequests, Unavailable

@@ -10,13 +10,8 @@ from typing import Any, Self
 import msgspec
 
 from allocator.addresses.former import ANNOTATION
-from allocator.addresses.reconcile import (
-    AllocationPlan,
-    Allocator,
-    NamespaceLabels,
-    StatusWrite,
-    addresses_in,
-)
+from allocator.addresses.reconcile import AllocationPlan, Allocator, NamespaceLabels
+from allocator.addresses.status_write import StatusWrite, addresses_in
 from allocator.events import ServiceEvent
 from allocator.placement import Placement
 from crier.election.candidates import ServiceOptions

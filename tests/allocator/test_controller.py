@@ -12,7 +12,7 @@ import trio
 
 from allocator import controller as controller_module
 from allocator import placement
-from allocator.addresses.reconcile import StatusWrite
+from allocator.addresses.status_write import StatusWrite
 from allocator.status import writer as report_module
 from allocator.writes import queue as write_queue
 from allocator.writes.service_writer import Done, Stale, write_service, write_services

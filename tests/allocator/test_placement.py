@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from allocator.addresses.reconcile import StatusWrite
+from allocator.addresses.status_write import StatusWrite
 from allocator.placement import ABSENCE_TIME, MINORITY_TIME, MOVE_TIME, SETTLE_TIME, Placement
 from crier.election.candidates import ServiceOptions
 from crier.election.node_order import rank

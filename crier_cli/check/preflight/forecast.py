@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from allocator.addresses.former import KEEP_WITHOUT_POOL
-from allocator.addresses.reconcile import Allocator, addresses_in
+from allocator.addresses.reconcile import Allocator
+from allocator.addresses.status_write import addresses_in
 from allocator.events import ServiceEvent
 from crier.kube.model.addresses import Address
 from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION

@@ -16,8 +16,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from allocator.addresses.external import resolve_external
 from allocator.addresses.former import ANNOTATION, KEEP_WITHOUT_POOL, RESERVED_FOR
-from allocator.addresses.reconcile import StatusWrite, addresses_in
 from allocator.addresses.request import ports_of, read_request, sharing_key
+from allocator.addresses.status_write import StatusWrite, addresses_in
 from crier.kube.model.addresses import parse_address
 from crier.kube.model.annotations import ALLOCATED_FROM, NODE_ANNOTATION
 from crier.kube.model.pool import PoolIndex, read_pools

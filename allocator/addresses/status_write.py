@@ -1,0 +1,87 @@
+"""Compares a Service with its assignment, and plans the write that corrects its status.  Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+
+from allocator import events
+from allocator.addresses.table import Assignment
+from allocator.events import ServiceEvent
+from crier.kube.model.addresses import Address, valid_addresses
+from crier.kube.model.annotations import ALLOCATED_FROM, UNTRIED_ANNOTATION, deprecated
+from crier.kube.model.service import Service
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StatusWrite:
+    """The status and annotations that a Service must get."""
+
+    service: str
+    """The Service, as `namespace/name`."""
+    uid: str
+    resource_version: str
+    """The version of the Service that the decision is based on.  The write applies to no other version."""
+    addresses: tuple[str, ...]
+    pool: str
+    """Value of the annotation `metallb.io/ip-allocated-from-pool`; "" removes it."""
+    former: str = ""
+    """Value of the annotation `crier.dev/former-addresses`; "" removes it."""
+    node: str = ""
+    """Value of the annotation `crier.dev/node`; "" removes it.  `Placement` sets it."""
+    untried: str = ""
+    """Value of the annotation `UNTRIED_ANNOTATION`; "" removes it."""
+    others: frozenset[str] = frozenset()
+    """Addresses of another load balancer that stay in the status; "" for host names."""
+    events: tuple[ServiceEvent, ...] = ()
+    """Events to record after the write."""
+    document: bytes = field(default=b"", repr=False)
+    """The Service's JSON in the version `resource_version`, or b"" if it was not kept."""
+
+    @property
+    def content(self) -> tuple[object, ...]:
+        """The fields that another client could undo."""
+        return self.addresses, self.pool, self.node, self.untried
+
+
+def plan_status_write(
+    service: Service,
+    assignment: Assignment | None,
+    *,
+    untried: str,
+    former: str,
+    events_after_write: Iterable[ServiceEvent],
+) -> StatusWrite | None:
+    """Return the write that the Service needs, or None if its status and annotations are correct.
+
+    `untried`, `former`: the values of the annotations; see `StatusWrite`.
+    """
+    wanted = assignment.addresses if assignment is not None else ()
+    pool = assignment.pool if assignment is not None else ""
+    recorded = addresses_in(service)
+    # Compare addresses, not texts: an address has several spellings, and the API adds fields.
+    # A host name or an invalid text in the status makes the number of entries differ.
+    has_addresses = wanted == recorded and len(recorded) == len(service.ingress_ips)
+    has_pool = service.annotations.get(ALLOCATED_FROM, "") == pool
+    # If a client has removed this annotation, the controller does not write it again.
+    has_untried = service.annotations.get(UNTRIED_ANNOTATION, untried) == untried
+    if has_addresses and has_pool and has_untried:
+        return None
+    old_names = () if has_addresses else deprecated(service.annotations)
+    warnings = [events.deprecated_annotation(service.key, name) for name in old_names]
+    return StatusWrite(
+        service=service.key,
+        uid=service.uid,
+        resource_version=service.resource_version,
+        addresses=service.ingress_ips if has_addresses else tuple(str(address) for address in wanted),
+        pool=pool,
+        former=former,
+        untried=untried,
+        events=(*events_after_write, *warnings),
+        document=service.document,
+    )
+
+
+def addresses_in(service: Service) -> tuple[Address, ...]:
+    """Return the valid addresses in the Service's status, each once."""
+    return tuple(dict.fromkeys(valid_addresses(service.ingress_ips)))
