@@ -102,9 +102,9 @@ class FailoverTimes:
     """Measures the time from the loss of a speaker to each VIP that this node takes over because of it."""
 
     WINDOW: Final = 5.0
-    """A take-over counts as caused by the loss of a speaker if it follows within this many seconds."""
+    """A takeover counts as caused by the loss of a speaker if it follows within this many seconds."""
     REORDER_WINDOW: Final = 0.1
-    """Longest time in seconds by which the event of a speaker's loss may come after the take-over that it
+    """Longest time in seconds by which the event of a speaker's loss may come after the takeover that it
     caused."""
     MAX_UNEXPLAINED: Final = 16_384
 
@@ -120,7 +120,7 @@ class FailoverTimes:
         self.families = (self.count, self.seconds)
         self._lost_at = -math.inf
         self._unexplained: list[float] = []
-        """Times of take-overs for which no loss of a speaker has been reported yet."""
+        """Times of takeovers for which no loss of a speaker has been reported yet."""
 
     def record(self, event: DataPlaneEvent) -> None:
         if event.what in LOSSES:

@@ -58,7 +58,7 @@ class ConflictPolicy(StrEnum):
     YIELD = "yield"
     """Like `defend`, but do not announce a new VIP while another host uses it.  Check again every 10 s."""
     REPORT = "report"
-    """Report the conflict and keep answering."""
+    """Report the conflict and keep responding."""
 
 
 def _node_name(text: str) -> str:

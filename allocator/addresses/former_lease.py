@@ -42,7 +42,7 @@ class FormerAddressesLease:
         self._stored = ""
 
     async def read(self) -> tuple[Reservation, ...]:
-        """Return the reservations that the last controller has stored.  Wait until the API answers."""
+        """Return the reservations that the last controller has stored.  Wait until the API responds."""
         failures = 0
         while True:
             try:
@@ -91,10 +91,10 @@ class FormerAddressesLease:
         try:
             if self._version:
                 body["metadata"] = {**metadata, "resourceVersion": self._version}
-                answer = await self._api.replace(LEASES, NAME, body, namespace=self._namespace)
+                response = await self._api.replace(LEASES, NAME, body, namespace=self._namespace)
             else:
-                answer = await self._api.create(LEASES, body, namespace=self._namespace)
-            self._version, self._stored = decode_meta(answer).resource_version or "", text
+                response = await self._api.create(LEASES, body, namespace=self._namespace)
+            self._version, self._stored = decode_meta(response).resource_version or "", text
         except (AlreadyExists, Conflict, NotFound):
             await self._read()
             raise

@@ -1,7 +1,7 @@
 """Finds the addresses that no Service may get, because a node has them or had them until recently.
 
 keepalived or kube-vip moves an address from one node to another, and for a moment no node has it.  If a
-Service got it then, two hosts would answer.  Speakers publish the addresses that their nodes have lost
+Service got it then, two hosts would respond.  Speakers publish the addresses that their nodes have lost
 (`crier/kube/model/node_facts.py`).  Older speakers do not, so the controller remembers their addresses.
 """
 

@@ -112,7 +112,7 @@ def check_requested(addresses: tuple[Address, ...]) -> None:
 def sharing_key(service: Service) -> SharingKey:
     """Return the key that two Services must have in common to share an address.
 
-    With externalTrafficPolicy Local, only nodes with a selected pod answer for the address, so the selectors
+    With externalTrafficPolicy Local, only nodes with a selected pod respond for the address, so the selectors
     must be equal.  The rule is exactly MetalLB's, or a migration would take addresses away.  It also admits
     Services whose pods differ: those of two namespaces, and one without a selector beside one with the policy
     Cluster.  Speakers then prefer a node that has pods of all.

@@ -22,12 +22,12 @@ HEALTH: Final = ("127.0.0.1", 10256)
 METRICS: Final = ("127.0.0.1", 10249)
 """Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
 CHECK_INTERVAL: Final = 2.0
-"""Seconds between two questions to this node's kube-proxy, while it balances or does not answer well."""
+"""Seconds between two health checks of this node's kube-proxy, while it balances or fails them."""
 REST_INTERVAL: Final = 10.0
-"""The same while nothing changes.  A question takes 2 ms of processor time."""
+"""The interval while nothing changes.  A health check takes 2 ms of processor time."""
 TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
-"""Number of missing answers in a row after which kube-proxy counts as broken.  Its rules work without it."""
+"""Number of failed checks in a row after which kube-proxy counts as broken.  Its rules work without it."""
 RESTART_CHECKS: Final = 15
 """Number of bad results in a row (30 s) after which a kube-proxy that has worked counts as failed.  Then the
 node loses its VIPs.  An update of kube-proxy must not cause that."""
@@ -40,14 +40,14 @@ State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
 
 class Reply(NamedTuple):
-    """The answer of a kube-proxy.  `state`: see `KubeProxyStatus`."""
+    """The response of a kube-proxy.  `state`: see `KubeProxyStatus`."""
 
     state: State
     text: str = ""
 
 
 async def ask(host: str, port: int, path: str) -> Reply:
-    """Send a GET request, and return the answer after at most `TIMEOUT` seconds."""
+    """Send a GET request, and return the response after at most `TIMEOUT` seconds."""
     with trio.move_on_after(TIMEOUT):
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
@@ -81,7 +81,7 @@ async def is_healthy(host: str, port: int, path: str) -> bool:
 
 
 async def kube_proxy_mode() -> str:
-    """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not answer."""
+    """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
     reply = await ask(*METRICS, "/proxyMode")
     return reply.text[:32].strip() if reply.state == "works" else ""
 
@@ -108,7 +108,7 @@ class KubeProxyWatch:
         self._node, self._record, self._changed = node, record, changed
         self.status = KubeProxyStatus()
         self.works: bool | None = None
-        """False after `MAX_FAILURES` questions without a good answer, before kube-proxy's first sync, and
+        """False after `MAX_FAILURES` failed health checks, before kube-proxy's first sync, and
         while the node is being deleted; None before the first result."""
         self._failures = 0
         self._awaits_sync = False

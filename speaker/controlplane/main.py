@@ -1,7 +1,7 @@
 """The speaker's control plane: plans VIPs and BGP routes from the objects in Kubernetes, and reports on them.
 
 It is a child process of the data plane.  If it ends, hangs or cannot reach the API, the data plane keeps its
-last desired state and goes on answering for VIPs.
+last desired state and goes on responding for VIPs.
 """
 
 from __future__ import annotations

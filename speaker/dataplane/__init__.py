@@ -1,1 +1,1 @@
-"""The speaker's data plane: answers ARP and NDP, takes part in gossip, and runs BFD."""
+"""The speaker's data plane: responds to ARP and NDP, takes part in gossip, and runs BFD."""

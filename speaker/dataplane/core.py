@@ -282,7 +282,7 @@ class DataPlaneCore:
     def handle_vip_frame(self, vip: str, sender: Sender, use: Use, now: float) -> Effects:
         """Handle an ARP or NDP frame in which another sender uses a VIP."""
         if use is Use.ANSWERED:
-            self.self_checks.monitor.answered(vip, sender)
+            self.self_checks.monitor.handle_reply(vip, sender)
         yield from self._emit(self.ownership.handle_frame(vip, sender, now, probing=use is Use.PROBED), now)
 
     def handle_node_reply(self, target: Target, interface: str) -> None:

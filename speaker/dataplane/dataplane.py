@@ -63,7 +63,7 @@ class DataPlane:
         """`config` None disables gossip.
 
         `lost_nodes`: None if there is no BPF program.
-        `on_answering`: called with a VIP and True before this node answers for it, and with False after that.
+        `on_answering`: called with a VIP and True before this node responds for it, and False afterwards.
         It must let the kernel accept the VIP on the interface `lo`.  None if kube-proxy does this.
         """
         self._has_vips_on_loopback = on_answering is not None
@@ -255,7 +255,7 @@ class DataPlane:
             await self._perform_in_slices(self.core.send_all_gratuitous())
 
     async def leave(self) -> None:
-        """Let other speakers answer for all VIPs, and wait until they confirm it, or for a timeout."""
+        """Let other speakers respond for all VIPs, and wait until they confirm it, or for a timeout."""
         self._perform(self.core.stop(trio.current_time()))
         async with trio.open_nursery() as nursery:
             if self.gossip is not None and self.core.leaves_gossip:

@@ -1,6 +1,6 @@
-"""Checks whether the gossip port of another speaker answers over UDP, and has the same key, for `/host`.
+"""Checks whether the gossip port of another speaker replies over UDP, and has the same key, for `/host`.
 
-The checks send a ping of the memberlist protocol.  Every gossip member answers it, also a MetalLB speaker.
+The checks send a ping of the memberlist protocol.  Every gossip member replies to it, also a MetalLB speaker.
 The ping does not change any membership state.  The data plane sends it, because the gossip library and its
 ciphers would take 4 MiB in the control plane.
 """
@@ -33,11 +33,11 @@ TIMEOUT: Final = 1.2
 PINGS: Final = 3
 """Number of pings over UDP, because packets may be lost.  The client of `/host` waits for all of them."""
 PING_TIMEOUT: Final = 0.8
-"""Seconds to wait for the answer to each of them."""
+"""Seconds to wait for the reply to each ping."""
 SERIES: Final = 20
 """Number of further pings that measure the loss."""
 SERIES_TIMEOUT: Final = 0.03
-"""Seconds after which the next of them is sent.  A later answer still counts."""
+"""Seconds after which the next ping of the series is sent.  A later reply still counts."""
 MAX_AT_ONCE: Final = 32
 """Largest number of members that are being pinged.  One request for `/host` names at most 16."""
 MAX_SECRET: Final = 65536
@@ -97,7 +97,7 @@ async def ping_member(member: PingMember, settings: Settings) -> MemberPinged:
 
 
 async def has_other_key(member: PingMember, settings: Settings) -> bool:
-    """Return True if the member answers, but has another gossip key than this node's key file.
+    """Return True if the member replies, but has another gossip key than this node's key file.
 
     The two sides refuse each other's messages then.  Over UDP they would only be silent.
     """
@@ -114,7 +114,7 @@ async def has_other_key(member: PingMember, settings: Settings) -> bool:
 
 
 async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
-    """Ping the member over UDP, and if it answers, count how many of some more pings get lost."""
+    """Ping the member over UDP, and if it replies, count how many of some more pings get lost."""
     try:
         keyring = Keyring.metallb(_read_secret(file)) if (file := settings.gossip_key_file) else None
         wire = Wire(keyring)
@@ -128,7 +128,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
         await sock.sendto(wire.seal([message], crc=False, nonce=os.urandom(NONCE_SIZE), form=form), target)
 
     async def receive(sock: trio.socket.SocketType, numbers: Container[int], timeout: float) -> int | None:
-        """Note all answers until one has one of these numbers, and return it."""
+        """Note all replies until one has one of these numbers, and return it."""
         with trio.move_on_after(timeout):
             while True:
                 datagram, _ = await sock.recvfrom(MAX_DATAGRAM)
@@ -141,7 +141,7 @@ async def check_udp(member: PingMember, settings: Settings) -> UdpResult:
 
     with trio.socket.socket(find_family(member.address), trio.socket.SOCK_DGRAM) as sock:
         try:
-            for _ in range(PINGS):  # the number of the answer says which form of the key the member has
+            for _ in range(PINGS):  # the number of the reply says which form of the key the member has
                 forms = {SERIES + form: form for form in wire.choose_forms(target, trio.current_time())}
                 for number, form in forms.items():
                     await ping(sock, number, form)

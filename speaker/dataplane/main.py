@@ -64,7 +64,7 @@ async def serve(settings: Settings, command: Sequence[str], first: ChildProcess 
         command, os.environ, reports.outbox, hello=reports.hello, handle=handle, first=first
     )
     async with trio.open_nursery() as program:
-        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without hand-overs
+        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without handovers
         await start_tasks(program, dataplane)
         if dataplane.gossip is not None:
             assert config is not None
@@ -110,7 +110,7 @@ async def _run_gossip(gossip: Gossip, keyring: Keyring | None, file: Path | None
 async def _end_without_address(gossip: Gossip) -> None:
     """Raise OSError if the node has another address now.  The kubelet gives it to the next speaker.
 
-    No hand-over is possible, and the other speakers have the VIPs already.
+    No handover is possible, and the other speakers have the VIPs already.
     """
     why = f"--ml-bindaddr: {await gossip.wait_for_lost_address()}; start with the node's address"
     log.error("address_lost", why=why)

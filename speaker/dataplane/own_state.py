@@ -41,7 +41,7 @@ class OwnState:
         failed = {vip.network_id for vip in examples if self.interfaces.has_failed(vip, now)}
         missing = {vip.network_id for vip in examples if subnets.lacks(vip.interfaces)} - failed
         ipv4 = {name: pack(text) for text, name in self.addresses.items() if ":" not in text}
-        # Another speaker that stands in for this one answers with the first of several in one subnet.
+        # A stand-in for this speaker responds with the first of several in one subnet.
         preferred = {names[0] for names in subnets.interfaces.values()}
         links = sorted(self.interfaces.links, key=lambda link: link.name not in preferred)
         macs = member_metadata.list_macs(links, ipv4)

@@ -1,6 +1,6 @@
 """With `--egress`: lets speakers announce a Service whose pods send from its address, although none is ready.
 
-A pod may need the answers to become ready.  Without this, no node would attract them.
+A pod may need the replies to become ready.  Without this, no node would attract them.
 """
 
 from __future__ import annotations

@@ -26,10 +26,10 @@ class Announced:
 
     addresses: tuple[str, ...]
     interfaces: tuple[str, ...]
-    """The interfaces that the L2Advertisements name, and those that answer if they have patterns; empty
+    """The interfaces that the L2Advertisements name, and those that respond if they have patterns; empty
     means all."""
     why: str = ""
-    """Why this node has begun to answer for one of the addresses."""
+    """Why this node has begun to respond for one of the addresses."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +183,7 @@ class AnnouncedServices:
 
 
 def _find_announced(plan: L2Plan, statuses: Iterable[VipStatus]) -> dict[str, Announced]:
-    """Return the Services for which this node answers on at least one interface."""
+    """Return the Services for which this node responds on at least one interface."""
     here: dict[str, list[VipStatus]] = {}
     for status in statuses:
         if not status.missing_interfaces:
@@ -203,7 +203,7 @@ def _find_without_interface(statuses: Iterable[VipStatus]) -> set[tuple[str, str
 
 
 def _find_stand_ins(plan: L2Plan, statuses: Iterable[VipStatus], announced: Container[str]) -> dict[str, str]:
-    """Return the Services for which this speaker answers in place of another one, and the node of each."""
+    """Return the Services for which this speaker is the stand-in, and the node of each."""
     nodes = {status.address: status.stand_in_for for status in statuses if status.stand_in_for}
     return {
         key: nodes[address]

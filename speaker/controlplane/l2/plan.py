@@ -1,4 +1,4 @@
-"""Plans all VIPs of the cluster: which nodes may answer for each, and on which interfaces.
+"""Plans all VIPs of the cluster: which nodes may respond for each, and on which interfaces.
 
 A cluster may have 10,000 Services.  So `L2Planner` reads only those again that have changed, and a change of
 a node changes only `GroupedVips.nodes` and `GroupedVips.groups`.

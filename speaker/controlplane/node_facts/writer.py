@@ -85,7 +85,7 @@ def find_confirmed(node: str, records: Iterable[NodeFacts], vips: Iterable[VipSt
 def find_confirmed_gateways(
     node: str, records: Collection[NodeFacts], vips: Iterable[VipStatus]
 ) -> frozenset[Address]:
-    """Return the gateways of other nodes that have answered this speaker's queries for a VIP.
+    """Return the gateways of other nodes that have replied to this speaker's queries for a VIP.
 
     This silences a VIP that is the gateway of only one node.  See `find_confirmed`.
     """
@@ -99,7 +99,7 @@ def find_confirmed_gateways(
 
 
 def _is_used_by_host(vip: VipStatus) -> bool:
-    """Return whether a host has answered that is no speaker.  It has a MAC address in place of a name."""
+    """Return whether a host that is not a speaker has replied.  It has a MAC address in place of a name."""
     return vip.anomaly in USED and any(":" in name for name in vip.answered_by)
 
 
@@ -138,7 +138,7 @@ class NodeLeaseWriter(Writer):
             self.wake()
 
     def add_taken(self, address: str, mac: str) -> None:
-        """Publish that the host with this MAC address has answered the probe for an untried address."""
+        """Publish that the host with this MAC address has replied to the probe for an untried address."""
         found = {parse_address(address): Taken(mac, float(int(unix_time())))}
         self._new_taken = keep_newest(self._new_taken | found)
         self.wake()

@@ -135,7 +135,7 @@ def left_out(service: Service) -> Event:
 
 
 def stands_in(service: Service, address: str, node: str, why: str) -> Event:
-    """Return the event which says that `node` answers ARP and NDP for a VIP of another node.
+    """Return the event which says that `node` responds to ARP and NDP for a VIP of another node.
 
     The speaker of the other node does not run, but that node still works and keeps the VIP.
     """

@@ -58,7 +58,7 @@ L2_STATUS: Final[StatusKind[ServiceL2Status]] = StatusKind(
     SERVICE_L2_STATUSES,
     "l2-",
     lambda status: status.interfaces,
-    # null removes the list: without a list the speaker answers on all interfaces
+    # null removes the list: without a list the speaker responds on all interfaces
     lambda interfaces: {"interfaces": [{"name": name} for name in interfaces] or None},
     one_per_service=True,
     max_create_pause=60.0,

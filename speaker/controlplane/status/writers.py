@@ -180,10 +180,10 @@ class ServiceStatusWriter(Writer, Generic[S]):
                         self._retry_at[service] = ready_at
                         return
                     body = new_object(kind, service, node, self.pod)
-                    answer = await self._api.create(kind.resource, body, namespace=self._namespace)
-                    self._mirror.record_answer(answer)  # so its status is the next write
+                    response = await self._api.create(kind.resource, body, namespace=self._namespace)
+                    self._mirror.record_answer(response)  # so its status is the next write
                     self._create_backoff.record_created(service, trio.current_time())
-                    self._due.add(service)  # the watch may have reported its deletion before this answer
+                    self._due.add(service)  # the watch may have reported its deletion before this response
                 case Update(status) if details is not None:
                     await self._update(status, status_patch(kind, service, node, details))
                 case Delete(status):
@@ -200,10 +200,10 @@ class ServiceStatusWriter(Writer, Generic[S]):
         if self.pod is not None and self.pod.uid not in status.owner_uids:
             owned = {"metadata": {"ownerReferences": [self.pod.to_json()]}}
             await self._api.patch(resource, status.name, owned, namespace=self._namespace)
-        answer = await self._api.patch(
+        response = await self._api.patch(
             resource, status.name, patch, namespace=self._namespace, subresource="status"
         )
-        self._mirror.record_answer(answer)
+        self._mirror.record_answer(response)
 
 
 class ConfigurationStateWriter(Writer):
@@ -275,7 +275,7 @@ class ConfigurationStateWriter(Writer):
 
 
 async def find_pod(api: Api, settings: Settings) -> PodReference | None:
-    """Read the speaker's own Pod.  Repeat this until the API answers.
+    """Read the speaker's own Pod.  Repeat this until the API responds.
 
     Return None, and log why, if there is no such Pod.
     """

@@ -1,1 +1,1 @@
-"""Asks the LAN which hosts really answer for the VIPs."""
+"""Verifies with ARP and NDP which hosts really respond for the VIPs, and whether this node is cut off."""

@@ -1,8 +1,8 @@
-"""Chooses the control of a query: further queries for the own addresses of other nodes.  Does no I/O.
+"""Chooses the control experiment for a VIP's query: ARP requests for other nodes' addresses.
 
 A switch can isolate the nodes' ports from each other (a private VLAN), while all clients reach them.  Then no
-node gets an answer for a VIP, although it works.  So a missing answer counts only if another node's kernel
-answers on the same LAN.
+node gets a reply for a VIP, although it works.  So a missing reply counts only if another node's kernel
+replies on the same LAN.  This module does no I/O.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from speaker.dataplane.peers.away_nodes import Peer, Target
 from speaker.dataplane.peers.view import PeerView
 
 MAX_NODES: Final = 3
-"""Largest number of nodes that one control asks."""
+"""Largest number of nodes that one control queries."""
 MAX_LOOKS: Final = 32
-"""Largest number of nodes among which it looks for them."""
+"""Largest number of nodes that are examined to find such nodes."""
 _IPV4: Final = 4
 
 

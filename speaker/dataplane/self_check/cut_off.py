@@ -2,14 +2,14 @@
 
 Its port may be in the wrong VLAN, while gossip uses another network.  The node is cut off if all this holds:
 
-1. Two of its queries in a row for another node's VIP get no answer (`monitor`).
-2. A third speaker gets an answer for this VIP.  So neither that node nor the whole LAN has failed.
-3. This node gets no answer for the VIPs of some further nodes.
-4. If it has a VIP there, a speaker misses its answers, and none gets them.  Otherwise the LAN may have split,
-   with the clients on this side.
+1. Two of its queries in a row for another node's VIP get no reply (`monitor`).
+2. A third speaker gets a reply for this VIP.  So neither that node nor the whole LAN has failed.
+3. This node gets no reply for the VIPs of some further nodes.
+4. If this node owns a VIP there, a peer reports that the replies are missing, and no peer gets them.
+   Otherwise the LAN may have split, with the clients on this node's side.
 
-The node goes on asking, and is back when it gets answers.  Fewer than half of the speakers give up.  Forged
-answers can only move VIPs to other nodes that work.
+The node keeps sending queries, and is a candidate again when it gets replies.  Fewer than half of the
+speakers may give up their VIPs.  Forged replies can only move VIPs to other nodes that work.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from speaker.dataplane.self_check.monitor import VipMonitor
 from speaker.dataplane.self_check.unheard import MAX_ASKED, SUSPICION_TIMEOUT, may_give_up
 
 EVIDENCE_TIME: Final = 3.0
-"""Seconds in which the answers for further VIPs, and the replies of other speakers, can arrive."""
+"""Seconds in which the replies for further VIPs, and the replies of other speakers, can arrive."""
 RETRY_INTERVAL: Final = 5.0
 """Seconds between two tests of a node that is cut off."""
 ADVICE: Final = (
@@ -40,15 +40,15 @@ ADVICE: Final = (
 class _Suspicion:
     since: float
     address: str
-    """The VIP for which this node gets no answer."""
+    """The VIP for which this node gets no reply."""
     own: str | None
     """A VIP of this node on the same LAN."""
     compared: tuple[str, ...]
     """VIPs of other nodes on the same LAN."""
     lan_works: bool = False
-    """True if another speaker gets an answer for `address`."""
+    """True if another speaker gets a reply for `address`."""
     is_missed: bool = False
-    """True if another speaker gets no answer for `own`."""
+    """True if another speaker gets no reply for `own`."""
 
 
 @dataclass(slots=True)
@@ -81,7 +81,7 @@ class CutOffTest:
         """For each network from which this node is cut off."""
         self._hold_downs: dict[int, HoldDown] = {}
         self._askers: dict[str, dict[str, float]] = {}
-        """For each VIP, the speakers that want to know whether this one gets an answer, and since when."""
+        """For each VIP, the speakers that want to know whether this node gets a reply, and since when."""
 
     @property
     def network_ids(self) -> tuple[int, ...]:
@@ -90,10 +90,12 @@ class CutOffTest:
 
     # ----------------------------------------------------------------------------- evidence about this node
 
-    def got_no_answer(self, address: str, speakers: AbstractSet[str], now: float) -> dict[str, list[str]]:
+    def handle_missing_reply(
+        self, address: str, speakers: AbstractSet[str], now: float
+    ) -> dict[str, list[str]]:
         """Handle two unanswered queries in a row.  Return VIPs, and the speakers that should query each.
 
-        `speakers`: those that run.
+        `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
         # Without a common subnet, the VIP may be on another LAN than this node and its clients.
@@ -122,16 +124,16 @@ class CutOffTest:
             self._monitor.check_soon(address, now)
         return chosen
 
-    def other_got_answer(self, address: str) -> None:
-        """Handle the report of another speaker that it gets an answer for a VIP."""
+    def handle_peer_got_reply(self, address: str) -> None:
+        """Handle the report of another speaker that it gets a reply for a VIP."""
         for network_id, suspicion in tuple(self._suspicions.items()):
             if address == suspicion.own:
                 del self._suspicions[network_id]
             elif address == suspicion.address:
                 suspicion.lan_works = True
 
-    def other_got_no_answer(self, address: str) -> None:
-        """Handle the report of another speaker that it gets no answer for a VIP of this node."""
+    def handle_peer_got_no_reply(self, address: str) -> None:
+        """Handle the report of another speaker that it gets no reply for a VIP of this node."""
         for suspicion in self._suspicions.values():
             if address == suspicion.own:
                 suspicion.is_missed = True
@@ -173,7 +175,7 @@ class CutOffTest:
         return None
 
     def _find_answered(self, addresses: Iterable[str], since: float) -> str:
-        """Return one of these VIPs for which another node has answered since this time, or ""."""
+        """Return one of these VIPs for which another node has replied since this time, or ""."""
         for address in addresses:
             vip = self._ownership.vip(address)
             is_elsewhere = vip is not None and vip.owner != self._ownership.me
@@ -184,11 +186,11 @@ class CutOffTest:
     # ---------------------------------------------------------------------------- evidence for other nodes
 
     def asked(self, address: str, speaker: str, now: float) -> None:
-        """Note that another speaker wants to know whether this one gets an answer for a VIP."""
+        """Note that another speaker wants to know whether this node gets a reply for a VIP."""
         self._askers.setdefault(address, {})[speaker] = now
 
     def take_replies(self, now: float) -> dict[str, list[str]]:
-        """Return the VIPs for which this node has got an answer, and the speakers that wait for this news."""
+        """Return the VIPs for which this node has got a reply, and the speakers that wait for this news."""
         replies: dict[str, list[str]] = {}
         for address, askers in tuple(self._askers.items()):
             for speaker, since in tuple(askers.items()):
@@ -203,5 +205,5 @@ class CutOffTest:
 
 
 def _is_proven(suspicion: _Suspicion, now: float) -> bool:
-    is_mute = suspicion.own is None or suspicion.is_missed
-    return suspicion.lan_works and is_mute and now >= suspicion.since + EVIDENCE_TIME
+    is_unheard = suspicion.own is None or suspicion.is_missed
+    return suspicion.lan_works and is_unheard and now >= suspicion.since + EVIDENCE_TIME

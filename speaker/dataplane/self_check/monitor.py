@@ -1,9 +1,9 @@
-"""Checks with ARP and NDP queries which hosts answer for each VIP.  Does no I/O.
+"""Checks with ARP and NDP queries which hosts respond for each VIP.  Does no I/O.
 
 Each VIP is queried about once per interval, less often in a large cluster.  The queries are ARP
 probes or neighbor solicitations that change no neighbor table.  The owner also queries its own VIPs, and
-then no host should answer.  A fault is reported if two queries in a row find it while the owner is the same.
-The time between them is longer than a hand-over takes.  A missing answer is no fault if the query's `control`
+then no host should respond.  A fault is reported if two queries in a row find it while the owner is the same.
+The time between them is longer than a handover takes.  A missing reply is no fault if the query's `control`
 fails, too.
 """
 
@@ -27,14 +27,14 @@ ROUND: Final = 5.0
 """Seconds between two rounds of queries, plus or minus 20 %.  Each round wakes up all speakers of the
 cluster, so it has many queries."""
 SHORT_ROUND: Final = 0.7
-"""Replaces `ROUND` while answers are awaited, or a VIP must be queried soon."""
+"""Replaces `ROUND` while replies are awaited, or a VIP must be queried soon."""
 ANSWER_TIME: Final = 0.5
-"""Seconds that hosts have to answer.  It is shorter than the shortest pause between two rounds."""
+"""Seconds that hosts have to reply.  It is shorter than the shortest pause between two rounds."""
 MAX_RATE: Final = 5.0
 """Largest number of regular queries per second.  They are broadcasts, which every host of the LAN has to
 process."""
 MAX_ASKING: Final = 10
-"""More speakers share the regular queries of this many."""
+"""In a larger cluster, all speakers together send as many regular queries as this number of speakers."""
 MAX_QUERIES: Final = int(MAX_RATE * ROUND)
 """Largest number of queries in one round."""
 MAX_LOOKS: Final = 512
@@ -43,8 +43,8 @@ RECHECK_AFTER: Final = 2 * HANDOVER_TIMEOUT
 """Seconds until a VIP with a possible fault is queried again."""
 CONFIRMATIONS: Final = 2
 """Number of queries in a row that must find a fault before it is reported."""
-MAX_ANSWERS: Final = 8
-"""Largest number of answers that are kept for one query."""
+MAX_REPLIES: Final = 8
+"""Largest number of replies that are kept for one query."""
 
 
 class CheckResult(Enum):
@@ -58,14 +58,14 @@ class CheckResult(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A VIP and the node that should answer for it."""
+    """A VIP and the node that should respond for it."""
 
     address: str
     owner: str
     candidates: tuple[str, ...]
     interfaces: Interfaces = None
     control: tuple[Target, ...] = ()
-    """The own addresses of other nodes, for which this one asks at the same time."""
+    """Addresses of other nodes that are queried at the same time, to test whether the LAN carries replies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,14 +76,14 @@ class Finding:
     result: CheckResult
     why: str
     mac: str = ""
-    """MAC address of a host that should not have answered."""
+    """MAC address of a host that should not have replied."""
 
 
 @dataclass(slots=True)
 class _OpenQuery:
     query: Query
     until: float
-    answers: list[Sender] = field(default_factory=list)
+    replies: list[Sender] = field(default_factory=list)
     control_works: bool = False
 
 
@@ -93,19 +93,19 @@ class _History:
 
     answered_by: tuple[str, ...] = ()
     answered_at: float = 0.0
-    """Time at which the answers to the last query were evaluated."""
+    """Time at which the replies to the last query were evaluated."""
     owner: str = ""
-    """The node that should have answered it."""
+    """The node that should have replied to it."""
     reported: CheckResult = CheckResult.OK
     latest: CheckResult = CheckResult.OK
     count: int = 0
     """Number of queries in a row with the result `latest`."""
     control_works: bool | None = None
-    """True if a node has answered the control of the last query; None if it had none."""
+    """True if a node has replied to the control of the last query; None if it had none."""
 
 
 class VipMonitor:
-    """Chooses the VIPs to query, and evaluates the answers.
+    """Chooses the VIPs to query, and evaluates the replies.
 
     `interval`: seconds in which each VIP is queried once, greater than 0.
     """
@@ -130,7 +130,7 @@ class VipMonitor:
         self.unanswered: list[Query] = []
         """The queries of the last `evaluate` that have found or confirmed the fault `UNANSWERED`."""
         self.heard: list[Query] = []
-        """The queries of the last `evaluate` that another speaker has answered."""
+        """The queries of the last `evaluate` to which another speaker has replied."""
 
     def pause(self) -> float:
         """Return the seconds until the next round.  They are random, so that not all nodes query at once."""
@@ -142,11 +142,11 @@ class VipMonitor:
         addresses: AbstractSet[str],
         now: float,
         speakers: int = 1,
-        is_mine: Callable[[str], bool] = bool,
+        is_witness: Callable[[str], bool] = bool,
     ) -> list[str]:
         """Return the VIPs to query in this round, suspected faults first.
 
-        `speakers`: how many run.  `is_mine` returns whether this one is a witness of a VIP.
+        `speakers`: the number of running speakers.  `is_witness` returns whether this speaker monitors a VIP.
         """
         chosen = [address for address, at in self._recheck_at.items() if at <= now][:MAX_QUERIES]
         for address in chosen:
@@ -162,7 +162,7 @@ class VipMonitor:
                 break
             if not self._waiting:
                 self._begin_interval(addresses)
-            if is_mine(address := self._waiting.popleft()):
+            if is_witness(address := self._waiting.popleft()):
                 self._credit -= 1
                 if address not in self._open and address not in chosen:
                     chosen.append(address)
@@ -194,21 +194,21 @@ class VipMonitor:
         """Record that the query was sent."""
         self._open[query.address] = _OpenQuery(query, now + ANSWER_TIME)
 
-    def answered(self, address: str, sender: Sender) -> None:
-        """Record the answer of a host that has the address, if a query waits for answers."""
+    def handle_reply(self, address: str, sender: Sender) -> None:
+        """Record the reply of a host that has the address, if a query waits for replies."""
         query = self._open.get(address)
-        if query is not None and sender not in query.answers and len(query.answers) < MAX_ANSWERS:
-            query.answers.append(sender)
+        if query is not None and sender not in query.replies and len(query.replies) < MAX_REPLIES:
+            query.replies.append(sender)
 
     def node_answered(self, target: Target, interface: str) -> None:
-        """Record that the kernel of another node has answered on an interface of this one."""
+        """Record that the kernel of another node has replied on an interface of this one."""
         for waiting in self._open.values():
             if target in waiting.query.control and is_selected(interface, waiting.query.interfaces):
                 waiting.control_works = True
                 self._needs_control.discard(waiting.query.address)
 
     def evaluate(self, now: float, owner_of: Callable[[str], str | None]) -> list[Finding]:
-        """Evaluate the queries for which the time to answer has ended."""
+        """Evaluate the queries for which the time to reply has ended."""
         findings: list[Finding] = []
         self.unanswered = []
         self.heard = []
@@ -222,7 +222,7 @@ class VipMonitor:
         return findings
 
     def state(self, address: str) -> tuple[tuple[str, ...], str]:
-        """Return the hosts that answered the last query, and the reported fault or "".
+        """Return the hosts that replied to the last query, and the reported fault or "".
 
         The hosts are sorted.  A speaker appears by its name, and another host by its MAC address.
         """
@@ -242,7 +242,7 @@ class VipMonitor:
         return history is not None and history.latest is not CheckResult.OK and history.owner != owner
 
     def is_answered(self, address: str, since: float) -> bool:
-        """Return True if the last query was evaluated after `since`, and a host has answered it."""
+        """Return True if the last query was evaluated after `since`, and a host has replied to it."""
         history = self._histories.get(address)
         return history is not None and history.answered_at > since and bool(history.answered_by)
 
@@ -252,31 +252,31 @@ class VipMonitor:
         return history is not None and history.answered_at > since and history.control_works is True
 
     def is_isolated(self, address: str) -> bool:
-        """Return True if neither the last query nor its control got an answer."""
+        """Return True if neither the last query nor its control got a reply."""
         history = self._histories.get(address)
         return history is not None and history.control_works is False and not history.answered_by
 
     def refutes(self, address: str, mac: str, since: float) -> bool:
-        """Return True if a query after `since` was answered, but not by the host with the address `mac`."""
+        """Return True if a query after `since` got a reply, but not from the MAC address `mac`."""
         history = self._histories.get(address)
         if history is None or history.answered_at <= since + ANSWER_TIME:
             return False
         return bool(history.answered_by) and mac not in history.answered_by
 
     def _evaluate(self, waiting: _OpenQuery, now: float, findings: list[Finding]) -> None:
-        query, answers = waiting.query, waiting.answers
+        query, replies = waiting.query, waiting.replies
         address, owner = query.address, query.owner
-        result = self._result(query, answers)
+        result = self._result(query, replies)
         if result is None:
             return
         history = self._histories.setdefault(address, _History())
-        own_answer = {self._me} if owner == self._me else set()
-        answered_by = tuple(sorted(own_answer | {sender.name for sender in answers}))
+        own_name = {self._me} if owner == self._me else set()
+        answered_by = tuple(sorted(own_name | {sender.name for sender in replies}))
         history.answered_by, history.answered_at = answered_by, now
         history.owner = owner
         history.control_works = waiting.control_works if query.control else None
         self.changed.add(address)
-        if any(sender.speaker for sender in answers):
+        if any(sender.speaker for sender in replies):
             self.heard.append(query)
         if result is history.latest:
             history.count += 1
@@ -288,21 +288,21 @@ class VipMonitor:
             self._recheck_at[address] = now + RECHECK_AFTER
         elif result is not history.reported and not self.is_isolated(address):
             history.reported = result
-            wrong = [s.mac for s in answers if s.speaker != owner and result is not CheckResult.OK]
+            wrong = [s.mac for s in replies if s.speaker != owner and result is not CheckResult.OK]
             why = _explain(result, owner, answered_by)
             findings.append(Finding(address, result, why, wrong[0] if wrong else ""))
 
-    def _result(self, query: Query, answers: list[Sender]) -> CheckResult | None:
+    def _result(self, query: Query, replies: list[Sender]) -> CheckResult | None:
         """Return the result of one query.  None: it shows nothing."""
-        names = {sender.name for sender in answers}
+        names = {sender.name for sender in replies}
         if query.owner == self._me:
             return CheckResult.TWICE if names else CheckResult.OK
         if not names:
-            # A node that is not a candidate may be on another network, where it receives no answer.
+            # A node that is not a candidate may be on another network, where it receives no reply.
             return CheckResult.UNANSWERED if self._me in query.candidates else None
         if len(names) > 1:
             return CheckResult.TWICE
-        sender = answers[0]
+        sender = replies[0]
         return (
             CheckResult.OK if sender.speaker == query.owner or not sender.certain else CheckResult.WRONG_HOST
         )

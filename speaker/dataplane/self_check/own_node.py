@@ -42,11 +42,13 @@ class OwnNodeTests:
         return self._ownership.peers.reachable or frozenset()
 
     def evaluate(self, now: float) -> list[Effect]:
-        """Handle the answers of a round of queries.  `cut_off` and `unheard` change only here."""
+        """Handle the replies of a round of queries.  `cut_off` and `unheard` change only here."""
         effects: list[Effect] = []
         for query in self._monitor.unanswered:
             effects += self._report_unheard(self._speakers & {query.owner}, query.address)
-            for address, asked in self._cut_off.got_no_answer(query.address, self._speakers, now).items():
+            for address, asked in self._cut_off.handle_missing_reply(
+                query.address, self._speakers, now
+            ).items():
                 effects += self._report_unheard(asked, address)
         for address, askers in self._cut_off.take_replies(now).items():
             effects.append(SendGossip(askers, messages.encode(messages.VipRepliesArrive(pack(address)))))
@@ -71,12 +73,12 @@ class OwnNodeTests:
             if speaker in self._speakers:
                 self._cut_off.asked(address, speaker, now)
             return []
-        self._cut_off.other_got_no_answer(address)
+        self._cut_off.handle_peer_got_no_reply(address)
         return self._report_unheard(self._unheard.reported(address, speaker, self._speakers, now), address)
 
     def handle_heard(self, address: str) -> None:
         """Handle `messages.VipRepliesArrive`."""
-        self._cut_off.other_got_answer(address)
+        self._cut_off.handle_peer_got_reply(address)
 
     def _report_unheard(self, speakers: Collection[str], address: str) -> list[Effect]:
         message = messages.VipRepliesMissing(self._ownership.me, pack(address))

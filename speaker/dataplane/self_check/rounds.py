@@ -96,7 +96,7 @@ class SelfChecks:
         return effects
 
     def check_stand_in(self, owner: str, now: float) -> None:
-        """Check soon that the LAN gets this node's answers for a VIP of `owner`.  A switch may drop them."""
+        """Check soon that the LAN gets this node's replies for a VIP of `owner`.  A switch may drop them."""
         vips = filter(None, map(self._ownership.vip, self._ownership.addresses()))
         if (vip := next((vip for vip in vips if vip.owner == owner), None)) is not None:
             self._check_as_witness(vip.address, now)
@@ -110,13 +110,13 @@ class SelfChecks:
         self.round_at = min(self.round_at, now + self.monitor.pause())
 
     def check_claimed(self, addresses: Iterable[str], now: float) -> None:
-        """Check soon which hosts answer for those of these VIPs that the last call did not contain."""
+        """Check soon which hosts respond for those of these VIPs that the last call did not contain."""
         before, self._claimed = self._claimed, frozenset(addresses)
         for address in sorted(self._claimed - before):
             self._check_as_witness(address, now)
 
     def _check_moved(self, now: float) -> None:
-        """Check soon who answers for VIPs that are new or have moved, unless these are many."""
+        """Check soon who responds for VIPs that are new or have moved, unless these are many."""
         addresses = self._ownership.addresses()
         if len(addresses) > FEW_VIPS:
             return
@@ -129,7 +129,7 @@ class SelfChecks:
                 self.monitor.check_soon(address, now + RECHECK_AFTER)
 
     def request(self, addresses: Iterable[str], now: float) -> None:
-        """Check soon which hosts answer for these VIPs, because a user wants to know."""
+        """Check soon which hosts respond for these VIPs, because a user wants to know."""
         for address in itertools.islice(addresses, MAX_QUERIES):
             if self._is_enabled and self._ownership.vip(address) is not None:
                 self._requested[address] = now
@@ -152,9 +152,9 @@ class SelfChecks:
         return Query(address, owner, candidates, interfaces, control)
 
     def _expected_owner(self, address: str) -> str | None:
-        """Return the node that should answer for a VIP.
+        """Return the node that should respond for a VIP.
 
-        Return None while this node takes the VIP over or hands it over, and while it answers in place of the
+        Return None while this node takes the VIP over or hands it over, and while it responds in place of the
         owner's speaker.
         """
         vip = self._ownership.vip(address)

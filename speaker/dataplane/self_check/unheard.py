@@ -1,12 +1,12 @@
-"""Decides whether this node gives VIPs away because other speakers do not hear its answers.  Does no I/O.
+"""Decides whether this node gives up its VIPs because its ARP replies do not arrive.  Does no I/O.
 
-Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only other speakers can notice
-that (`monitor`), and each may be the deaf one itself.  So the owner decides, and needs two witnesses.
-If the fault is that of the whole LAN, no move helps.  So another node's VIP must get answers meanwhile.  If
-there is none, another node's own address must (`control`).  And fewer than half of the speakers give up.
+Some Wi-Fi chips and filters drop ARP for all addresses but the node's own.  Only peers can notice that
+(`monitor`), and the fault may also be the peer's.  So the owner decides, and needs two witnesses.
+If the whole LAN has the fault, no move helps.  So another node's VIP must get replies meanwhile, or, without
+such a VIP, another node's own address (`control`).  Fewer than half of the speakers may give up their VIPs.
 
-Nothing tests these answers without a VIP.  So the decision holds until the speaker ends, and no VIP moves
-back and forth.  The node still answers for a VIP until another one does (`crier.election.owner`).
+Without a VIP, nothing tests the node's replies.  So the decision holds until the speaker ends, and no VIP
+flaps.  The node still responds for a VIP until another node does (`crier.election.owner`).
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ class UnheardOwner:
         """See `MemberMetadata.unheard`."""
 
     def reported(self, address: str, witness: str, speakers: AbstractSet[str], now: float) -> list[str]:
-        """Handle a report that a VIP of this node gets no answer.  Return who should send queries, too.
+        """Handle a report that a VIP of this node gets no reply.  Return who should send queries, too.
 
-        `speakers`: those that run.
+        `speakers`: the running speakers.
         """
         vip = self._ownership.vip(address)
         # Without a common subnet, the witnesses may be on another LAN than this node and its clients.
@@ -110,6 +110,6 @@ class UnheardOwner:
 def may_give_up(
     me: str, network_id: int, speakers: AbstractSet[str], unheard: AbstractSet[tuple[str, int]]
 ) -> bool:
-    """Return whether most speakers remain in a network if this one gives up.  Else the test is suspect."""
+    """Return whether most speakers remain in a network if `me` gives up.  If not, the test is suspect."""
     given_up = {name for name, network in unheard if network == network_id and name in speakers}
     return 2 * len(given_up | {me}) < len(speakers)

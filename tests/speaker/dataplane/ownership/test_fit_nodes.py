@@ -173,7 +173,7 @@ def test_an_owner_gives_up_only_if_another_one_is_heard(b_is_heard: bool) -> Non
     assert OTHER_VIP in monitor.choose(set(), 1.0)
     monitor.sent(Query(OTHER_VIP, "b", tuple("abc")), 1.0)
     if b_is_heard:
-        monitor.answered(OTHER_VIP, Sender(MAC, "b"))
+        monitor.handle_reply(OTHER_VIP, Sender(MAC, "b"))
     monitor.evaluate(1.0 + ANSWER_TIME, lambda _: "b")
     assert bool(unheard.decide(SPEAKERS, set(), 2.0)) is b_is_heard
 

@@ -65,7 +65,7 @@ class Lan:
             owner = self.owners[vip]
             speaker.monitor.sent(Query(vip, owner, tuple(self.speakers)), self.now)
             if owner in vlan and owner != name:
-                speaker.monitor.answered(vip, Sender(MAC, owner))
+                speaker.monitor.handle_reply(vip, Sender(MAC, owner))
 
     def _deliver(self, effects: Iterable[Effect]) -> None:
         for effect in effects:

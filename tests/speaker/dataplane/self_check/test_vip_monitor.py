@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from speaker.dataplane.peers.sender import Sender
 from speaker.dataplane.self_check.monitor import (
     ANSWER_TIME,
-    MAX_ANSWERS,
     MAX_QUERIES,
+    MAX_REPLIES,
     RECHECK_AFTER,
     ROUND,
     CheckResult,
@@ -44,7 +44,7 @@ class MonitoredVip:
     def ask(self, *senders: Sender, owner_after: str | None = None) -> list[Finding]:
         self.monitor.sent(Query(VIP, self.owner, self.candidates), self.now)
         for sender in senders:
-            self.monitor.answered(VIP, sender)
+            self.monitor.handle_reply(VIP, sender)
         self.now += ROUND
         return self.monitor.evaluate(self.now, lambda _: owner_after or self.owner)
 
@@ -119,7 +119,7 @@ def test_two_different_faults_do_not_confirm_each_other() -> None:
 
 def test_answers_without_a_query_are_ignored() -> None:
     monitor = VipMonitor("a", 60.0, random.Random(1))
-    monitor.answered(VIP, B)
+    monitor.handle_reply(VIP, B)
     assert monitor.evaluate(ROUND, lambda _: "a") == []
     assert monitor.state(VIP) == ((), "")
 
@@ -128,9 +128,9 @@ def test_the_number_of_answers_is_bounded() -> None:
     monitored = MonitoredVip("b", "a")
     monitored.monitor.sent(Query(VIP, "a", ("a", "b")), 0.0)
     for number in range(1000):
-        monitored.monitor.answered(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
+        monitored.monitor.handle_reply(VIP, Sender(f"02:00:00:00:{number >> 8:02x}:{number & 255:02x}"))
     monitored.monitor.evaluate(ROUND, lambda _: "a")
-    assert len(monitored.monitor.state(VIP)[0]) == MAX_ANSWERS
+    assert len(monitored.monitor.state(VIP)[0]) == MAX_REPLIES
 
 
 @given(st.integers(0, 500), st.floats(60.0, 3600.0), st.integers(0, 2**32))
@@ -191,7 +191,7 @@ def test_each_vip_is_queried_once_per_interval() -> None:
         monitor.evaluate(now, lambda _: "a")
         for address in monitor.choose(vips, now):
             monitor.sent(Query(address, "a", ("a", "b")), now)
-            monitor.answered(address, A)
+            monitor.handle_reply(address, A)
             number += 1
     assert 57 <= number / len(vips) <= 63
 
