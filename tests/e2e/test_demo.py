@@ -81,7 +81,7 @@ def test_without_privileges_it_fails_over_in_a_user_namespace(tmp_path):
     command = *unprivileged, CRIER, "demo", "--scenario=power-off", "--services=web", "--report-dir", tmp_path
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "`sudo make demo` adds the BPF program" in done.stdout
+    assert "`sudo make demo` adds BPF" in done.stdout
 
 
 def test_a_server_outside_sees_the_address_while_the_owner_fails(tmp_path: Path) -> None:
