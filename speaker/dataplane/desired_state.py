@@ -27,7 +27,7 @@ from speaker.ipc.messages import (
     decode_vip,
 )
 
-SLICE: Final = 32
+BATCH_SIZE: Final = 32
 MAX_SORTED: Final = 512
 """After this many nodes were sorted, no further VIP is decoded at once.  Sorting them takes about a
 millisecond."""
@@ -96,7 +96,7 @@ class DesiredStateDecoder:
     def decode(self, message: LazyDesiredState, state: DecodedState) -> Iterator[None]:
         """Decode the message into `state`.  Raises MessageError if it is invalid.
 
-        Yields after each `SLICE` of entries, or earlier if there are many nodes, so that the caller can let
+        Yields after `BATCH_SIZE` entries, or earlier if there are many nodes, so that the caller can let
         other tasks run.
         """
         state.generation, state.claimed = message.generation, message.claimed
@@ -121,7 +121,7 @@ class DesiredStateDecoder:
             state.known[key] = entry
             if entry.vip is not None:
                 state.add(entry.vip, entry.address, self._node)
-            if number % SLICE == 0 or sorted_nodes >= MAX_SORTED:
+            if number % BATCH_SIZE == 0 or sorted_nodes >= MAX_SORTED:
                 sorted_nodes = 0
                 yield
         self._known, self._cluster, self._sorted = state.known, cluster, nodes

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from speaker.dataplane import desired_state as desired_state_decoder
-from speaker.dataplane.desired_state import SLICE, DecodedState, DesiredStateDecoder
+from speaker.dataplane.desired_state import BATCH_SIZE, DecodedState, DesiredStateDecoder
 from speaker.ipc import messages as module
 from speaker.ipc.candidates import list_vips
 from speaker.ipc.messages import (
@@ -142,7 +142,7 @@ def test_ten_thousand_entries_are_decoded_in_slices_and_unchanged_ones_not_again
     sizes.append(len(read_now))
     read_now.clear()
     assert sum(sizes) == 10_000
-    assert max(sizes) <= SLICE
+    assert max(sizes) <= BATCH_SIZE
     many[5000] = Vip("10.9.9.9", ("n/new",), ("b",))
     state = read(DesiredState(2, tuple(many)), decoder)
     assert [vip.address for vip in read_now] == ["10.9.9.9"]
