@@ -23,9 +23,9 @@ from crier.kube.transport import NoCluster
 from crier_cli.common.command import Completing, Exit, Parser, connect, usual_namespace, verb_parser
 from crier_cli.common.names import list_names
 from crier_cli.common.output import Output
+from crier_cli.common.subcommands import SUMMARIES
 from crier_cli.main import module_of, split_verb, verbs
 
-SUMMARY = "print the script that completes subcommands, flags and names in bash, zsh or fish"
 KINDS: Final = {
     "[NAMESPACE/]SERVICE": resources.SERVICES,
     "[NAMESPACE/]NAME": resources.SERVICES,
@@ -39,7 +39,7 @@ TIMEOUT: Final = 2.0
 
 
 def main(argv: list[str]) -> int:
-    flags = Parser(prog="crier completion", description=SUMMARY)
+    flags = Parser(prog="crier completion", description=SUMMARIES["completion"])
     flags.add_argument("shell", choices=("bash", "zsh", "fish"))
     Output(sys.stdout).write(argcomplete.shellcode(["crier"], shell=flags.parse_args(argv).shell))
     return Exit.OK
@@ -57,7 +57,7 @@ def complete_line() -> None:
         except Completing as stopped:
             offer(stopped.flags)
     else:
-        flags = verb_parser("", "")
+        flags = verb_parser("")
         flags.add_argument("verb", choices=verbs())
         offer(flags)
 

@@ -8,8 +8,6 @@ from crier_cli.common.command import complete
 from memberlist.cli import decode
 from memberlist.cli.parser import Parser
 
-SUMMARY = "show the content of captured gossip packets, from a capture or hexadecimal text"
-
 
 def main(argv: list[str]) -> int:
     parser: argparse.ArgumentParser = Parser(prog="crier")

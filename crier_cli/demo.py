@@ -7,8 +7,6 @@ import sys
 from crier_cli.common.command import Exit, complete
 from crier_cli.common.output import Output
 
-SUMMARY = "run the failover demo on a LAN of network namespaces"
-
 
 def main(argv: list[str]) -> int:
     """Run the demo.  Return 2 if the package `lab` is not installed, as in the production image."""

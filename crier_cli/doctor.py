@@ -23,7 +23,6 @@ from crier_cli.common.cluster import is_partial, read_what_is_there
 from crier_cli.common.command import Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Table
 
-SUMMARY = "check for common mistakes, and say how to correct them"
 EPILOG: Final = """\
 Each check is ok, warn, fail or skipped.  The exit status is 1 if a check fails.
 """
@@ -91,7 +90,7 @@ class Report:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("doctor", SUMMARY, epilog=EPILOG)
+    flags = verb_parser("doctor", epilog=EPILOG)
     return run_verb(flags.parse_args(argv), flags.prog, show)
 
 

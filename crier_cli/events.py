@@ -14,7 +14,6 @@ from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Table
 
-SUMMARY = "show the Events of controller and speakers, the newest last"
 OPTIONS: Final = ReadOptions(kinds=frozenset({"events"}), speakers=False)
 WIDE: Final = 120
 """Least width of a terminal, in characters, for a table with a column for the message.
@@ -29,7 +28,7 @@ class Events:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("events", SUMMARY)
+    flags = verb_parser("events")
     flags.add_argument("service", nargs="?", metavar="[NAMESPACE/]NAME", help="only Events about this object")
     flags.add_argument("--warnings", action="store_true", help="only Events of type Warning")
     return run_verb(flags.parse_args(argv), flags.prog, show)

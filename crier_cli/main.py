@@ -1,7 +1,8 @@
-"""Finds and runs the verb of `crier SUBCOMMAND ...`.
+"""The entry point of the command `crier`: finds the subcommand in the arguments, and runs it.
 
-Each verb has a `SUMMARY` and a `main(argv) -> int`, in its module or in the `command.py` of its folder.  Only
-the verb that runs is imported, so a verb may need packages that another installation does not have.
+Each subcommand has a line in `common/subcommands.py`, and a `main(argv) -> int` in its module or in the
+`command.py` of its folder.  Only the subcommand that runs is imported, so it may need packages that another
+installation does not have.
 """
 
 from __future__ import annotations
@@ -9,27 +10,19 @@ from __future__ import annotations
 import importlib
 import os
 import sys
-from collections.abc import Mapping
-from itertools import chain, pairwise
-from typing import Any, Final
+from itertools import pairwise
+from typing import Any
 
 from crier import __version__
 from crier.ops.settings.flags import restore_dashes
 from crier_cli.common.command import FLAGS_WITH_VALUE, Exit
 from crier_cli.common.output import CannotWrite, Output, replace_closed_streams
-
-GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "Start here": ("status", "why", "verify"),
-    "When something is wrong": ("doctor", "events", "pools", "support-bundle"),
-    "Maintenance": ("simulate", "drain", "undrain", "rebalance"),
-    "Without a cluster": ("check", "demo", "manifest", "decode", "completion"),
-}
-"""The verbs in the order in which a user needs them."""
+from crier_cli.common.subcommands import GROUPS, SUMMARIES
 
 
 def verbs() -> list[str]:
     """Return the names of all verbs, sorted."""
-    return sorted(chain.from_iterable(GROUPS.values()))
+    return sorted(SUMMARIES)
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -106,8 +99,8 @@ def _usage(out: Output) -> None:
     for title, group in GROUPS.items():
         out.say()
         out.say(f"{title}:")
-        for verb in group:
-            out.say(f"  {verb:<16}{module_of(verb).SUMMARY}")
+        for verb, summary in group.items():
+            out.say(f"  {verb:<16}{summary}")
     out.say()
     out.say("crier SUBCOMMAND --help shows the options of a subcommand.")
 

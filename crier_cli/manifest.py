@@ -14,9 +14,9 @@ from bgp_lite.host.health_checks import CommandCheck
 from crier.ops.settings.flags import SettingsError, flag_names, restore_dashes
 from crier_cli.common.command import Exit, Parser, complete
 from crier_cli.common.output import Output
+from crier_cli.common.subcommands import SUMMARIES
 from speaker.standalone.settings import Settings, VipSettings, explain_empty_check, find_without_effect, parse
 
-SUMMARY: Final = "print a static pod or a systemd unit that gives a machine's service an address (VIP)"
 API_SERVER_CHECK: Final = "https://127.0.0.1:6443/livez"
 API_SERVER_KEY: Final = "/etc/kubernetes/crier-key"
 SYSTEMD_KEY: Final = "/etc/crier/key"
@@ -33,7 +33,7 @@ All other flags are those of the speaker (crier-speaker --vip= --help), such as
 def main(argv: list[str]) -> int:
     parser = Parser(
         prog="crier manifest",
-        description=f"{SUMMARY}\n{DESCRIPTION}",
+        description=f"{SUMMARIES['manifest']}\n{DESCRIPTION}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
     )

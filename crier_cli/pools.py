@@ -16,7 +16,6 @@ from crier_cli.common.cluster import read_cluster
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Table
 
-SUMMARY = "show how full the address pools are"
 OPTIONS: Final = ReadOptions(kinds=frozenset({"ipaddresspools", "services", "leases"}), speakers=False)
 
 
@@ -49,7 +48,7 @@ class Pools:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("pools", SUMMARY)
+    flags = verb_parser("pools")
     flags.add_argument("pool", nargs="?", metavar="POOL", help="only this pool, with its allocated addresses")
     return run_verb(flags.parse_args(argv), flags.prog, show)
 

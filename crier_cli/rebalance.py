@@ -20,7 +20,6 @@ from crier_cli.common.output import Table
 from crier_cli.drain import steps
 from crier_cli.drain.steps import Moved, Stuck
 
-SUMMARY = "spread the VIPs evenly over the nodes, one by one, and check each move"
 EPILOG: Final = """\
 Open connections survive a move, except on nodes for which `crier status` reports no connection persistence,
 or with --keep-connections=false.  VIPs stay on the nodes that preferredNodeSelectors prefer.
@@ -49,7 +48,7 @@ class Rebalanced:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("rebalance", SUMMARY, epilog=EPILOG)
+    flags = verb_parser("rebalance", epilog=EPILOG)
     steps.add_flags(flags)
     flags.add_argument("--dry-run", action="store_true", help="only show the moves")
     return run_verb(flags.parse_args(argv), flags.prog, run)

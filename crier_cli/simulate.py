@@ -15,7 +15,6 @@ from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_par
 from crier_cli.common.election import Election, drained, elect, without
 from crier_cli.common.output import Styled, Table
 
-SUMMARY = "show what would move where if a node was drained or failed"
 REQUIRED: Final = ("endpointslices", "ipaddresspools", "nodes", "services")
 """Kinds of API objects that the simulation needs.  If one cannot be read, `crier simulate` ends with an
 error."""
@@ -55,7 +54,7 @@ class Simulation:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("simulate", SUMMARY)
+    flags = verb_parser("simulate")
     flags.add_argument(
         "action",
         choices=("drain", "fail"),

@@ -13,7 +13,6 @@ from crier_cli.common.cluster import is_partial, read_cluster
 from crier_cli.common.command import Command, Exit, run_verb, verb_parser
 from crier_cli.common.output import Styled
 
-SUMMARY = "show all problems with their remedies, then nodes, pools and addresses"
 MAX_PROBLEMS: Final = 6
 MAX_NODES: Final = 10
 MAX_VIPS: Final = 15
@@ -22,7 +21,7 @@ MAX_MOVES: Final = 3
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("status", SUMMARY, watch=True)
+    flags = verb_parser("status", watch=True)
     flags.add_argument("--all", action="store_true", help="show every problem, node, VIP and move")
     return run_verb(flags.parse_args(argv), flags.prog, show)
 

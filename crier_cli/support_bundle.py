@@ -28,7 +28,6 @@ from crier_cli.common.cluster import read_what_is_there
 from crier_cli.common.command import CliError, Command, Exit, run_verb, verb_parser
 from crier_cli.doctor import examine
 
-SUMMARY = "write one file for a support request, without secrets"
 MAX_LOG: Final = 4 * 1024 * 1024
 LOG_LINES: Final = 5000
 REMOVED: Final = "(removed)"
@@ -58,7 +57,7 @@ class SupportBundle:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("support-bundle", SUMMARY)
+    flags = verb_parser("support-bundle")
     flags.add_argument(
         "--output", type=Path, metavar="FILE", help="default: crier-support-TIME.tar.gz in this directory"
     )

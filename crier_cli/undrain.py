@@ -20,7 +20,6 @@ from crier_cli.common.election import elect
 from crier_cli.drain import routes, steps
 from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
 
-SUMMARY = "let a drained node have addresses again"
 NONE: Final[frozenset[str]] = frozenset()
 
 
@@ -37,7 +36,7 @@ class Undrained:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("undrain", SUMMARY)
+    flags = verb_parser("undrain")
     flags.add_argument("node", metavar="NODE")
     steps.add_flags(flags)
     flags.add_argument(

@@ -61,7 +61,6 @@ from crier_cli.common.command import (
 )
 from crier_cli.common.output import MAX_TEXT, Output
 
-SUMMARY = "find mistakes in manifests; with --cluster, before a migration"
 _DECODERS: Final = {**DECODERS, api.SERVICES: Service.decode, api.NAMESPACES: Namespace.decode}
 _OURS: Final = {resource.kind: resource for resource in DECODERS if resource.group == api.METALLB}
 _CORE: Final = {resource.kind: resource for resource in (api.SERVICES, api.NAMESPACES, api.NODES)}
@@ -487,7 +486,7 @@ class Checked:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("check", SUMMARY)
+    flags = verb_parser("check")
     flags.add_argument("files", nargs="*", metavar="FILE|DIR|-", help="YAML or JSON; - is standard input")
     flags.add_argument(
         "--cluster", action="store_true", help="say what would change if Crier replaced MetalLB; only reads"

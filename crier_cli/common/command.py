@@ -21,6 +21,7 @@ from crier.kube.errors import ApiError, Forbidden, NotFound, Unavailable
 from crier.kube.transport import NoCluster, Transport
 from crier_cli.common.names import find_crier
 from crier_cli.common.output import CannotWrite, Output, Styled, Table, has_reader
+from crier_cli.common.subcommands import SUMMARIES
 
 DEFAULT_NAMESPACE: Final = "metallb-system"
 SLOW_AFTER: Final = 2.0
@@ -131,11 +132,11 @@ def add_basic_flags(flags: Parser) -> None:
     )
 
 
-def verb_parser(verb: str, summary: str, *, epilog: str = "", watch: bool = False) -> Parser:
+def verb_parser(verb: str, *, epilog: str = "", watch: bool = False) -> Parser:
     """Return a parser with the flags that all verbs share.  `watch`: the verb only reads, and may repeat."""
     flags = Parser(
         prog=f"crier {verb}",
-        description=summary,
+        description=SUMMARIES.get(verb),
         epilog=epilog,
         allow_abbrev=False,
         formatter_class=argparse.RawDescriptionHelpFormatter,

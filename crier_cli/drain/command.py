@@ -22,7 +22,6 @@ from crier_cli.drain import routes, steps
 from crier_cli.drain.steps import DrainMark, Moved, Result, Stuck
 from crier_cli.simulate import Shift, simulate
 
-SUMMARY = "move all addresses off a node, one by one, and check each move"
 CONNECTIONS_TIMEOUT: Final = 300.0
 EPILOG: Final = f"""\
 When all addresses have moved, the node gets the label
@@ -50,7 +49,7 @@ class Drained:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("drain", SUMMARY, epilog=EPILOG)
+    flags = verb_parser("drain", epilog=EPILOG)
     flags.add_argument("node", metavar="NODE")
     steps.add_flags(flags)
     flags.add_argument(

@@ -22,7 +22,6 @@ from crier_cli.verify.stage import Stage
 from crier_cli.why.command import explain
 from crier_cli.why.steps import StepName
 
-SUMMARY = "create a Service for each pool, and check from every node that it works"
 EPILOG: Final = """\
 Everything that it creates is in a namespace of its own, which it deletes at the end.
 If it was killed, a run after five minutes deletes what is left.  It changes no other Service.
@@ -42,7 +41,7 @@ class Verification(Report):
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("verify", SUMMARY, epilog=EPILOG)
+    flags = verb_parser("verify", epilog=EPILOG)
     flags.add_argument(
         "--pool", action="append", default=[], metavar="POOL", help="test only this pool; can be repeated"
     )

@@ -27,7 +27,6 @@ from crier_cli.why.speaker_probes import check_service, connect_as_client
 from crier_cli.why.steps import StepName
 from crier_cli.why.verdict import Verdict, find_cause
 
-SUMMARY = "test a Service, and say why it works or not, and what to do"
 MAX_EVENTS: Final = 5
 MAX_STEPS: Final = 6
 """Number of steps in the short form, unless more have failed.  So a healthy Service takes ten lines."""
@@ -112,7 +111,7 @@ class Explanation:
 
 
 def main(argv: list[str]) -> int:
-    flags = verb_parser("why", SUMMARY)
+    flags = verb_parser("why")
     flags.add_argument("service", metavar="[NAMESPACE/]SERVICE")
     flags.add_argument("--all", action="store_true", help="show every step, the nodes and the Events")
     flags.add_argument(

@@ -31,7 +31,7 @@ def test_flags_may_stand_before_the_verb() -> None:
     assert split_verb(["-n", "status", "--json", "why", "web"]) == ("why", ["-n", "status", "--json", "web"])
     assert split_verb(["--context=a", "-ojson", "pools"]) == ("pools", ["--context=a", "-ojson"])
     assert split_verb(["-n", "status"])[0] == ""
-    actions = verb_parser("", "")._actions
+    actions = verb_parser("")._actions
     assert {flag for each in actions if each.nargs != 0 for flag in each.option_strings} == FLAGS_WITH_VALUE
 
 
