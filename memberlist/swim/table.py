@@ -17,7 +17,7 @@ from memberlist.swim.incarnation_reset import detour_port
 from memberlist.swim.suspicion import Suspicion
 from memberlist.swim.timing import NEVER
 from memberlist.wire.gomsgpack import MAX_META
-from memberlist.wire.messages import Alive, Dead, PushNodeState, State, Suspect
+from memberlist.wire.messages import Alive, Dead, Ping, PushNodeState, State, Suspect
 
 MAX_INCARNATION: Final = 2**32 - 1
 MAX_ACCUSED_INCARNATION: Final = 2**32 - 2**16
@@ -127,6 +127,11 @@ class MemberTable:
         """Announce that this member leaves.  After this, it ignores all messages about itself."""
         self.leaving = True
         return self.dead(Dead(self.me.incarnation, self._config.name, self._config.name), now)
+
+    def build_ping(self, seq_no: int, target: str) -> Ping:
+        """Return a ping from the local member to the member named `target`."""
+        me = self.me
+        return Ping(seq_no, target, me.addr, me.port, me.name)
 
     def _refute(self, incarnation: int) -> list[MembershipEffect]:
         """Refute a message about this member.  `incarnation` is the one in that message."""

@@ -115,7 +115,7 @@ def bounded(simulation: Simulation, ever: int, what: str = "") -> None:
         monitored = detector._monitored.values()
         assert len(core.table.members) == len(core.table._probe_order) <= ever, what
         assert len(core.broadcasts) <= ever, what
-        assert len(core._indirect_pings) < 100, what
+        assert len(core._ping_server.indirect_pings) < 100, what
         assert len(monitored) <= ever, what
         to_watched = [
             ping

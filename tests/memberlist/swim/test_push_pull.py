@@ -132,5 +132,5 @@ def test_nodes_that_start_together_do_not_run_in_step() -> None:
     firsts = set()
     for seed in range(20):
         core = Core(Config.lan(name="me"), address="10.0.0.1", port=1, now=0.0, rng=random.Random(seed))
-        firsts.add(round(core._probe_at, 3))
+        firsts.add(round(core.prober.next_probe_at, 3))
     assert len(firsts) > 15

@@ -253,10 +253,10 @@ def test_a_pause_extends_the_deadlines_once() -> None:
     silent = detector.monitored[0]
     monitored = detector._monitored[silent]
     core.connection_changed(monitored.member.to, 0.1, is_open=True)
-    while core._probe is None:
+    while core.prober.probe is None:
         now = core.next_deadline()
         sent = core.tick(now)
-        if core._probe is None:
+        if core.prober.probe is None:
             answer(core, sent, now + 0.001)
     now = end = core.next_deadline() + 3.0
     core.tick(now, drained=False)
