@@ -49,6 +49,9 @@ RETIRED_NAMES: Final = {
     "Confirmation": "OwnershipReply",
     "INSIST": "REASSERT",
     "APPOINT": "ASSIGN",
+    "MonitoredMember": "WatchedMember",
+    "PingAnswered": "PingAcked",
+    "DOUBT": "a name that ends in _GRACE_PERIOD",
     "PATIENCE": "a name that ends in _TIMEOUT or _GRACE_PERIOD",
 }
 """Identifiers that the product no longer uses, and what to write instead."""

@@ -1,4 +1,4 @@
-"""Refuses wrong arguments in the call that has them.  Otherwise they would fail later, or mean others."""
+"""Validates the arguments of the library's public methods, so that a mistake fails where it is made."""
 
 from __future__ import annotations
 

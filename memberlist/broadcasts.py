@@ -9,6 +9,7 @@ from typing import TypeAlias
 from memberlist.arguments import check_octets
 
 _Key: TypeAlias = tuple[int, int, int]
+"""The sort key of a message: its transmissions so far, its negated length, and its negated number."""
 
 
 @dataclass(slots=True)

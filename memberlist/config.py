@@ -71,12 +71,12 @@ class Config:
     probe_interval: float = 1.0
     """Time between two probes.  Each probe checks one member.  0 turns probes off."""
     probe_timeout: float = 0.5
-    """Time that a probed member has to answer.  Then other members are asked to ping it.  At most
+    """Time that a probed member has to reply.  Then other members are asked to ping it.  At most
     `probe_interval`."""
     indirect_checks: int = 3
-    """Number of other members that are asked to ping a member that does not answer."""
+    """Number of other members that are asked to ping a member that does not reply."""
     tcp_pings: bool = True
-    """Also ping over TCP if a member does not answer over UDP.  This shows if only its UDP port is
+    """Also ping over TCP if a member does not reply over UDP.  This shows if only its UDP port is
     blocked."""
     suspicion_mult: int = 4
     """Factor for the time that a suspect has to refute before it is declared dead.  In a cluster of N members
@@ -114,7 +114,9 @@ class Config:
 
     # -- watchers
     watch: bool = False
-    """Use the fast failure detector.  README.md, "Watchers", describes it."""
+    """Use the fast failure detector, in which a few members, the watchers, ping each member often.
+    README.md, "Watchers", describes it.
+    """
     watchers: int = 3
     """Number of members that watch each member, 1 to 9."""
     ping_hosts: bool = False

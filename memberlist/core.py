@@ -24,7 +24,7 @@ from memberlist.delegate import Delegate, SafeDelegate
 from memberlist.effects import (
     Effect,
     Notify,
-    PingAnswered,
+    PingAcked,
     SendPacket,
     StartPushPull,
 )
@@ -65,15 +65,16 @@ from memberlist.wire.messages import (
 
 log = logging.getLogger(__name__)
 
-LATE: Final = 0.025
+LATENESS_THRESHOLD: Final = 0.025
 """This process counts as late if it handles a deadline more than this many seconds after it."""
 
 
 class Core:
-    """The protocol of one member.
+    """The state machine of one cluster member: SWIM with Lifeguard and, optionally, the fast failure
+    detector.
 
     Call `tick` at the time that `next_deadline` returns.  An early call changes nothing.  A late call extends
-    the deadlines of all other members by the delay.
+    the timeouts of all other members by the delay.
     """
 
     def __init__(
@@ -86,7 +87,7 @@ class Core:
         rng: random.Random,
         delegate: Delegate | None = None,
     ) -> None:
-        """`address` and `port` are those that other members send to."""
+        """Create a member that is not started yet.  `address` and `port` are those that peers send to."""
         self.config = config
         self.health = Awareness(config.awareness_max)
         self.delegate = SafeDelegate(delegate)
@@ -102,8 +103,8 @@ class Core:
         """The time of each ping that the application has sent, by sequence number."""
         first_probe_at = self._stagger(0 if config.observe else config.probe_interval, now)
         first_gossip_at = self._stagger(config.gossip_interval if config.gossip_nodes else 0, now)
-        # The first push/pull happens within the first interval, so that members that have missed our gossip
-        # learn of us early.  hashicorp/memberlist waits for a whole interval.
+        # The first push/pull happens within the first interval, so that members that have missed the gossip
+        # learn of the local member early.  hashicorp/memberlist waits for a whole interval.
         self._push_pull_at = self._stagger(config.push_pull_interval, now)
         self.detector: FailureDetector | None = None
         if config.watch:
@@ -139,11 +140,11 @@ class Core:
             on_alive=None if self.detector is None else self.detector.refuted,
         )
         self._ticked_at = now
-        self._swim_at: float | None = None
-        """The next deadline of all parts except the fast failure detector.  None if it must be computed
-        again."""
+        self._swim_deadline: float | None = None
+        """The cached next deadline of all parts except the fast failure detector; None if it is outdated."""
         self.late_count = 0
-        """Number of deadlines that this process has handled more than `LATE` seconds too late."""
+        """Number of deadlines that this process has handled more than `LATENESS_THRESHOLD` seconds too
+        late."""
         self._lateness = LatenessBudget(now)
 
     # ------------------------------------------------------------------------------------ commands
@@ -163,15 +164,15 @@ class Core:
         Returns a token and the effects.  A later call returns the effect `BroadcastFinished` with the same
         token.  The message was then sent so often that all members should have it.
         """
-        self._swim_at = None
+        self._swim_deadline = None
         return self._disseminator.announce(self.delegate.node_meta(), now)
 
     def leave(self, now: float) -> tuple[int, list[Effect]]:
-        """Announce that this member leaves the cluster.  It still answers pings.
+        """Announce that this member leaves the cluster.  It still replies to pings.
 
         Returns a token and the effects, like `update`.
         """
-        self._swim_at = None
+        self._swim_deadline = None
         return self._disseminator.leave(now)
 
     def broadcast_time(self) -> float:
@@ -188,18 +189,18 @@ class Core:
     def ping(self, to: MemberEntry, now: float) -> tuple[int, list[Effect]]:
         """Send one ping for the application.  Return its sequence number and the effects.
 
-        The effect `PingAnswered` has the same sequence number.
+        The effect `PingAcked` has the same sequence number.
         """
         seq_no = self._next_seq()
         self._pings[seq_no] = now
         return seq_no, [SendPacket(to.to, (self.table.build_ping(seq_no, to.name),))]
 
     def forget_ping(self, seq_no: int) -> None:
-        """Stop waiting for the answer to a ping of the application."""
+        """Stop waiting for the reply to a ping of the application."""
         self._pings.pop(seq_no, None)
 
     def members(self) -> tuple[Node, ...]:
-        """Return all members that are alive or suspect, this one included, sorted by name."""
+        """Return all members that are alive or suspect, including the local one, sorted by name."""
         return tuple(node for node in self.nodes() if node.state in (State.ALIVE, State.SUSPECT))
 
     def nodes(self) -> tuple[Node, ...]:
@@ -212,7 +213,7 @@ class Core:
         return member.node() if member is not None else None
 
     def addresses(self) -> set[Address]:
-        """Return the addresses of all members that are alive or suspect, this one included."""
+        """Return the addresses of all members that are alive or suspect, including the local one."""
         return {member.to for member in self.table.members.values() if not member.gone}
 
     def local_state(self, *, join: bool) -> PushPull:
@@ -233,36 +234,36 @@ class Core:
         return effects
 
     def serve(self, message: StreamMessage, now: float) -> tuple[StreamMessage | None, list[Effect]]:
-        """Handle a request that came over TCP.  Return the answer, or None, and the effects.
+        """Handle a request that came over TCP.  Return the reply, or None, and the effects.
 
-        The answer to a push/pull is the member list from before the merge.  The peer gets it even if this
+        The reply to a push/pull is the member list from before the merge.  The peer gets it even if this
         member refuses to merge the peer's list.
         """
         match message:
             case Ping() if message.node in ("", self.config.name):
                 return Ack(message.seq_no), []
             case PushPull():
-                answer = self.local_state(join=message.join)
+                reply = self.local_state(join=message.join)
                 try:
-                    return answer, self.merge(message, join=message.join, now=now)
+                    return reply, self.merge(message, join=message.join, now=now)
                 except JoinError as problem:
                     self._log.write(logging.WARNING, "push_pull_refused", now, why=str(problem))
-                    return answer, []
+                    return reply, []
             case User() if message.payload:
                 return None, self._user_message(message)
         return None, []
 
-    def merge(self, theirs: PushPull, *, join: bool, now: float) -> list[Effect]:
+    def merge(self, remote: PushPull, *, join: bool, now: float) -> list[Effect]:
         """Merge the member list of another member after a push/pull.
 
         Raises JoinError if the versions do not fit or the application refuses.  Nothing is changed then.
         """
-        check_can_merge(theirs, self.table, self.delegate, join=join)
+        check_can_merge(remote, self.table, self.delegate, join=join)
         effects: list[Effect] = []
-        for state in theirs.nodes:
+        for state in remote.nodes:
             effects += self._apply(self.table.merge(state, now), now)
-        if theirs.user_state:
-            self.delegate.merge_remote_state(theirs.user_state, join)
+        if remote.user_state:
+            self.delegate.merge_remote_state(remote.user_state, join)
         if self.detector is not None:
             self.detector.members_changed(now)
             if join:
@@ -270,21 +271,22 @@ class Core:
         return effects
 
     def _announce_first_join(self, now: float) -> None:
-        """Tell all members of this one.  Gossip may miss one, which would wait for its next push/pull.
+        """Announce the local member directly to all members, after its first join only.
 
-        Later joins end partitions.  There, all members would tell all others at the same time.
+        A member that gossip misses would have to wait for its next push/pull.  Later joins heal partitions,
+        where all members would announce themselves at the same time.
         """
         if not self.has_joined and not self.table.leaving:
             self.has_joined = True
             self._disseminator.send_urgently(self.table.me.alive(), now)
-            self._swim_at = None
+            self._swim_deadline = None
 
-    def check_namesake(self, theirs: PushPull, source: Address) -> None:
+    def check_duplicate_name(self, remote: PushPull, source: Address) -> None:
         """Raise JoinError if the peer at `source`, which has sent this list, has the local member's name."""
-        check_duplicate_name(theirs, source, self.table.me)
+        check_duplicate_name(remote, source, self.table.me)
 
     def stream_acked(self, seq_no: int, now: float) -> list[Effect]:
-        """Handle the answer to a TCP ping.  The member is alive, and only its UDP port is blocked."""
+        """Handle the reply to a TCP ping.  The member is alive, and only its UDP port is blocked."""
         if self.prober.handle_stream_ack(seq_no) or self.detector is None:
             return []
         return self.detector.stream_acked(seq_no, now)
@@ -312,7 +314,7 @@ class Core:
             case Dead():
                 return self._on_dead(message, now)
             case IndirectPing():
-                self._swim_at = None
+                self._swim_deadline = None
                 return self._ping_server.handle_indirect_ping(message, source, now)
             case Nack():
                 self.prober.handle_nack(message)
@@ -332,11 +334,11 @@ class Core:
             effects = self.detector.ack_received(ack.seq_no, now)
             if effects is not None:
                 return effects
-        self._swim_at = None
+        self._swim_deadline = None
         if (relayed := self._ping_server.relay_ack(ack)) is not None:
             return [relayed]
         if (sent_at := self._pings.pop(ack.seq_no, None)) is not None:
-            return [PingAnswered(ack.seq_no, now - sent_at)]
+            return [PingAcked(ack.seq_no, now - sent_at)]
         self.prober.handle_ack(ack, now)
         return []
 
@@ -347,10 +349,11 @@ class Core:
         return effects
 
     def _on_dead(self, message: Dead, now: float) -> list[Effect]:
-        """Handle a dead message.  If our failure detector can reach the member, it only becomes a suspect.
+        """Handle a dead message.  If the fast failure detector can reach the member, it only becomes a
+        suspect.
 
         A member that was cut off from the network declares all other members dead, and gossips this when it
-        returns.  hashicorp/memberlist then takes a living member for dead until its refutation comes.
+        returns.  hashicorp/memberlist then takes a healthy member for dead until its refutation comes.
         """
         effects = self._repeat_refutation(message)
         has_left = message.sender == message.node
@@ -370,7 +373,7 @@ class Core:
         return not member.gone and not member.unreachable
 
     def _repeat_refutation(self, message: Suspect | Dead) -> list[Effect]:
-        """Send our refutation again if the sender of this message has missed it.
+        """Send the local member's refutation again if the sender of this message has missed it.
 
         In hashicorp/memberlist the sender gets it only by a later push/pull.
         """
@@ -387,8 +390,8 @@ class Core:
     # -------------------------------------------------------------------------------------- time
 
     def next_deadline(self) -> float:
-        if (at := self._swim_at) is None:
-            at = self._swim_at = self._next_swim_deadline()
+        if (at := self._swim_deadline) is None:
+            at = self._swim_deadline = self._next_swim_deadline()
         return at if self.detector is None else min(at, self.detector.next_deadline())
 
     def _next_swim_deadline(self) -> float:
@@ -407,7 +410,7 @@ class Core:
         `drained` is False if the socket may still contain received packets.
         """
         self._check_lateness(now, drained=drained)
-        self._swim_at = None
+        self._swim_deadline = None
         effects: list[Effect] = []
         if self.detector is not None and now >= self.detector.next_deadline():
             effects += self.detector.tick(now) + self._probe_early(now)
@@ -425,7 +428,7 @@ class Core:
         return effects
 
     def _start_push_pull(self, now: float) -> list[Effect]:
-        """Exchange the member list with one random living member, and plan the next exchange."""
+        """Exchange the member list with one random live member, and schedule the next exchange."""
         interval = timing.push_pull_interval(self.config.push_pull_interval, len(self.table.members))
         self._push_pull_at = now + interval
         partners = self.table.sample(1, lambda member: member.state is State.ALIVE)
@@ -435,10 +438,10 @@ class Core:
         """Extend the deadlines of other members if this process is late.
 
         While packets are unread, extend only those of the fast failure detector, because the packets may
-        contain answers.  SWIM's deadlines continue, or a flood of packets could keep dead members alive.
+        contain replies.  SWIM's deadlines continue, or a flood of packets could keep dead members alive.
         """
         late, since_tick = now - self.next_deadline(), now - self._ticked_at
-        if drained and late > LATE:
+        if drained and late > LATENESS_THRESHOLD:
             self.late_count += 1
             if self._lateness.take(now):
                 self.table.delay_suspicions(late)
@@ -457,13 +460,13 @@ class Core:
         prober = self.prober
         if prober.probe is not None or not now < prober.next_probe_at <= now + COALESCING * interval:
             return []
-        self._swim_at = None
+        self._swim_deadline = None
         return prober.start_probe(now, next_probe_at=now + (1 + COALESCING) * interval)
 
     def _extra_probe_timeout(self, member: MemberEntry) -> float:
-        """Return the seconds that a probe waits longer, because the member has a long failover time.
+        """Return the seconds that a SWIM probe waits longer, because the member has a long failover time.
 
-        Otherwise SWIM would suspect the member during a pause that its watchers bridge.
+        Otherwise SWIM would suspect the member during a pause that the fast failure detector tolerates.
         """
         if self.detector is None:
             return 0.0
@@ -476,7 +479,7 @@ class Core:
 
     def _apply(self, changes: Sequence[MembershipEffect], now: float) -> list[Effect]:
         """Broadcast and report the changes of the member table."""
-        self._swim_at = None
+        self._swim_deadline = None
         return self._disseminator.apply(changes, now)
 
     def _stagger(self, interval: float, now: float) -> float:

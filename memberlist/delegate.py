@@ -66,16 +66,17 @@ class Delegate:
         return None
 
     def ack_payload(self) -> bytes | None:
-        """Return bytes to send with every answer to a ping."""
+        """Return bytes to send with every reply to a ping."""
         return None
 
     def ping_complete(self, node: Node, rtt: float, payload: bytes | None) -> None:
-        """Handle the answer to a direct probe of `node`, which took `rtt` seconds."""
+        """Handle the reply to a direct probe of `node`, which took `rtt` seconds."""
 
     def reconnecting(self, address: str) -> None:
-        """Prepare for packets to this IP address, which has not answered for some time.
+        """Prepare for packets to this IP address, which has not replied for some time.
 
-        It belongs to a seed that is not a member now, or to a member that was lost in an isolation.
+        It belongs to a seed that is not a member now, or to a member that has not replied since the local
+        member was cut off.
         """
 
     def inform_first(self, name: str) -> Collection[str]:  # noqa: ARG002
@@ -110,7 +111,7 @@ class SafeDelegate:
                 check_callback(f"delegate: {name}", hook)
         self.broadcasting = self._overrides("broadcasts")
         """False if the application does not override `broadcasts`."""
-        self.answering = self._overrides("ack_payload")
+        self.has_ack_payload = self._overrides("ack_payload")
         """False if the application does not override `ack_payload`."""
         self.refuse_alive = self._refuse_alive if self._overrides("refuse_alive") else None
         """None if the application does not override `refuse_alive`."""
@@ -144,7 +145,7 @@ class SafeDelegate:
         return _call(lambda: _reason(self._delegate.refuse_merge(nodes)), None)
 
     def ack_payload(self) -> bytes | None:
-        if not self.answering:
+        if not self.has_ack_payload:
             return None
         return _call(lambda: _octets_or_none(self._delegate.ack_payload()), None)
 

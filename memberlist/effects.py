@@ -24,14 +24,14 @@ class SendPacket:
 
 @dataclass(frozen=True, slots=True)
 class StartPushPull:
-    """Exchange the member list with this member over TCP.  Pass the answer to `Core.merge`."""
+    """Exchange the member list with this member over TCP.  Pass the reply to `Core.merge`."""
 
     to: Address
 
 
 @dataclass(frozen=True, slots=True)
 class StartStreamPing:
-    """Ping over TCP.  Report an answer that comes before `deadline_at` to `Core.stream_acked`."""
+    """Ping over TCP.  Report a reply that comes before `deadline_at` to `Core.stream_acked`."""
 
     to: Address
     ping: Ping
@@ -53,8 +53,8 @@ class BroadcastFinished:
 
 
 @dataclass(frozen=True, slots=True)
-class PingAnswered:
-    """Report the answer to a ping that `Core.ping` has sent.  It came after `rtt` seconds."""
+class PingAcked:
+    """Report the reply to a ping that `Core.ping` has sent.  It came after `rtt` seconds."""
 
     seq_no: int
     rtt: float
@@ -83,7 +83,7 @@ Effect: TypeAlias = (
     | StartStreamPing
     | Notify
     | BroadcastFinished
-    | PingAnswered
+    | PingAcked
     | MonitorHosts
     | KeepConnections
 )

@@ -26,7 +26,7 @@ class JoinError(MemberlistError):
 
 
 class Timeout(MemberlistError):
-    """An answer did not come in time, or a broadcast was not finished in time.
+    """A reply did not come in time, or a broadcast was not finished in time.
 
     The broadcast may still reach all members.
     """

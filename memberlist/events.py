@@ -19,7 +19,7 @@ class Node:
     state: State
     """Alive, suspect, dead or left, as SWIM defines them."""
     reachable: bool
-    """False if half of the member's watchers suspect it, or if it is dead or has left."""
+    """False if the fast failure detector cannot reach the member, or if it is dead or has left."""
     incarnation: int
     meta: bytes | None
     changed_at: float
@@ -72,7 +72,7 @@ class Left:
 
 @dataclass(frozen=True, slots=True)
 class Silent:
-    """The member does not answer our pings in time.  `Unreachable` may follow soon."""
+    """The member does not reply to the local member's pings in time.  `Unreachable` may follow soon."""
 
     node: Node
 
@@ -86,7 +86,7 @@ class Unreachable:
 
 @dataclass(frozen=True, slots=True)
 class Reachable:
-    """The member was unreachable and answers again.  If it had died, `Joined` is reported instead."""
+    """The member was unreachable and replies again.  If it had died, `Joined` is reported instead."""
 
     node: Node
 

@@ -1,11 +1,12 @@
-"""Derives all times with which a watcher waits for one member, from one setting: the failover time.
+"""Derives all timeouts of the fast failure detector from one setting: the failover time.
 
-The failover time T is the longest time from the failure of a host until the members know it, if hosts answer
-pings.  At worst, the host fails just after its last answer:
+A few members, its watchers, ping each member and its host.  They vote against a member that stays silent.
+The failover time T is the longest time from the failure of a host until all members know of it, provided that
+hosts reply to ICMP pings.  At worst, the host fails just after its last reply:
 
-    last answer     first unanswered ping     host is silent      member is suspected     all know
+    last reply      first unanswered ping     host is silent      member is suspected     all know
     |--------------------|-------------------------|-----------------------|-----------------|
-      host.interval          host.silent_after       others ping it, too       VOTING_TIME
+      host.interval          host.silent_after       indirect pings           VOTING_TIME
                          |------------- silent_host.timeout ---------------|
 
 The votes always need the same time.  The steps before them share the rest of T, in the proportions of the
@@ -18,12 +19,12 @@ default:
     silent process, until suspected   160 ms     160 ms               3.2 s
     longest pause that is learned     200 ms       1 s                20 s
 
-Three rules bend this line:
+There are three exceptions to this scaling:
 
-- A long T sends as many pings as the default.  So it bridges a pause of nearly T, and not only of half of it.
-- A short T hurries only where the host is silent.  A process may need more than a few milliseconds without
-  any fault.
-- T is at least ten round trips.  Otherwise each ping would be repeated before its answer can arrive.
+- A long T sends as many pings as the default.  So it tolerates a pause of nearly T, and not only of half of
+  it.
+- A short T applies only if the host is silent.  A healthy process may need more than a few milliseconds.
+- T is at least ten round trips.  Otherwise each ping would be repeated before its reply can arrive.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ MAX_FAILOVER_TIME: Final = 10.0
 WATCH_INTERVALS: Final = 1.25
 """The failover time in watch intervals, if only `Config.watch_interval` is set."""
 ROUND_TRIPS: Final = 10
+"""The least failover time, in measured round-trip times.  This raises it at most to the default."""
 VOTING_TIME: Final = 0.004
 """Seconds from the first suspicion until the application has acted on the decisive vote."""
 
@@ -51,9 +53,9 @@ class HostTiming:
     """The times of the pings to one host (ICMP echo), in seconds."""
 
     interval: float
-    """Between two pings to a host that answers."""
+    """Between two pings to a host that replies."""
     retry_interval: float
-    """Until a ping is repeated that the host has not answered."""
+    """Until a ping is repeated that the host has not replied."""
     silent_after: float
     """From the first unanswered ping until the host counts as silent.  By then, three are unanswered."""
 
@@ -72,9 +74,9 @@ class Check:
     """The times with which a watcher checks a silent member, in seconds."""
 
     ping_interval: float
-    """Between two extra pings.  The member is suspected only if it answers none."""
+    """Between two extra pings.  The member is suspected only if all of them fail."""
     indirect_wait: float
-    """Shortest time for the answers to indirect pings, also if the watcher has sent them late."""
+    """Shortest time for the replies to indirect pings, also if the watcher has sent them late."""
     timeout: float
     """From the first sign of a failure until the member is suspected."""
 
@@ -85,14 +87,14 @@ class Timing:
 
     failover_time: float
     watch_interval: float
-    """Between two regular pings to the member, unless its host answers pings."""
+    """Between two regular pings to the member, unless its host replies to pings."""
     host: HostTiming
     silent_host: Check
     """The member's host is silent too, or its kernel says that the port is closed."""
     silent_process: Check
-    """Only the member is silent.  With the default, a process that hangs for 150 ms answers in time."""
+    """Only the member is silent.  With the default, a process that hangs for 150 ms replies in time."""
     ended_connection: Check
-    """The member's kernel has closed our TCP connection.  A node that only stands still closes none, so a
+    """The member's kernel has closed the idle TCP connection.  A paused host closes none, so a
     long failover time is no reason to wait."""
     missed_after: float
     """From an unanswered ping until extra pings follow, if only the member is silent."""
@@ -102,14 +104,14 @@ class Timing:
     """From the indirect pings until a watcher that receives no packet at all considers itself isolated."""
     longest_pause: float
     """Limit for the time that a member gets because it has paused before."""
-    is_hurried: bool
+    is_tight: bool
     """True if the failover time is shorter than the default.  Then the CPU time of each packet counts."""
 
     @classmethod
     def derive(cls, failover_time: float | None, watch_interval: float, round_trip: float = 0.0) -> Timing:
-        """`failover_time` None: it follows from `watch_interval`, and hosts get pings as by default.
+        """Compute the times for a failover time, and for the shortest measured `round_trip`.
 
-        `round_trip`: the shortest one that was measured.
+        If `failover_time` is None, it follows from `watch_interval`, and hosts are pinged as by default.
         """
         if failover_time is None:
             failover_time = WATCH_INTERVALS * watch_interval
@@ -120,19 +122,19 @@ class Timing:
             host = HostTiming.derive(failover_time)
             scale = _scale(failover_time)
             silent_host = Check(0.01 * scale, 0.02 * scale, failover_time - host.interval - VOTING_TIME)
-        patience = max(watch_interval, failover_time / WATCH_INTERVALS)
+        process_wait = max(watch_interval, failover_time / WATCH_INTERVALS)
         return cls(
             failover_time=failover_time,
             watch_interval=watch_interval,
             host=host,
             silent_host=silent_host,
-            silent_process=Check(patience / 4, patience, 2 * patience),
+            silent_process=Check(process_wait / 4, process_wait, 2 * process_wait),
             ended_connection=Check(watch_interval / 8, watch_interval / 4, watch_interval / 4),
-            missed_after=patience / 2,
-            indirect_after=patience,
-            isolated_after=2.9 * patience,
+            missed_after=process_wait / 2,
+            indirect_after=process_wait,
+            isolated_after=2.9 * process_wait,
             longest_pause=10 * failover_time,
-            is_hurried=host.interval < DEFAULT_HOST_TIMING.interval,
+            is_tight=host.interval < DEFAULT_HOST_TIMING.interval,
         )
 
 

@@ -11,7 +11,7 @@ class Statistics:
     """The result of `Member.statistics`.  Counters start at 0 when the member starts."""
 
     members: int
-    """Number of members that are alive or suspect, this one included."""
+    """Number of members that are alive or suspect, including the local one."""
     health: int
     """Lifeguard's health score of this member.  0 is healthy."""
     queued: int
@@ -19,15 +19,15 @@ class Statistics:
     probes: int
     """Number of SWIM's probes.  Pings of the fast failure detector do not count."""
     probes_failed: int
-    """Number of probes without any answer, neither over UDP, through other members, nor over TCP."""
+    """Number of probes without any reply, neither over UDP, through other members, nor over TCP."""
     rtts: Mapping[str, float]
     """Smoothed round-trip time of each probed member, in seconds."""
     watched: Mapping[str, bool]
-    """The names of the members that this one watches.  The value is True if this one suspects the member."""
+    """For each member that the local fast failure detector pings: True if it suspects the member."""
     failure_timeouts: Mapping[str, float]
-    """Seconds of silence after which this member suspects each of them.  It grows after a pause."""
+    """Seconds of silence after which each watched member is suspected.  They grow after a pause."""
     times_for_pauses: Mapping[str, float] = field(default_factory=dict)
-    """The part of `failure_timeouts` that each of them gets because it has paused before, in seconds."""
+    """The part of `failure_timeouts` that each member gets because it has paused before, in seconds."""
     isolated: bool
     """True if this member receives no packets from any other member."""
     late_max: float

@@ -90,13 +90,13 @@ class Host:
     inbox: list[_Datagram] = field(default_factory=list)
     running: bool = True
     powered: bool = True
-    """False if the whole machine has failed.  Otherwise its kernel answers pings to the host."""
+    """False if the whole machine has failed.  Otherwise its kernel replies to pings to the host."""
     paused_until: float = 0.0
     monitor: HostMonitor = field(default_factory=HostMonitor)
-    answers: list[tuple[float, str]] = field(default_factory=list)
-    """Time and address of the answers of other hosts to pings that have not arrived yet."""
+    echo_replies: list[tuple[float, str]] = field(default_factory=list)
+    """Arrival time and sender of each ICMP echo reply that is still on its way."""
     connections: set[Address] = field(default_factory=set)
-    """Addresses of the members to which this one keeps idle TCP connections."""
+    """Addresses of the members to which this member keeps idle TCP connections."""
 
 
 _Due: TypeAlias = tuple[float, int, _Datagram | Host | Callable[[], None]]
@@ -363,27 +363,27 @@ class Simulation:
             self._at(host.frozen_until, partial(self._ping_hosts, host))
             return
         now, monitor = self.now + host.clock, host.monitor
-        self._receive_answers(host, self.now)
+        self._receive_echo_replies(host, self.now)
         if now >= monitor.due_at:
             due, reports = monitor.tick(now)
             for report in reports:
                 self._perform(host, host.core.host_reported(report, now))
             for address in due:
                 self._ping_host(host, address)
-            # Most answers come before anything else happens.
-            self._receive_answers(host, monitor.due_at - host.clock)
+            # Most replies come before anything else happens.
+            self._receive_echo_replies(host, monitor.due_at - host.clock)
         self._at(max(monitor.due_at - host.clock, self.now + 1e-6), partial(self._ping_hosts, host))
 
-    def _receive_answers(self, host: Host, until: float) -> None:
-        received = [address for at, address in host.answers if at <= until]
-        host.answers = [answer for answer in host.answers if answer[0] > until]
+    def _receive_echo_replies(self, host: Host, until: float) -> None:
+        received = [address for at, address in host.echo_replies if at <= until]
+        host.echo_replies = [reply for reply in host.echo_replies if reply[0] > until]
         for address in received:
-            if (report := host.monitor.answered(address)) is not None:
+            if (report := host.monitor.reply_received(address)) is not None:
                 self._perform(host, host.core.host_reported(report, self.now + host.clock))
 
     def _refuse(self, host: Host, address: str) -> None:
         """Tell a host that another one has refused its datagram, because the port is closed."""
-        report = host.monitor.refused(address)
+        report = host.monitor.port_unreachable_received(address)
         if report is not None and host.running and self.now >= host.frozen_until:
             self._perform(host, host.core.host_reported(report, self.now + host.clock))
 
@@ -399,12 +399,12 @@ class Simulation:
             return
         at = max(self.now, other.paused_until) + 2 * network.latency[1]
         slow = network.slow.get(name, 0.0) + network.slow.get(host.name, 0.0)
-        host.answers.append((at + slow, address))
+        host.echo_replies.append((at + slow, address))
 
     # ------------------------------------------------------------------------------------- streams
 
     def _change_connection(self, host: Host, address: Address, *, is_open: bool) -> None:
-        """Open an idle TCP connection, if the peer answers, or let the peer's kernel close it."""
+        """Open an idle TCP connection, if the peer replies, or let the peer's kernel close it."""
 
         def is_cut() -> bool:
             name = self._by_address.get(address[0], "")
@@ -425,38 +425,38 @@ class Simulation:
         self._at(self.now + self.network.latency[1], change)
 
     def _push_pull(self, host: Host, to: Address, *, join: bool) -> None:
-        def answered(answer: StreamMessage | None) -> None:
-            if isinstance(answer, PushPull):
+        def on_reply(reply: StreamMessage | None) -> None:
+            if isinstance(reply, PushPull):
                 try:
                     now = self.now + host.clock
-                    self._perform(host, host.core.merge(answer, join=join, now=now))
+                    self._perform(host, host.core.merge(reply, join=join, now=now))
                 except JoinError:
                     pass
 
-        self._exchange(host, to, host.core.local_state(join=join), answered)
+        self._exchange(host, to, host.core.local_state(join=join), on_reply)
 
     def _stream_ping(self, host: Host, effect: StartStreamPing) -> None:
-        def answered(answer: StreamMessage | None) -> None:
+        def on_reply(reply: StreamMessage | None) -> None:
             now = self.now + host.clock
-            if answer is not None and now <= effect.deadline_at:
+            if reply is not None and now <= effect.deadline_at:
                 self._perform(host, host.core.stream_acked(effect.ping.seq_no, now))
 
-        self._exchange(host, effect.to, effect.ping, answered)
+        self._exchange(host, effect.to, effect.ping, on_reply)
 
     def _exchange(
         self,
         host: Host,
         to: Address,
         request: StreamMessage,
-        answered: Callable[[StreamMessage | None], None],
+        on_reply: Callable[[StreamMessage | None], None],
     ) -> None:
-        """Simulate a TCP connection: send the request, and call `answered` with the answer.
+        """Simulate a TCP connection: send the request, and call `on_reply` with the reply.
 
-        `answered` is not called if the link is interrupted or the peer has crashed.
+        `on_reply` is not called if the link is interrupted or the peer has crashed.
         """
         name = self._by_address.get(to[0], "")
 
-        def passable() -> bool:
+        def is_connected() -> bool:
             peer = self.hosts.get(name)
             return (
                 peer is not None
@@ -466,20 +466,20 @@ class Simulation:
             )
 
         def serve() -> None:
-            if not passable():
+            if not is_connected():
                 return
             peer = self.hosts[name]
             if self.now < peer.frozen_until:
                 self._at(peer.frozen_until, serve)
                 return
-            answer, effects = peer.core.serve(request, self.now + peer.clock)
+            reply, effects = peer.core.serve(request, self.now + peer.clock)
             self._perform(peer, effects)
-            if answer is not None:
-                self._at(self.now + self._delay(), lambda: finish(answer))
+            if reply is not None:
+                self._at(self.now + self._delay(), lambda: finish(reply))
 
-        def finish(answer: StreamMessage) -> None:
-            if passable() and self.now >= host.frozen_until:
-                answered(answer)
+        def finish(reply: StreamMessage) -> None:
+            if is_connected() and self.now >= host.frozen_until:
+                on_reply(reply)
 
         handshake = sum(self._delay() for _ in range(HANDSHAKE))
         self._at(self.now + handshake, serve)

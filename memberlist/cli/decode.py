@@ -136,10 +136,10 @@ def decode_packet(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
     try:
         opened = (_labelled(wire, data) if any_label else wire).examine(data)
     except MemberlistError as problem:
-        foreign = _foreign(data, wire, failed=True)
-        return {"error": f"{problem} ({foreign})" if foreign else str(problem)}
-    if "encrypt" not in opened.layers and (foreign := _foreign(data, wire, failed=False)):
-        return {"error": foreign}
+        hint = _unknown_key_hint(data, wire, failed=True)
+        return {"error": f"{problem} ({hint})" if hint else str(problem)}
+    if "encrypt" not in opened.layers and (hint := _unknown_key_hint(data, wire, failed=False)):
+        return {"error": hint}
     if opened.problems and not opened.messages:
         return {"error": opened.problems[0]}
     lost = {"problems": opened.problems} if opened.problems else {}
@@ -150,7 +150,7 @@ def decode_stream(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
     """Do the same as `decode_packet` for all bytes that one side of a TCP connection has sent."""
     try:
         # Only the side that has opened the connection sends a label.  Without a label, take it for the
-        # answer.
+        # reply.
         dialled = data[:1] == bytes((MessageType.LABEL,))
         reader = Reader(_labelled(wire, data) if any_label else wire, accepted=dialled)
         message = reader.feed(data)
@@ -161,7 +161,7 @@ def decode_stream(data: bytes, wire: Wire, *, any_label: bool = True) -> Descrip
     return {"layers": reader.layers, "messages": [describe(message, on_stream=True)]}
 
 
-def _foreign(data: bytes, wire: Wire, *, failed: bool) -> str:
+def _unknown_key_hint(data: bytes, wire: Wire, *, failed: bool) -> str:
     """Return a hint if the packet is probably encrypted with an unknown key, else an empty text.
 
     `failed` is True if the packet could not be decoded.

@@ -177,8 +177,8 @@ class _Reader:
         """The bytes of a packet in source text, as far as it was read."""
         self._lines: list[bytes] = []
         """Lines of digits that may be parts of one packet."""
-        self._others = 0
-        """Number of lines before this one that are not hexadecimal.  They may be the title of a dump."""
+        self._non_hex_lines = 0
+        """Number of preceding lines that are not hexadecimal.  They may be the title of a dump."""
         self._has_titles = False
 
     def read(self, lines: Iterable[str]) -> Iterator[bytes | str]:
@@ -194,13 +194,13 @@ class _Reader:
                 yield from self._read_digits(octets)
             else:
                 yield from self._end()
-                self._others += 1
+                self._non_hex_lines += 1
         yield from self._end()
         yield from self._errors()
 
     def _errors(self) -> Iterator[str]:
         """Yield an error for each line that is neither hexadecimal nor the title of a dump."""
-        count, self._others = self._others, 0
+        count, self._non_hex_lines = self._non_hex_lines, 0
         yield from [NOT_HEX] * (0 if self._has_titles else count)
 
     def _match_offset(self, text: str) -> re.Match[str] | None:

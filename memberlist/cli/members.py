@@ -57,15 +57,15 @@ async def ask(host: str, port: int, wire: Wire, timeout: float) -> tuple[PushNod
     problem: Exception | None = None
     for to in await resolve(host, port):
         try:
-            answer = await exchange(to, PushPull(join=False, nodes=()), wire, timeout=timeout)
+            reply = await exchange(to, PushPull(join=False, nodes=()), wire, timeout=timeout)
         except (OSError, DecodeError) as failure:
             problem = failure
             continue
-        match answer:
+        match reply:
             case PushPull():
-                return answer.nodes
+                return reply.nodes
             case Error():
-                raise JoinError(f"remote error: {answer.error}")
+                raise JoinError(f"remote error: {reply.error}")
         raise JoinError("the answer is no member list")
     raise problem or JoinError("no address")
 

@@ -63,7 +63,7 @@ def read_keys(args: argparse.Namespace) -> list[bytes]:
 
 
 def keyring(args: argparse.Namespace) -> Keyring | None:
-    """Return the same as a keyring, or None."""
+    """Return a keyring with the keys in `--secret-file`, or None if it is not set."""
     keys = read_keys(args)
     return Keyring(keys) if keys else None
 

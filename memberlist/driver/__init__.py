@@ -1,1 +1,1 @@
-"""Runs a member with sockets and timers."""
+"""The library's I/O: sockets, timers and threads around `Core`, and the public class `Member`."""

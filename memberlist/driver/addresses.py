@@ -1,4 +1,4 @@
-"""Parses the addresses of seeds, and finds the address that this member announces."""
+"""Parses and resolves seeds, the addresses given to `join`, and finds the address to advertise to peers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ SIOCGIFFLAGS: Final = 0x8913
 IFF_UP: Final = 0x1
 IFF_LOOPBACK: Final = 0x8
 NUMERIC_END: Final = re.compile(r"(?:^|\.)(?:\d+|0[xX][0-9a-fA-F]*)\.?$", re.ASCII)
-NO_NAME: Final = re.compile(r"[\s,;]")
+NOT_IN_HOST_NAME: Final = re.compile(r"[\s,;]")
 
 
 def parse_join(text: str, default_port: int, *, name_required: bool = False) -> tuple[str, int]:
@@ -66,7 +66,7 @@ def check_host(host: str) -> None:
         raise JoinError(f"{host!r} is no IPv6 address, and a name has no colons")
     if NUMERIC_END.search(host):
         raise JoinError(f"{host!r} is no IP address")
-    if NO_NAME.search(host):
+    if NOT_IN_HOST_NAME.search(host):
         raise JoinError(f"{host!r} is no host name; give each host as a text of its own")
 
 
@@ -116,11 +116,11 @@ def host_addresses(version: int) -> Iterator[str]:
 
 def _ipv4_addresses(probe: socket.socket) -> Iterator[tuple[bytes, str]]:
     """Yield the name and the address of each interface with an IPv4 address (SIOCGIFCONF)."""
-    room = array.array("B", bytes(40 * 256))
-    request = struct.pack("iL", len(room), room.buffer_info()[0])
+    buffer = array.array("B", bytes(40 * 256))
+    request = struct.pack("iL", len(buffer), buffer.buffer_info()[0])
     (used,) = struct.unpack_from("i", fcntl.ioctl(probe, SIOCGIFCONF, request))
     for start in range(0, used, 40):
-        record = room[start : start + 40].tobytes()
+        record = buffer[start : start + 40].tobytes()
         yield record[:16].partition(b":")[0], socket.inet_ntoa(record[20:24])
 
 

@@ -43,9 +43,10 @@ def open_blocking_member(
 
 
 class BlockingMember:
-    """A `Member` whose methods wait for the result.  All threads may call them.
+    """A `Member` whose methods block until they have their result.  All threads may call them.
 
-    Observers and delegates may only call those that `Member` does not await.
+    Observers and delegates run in the member's thread.  They may call only the methods that are synchronous
+    in `Member`.
     """
 
     def __init__(self, member: Member, portal: BlockingPortal) -> None:

@@ -1,4 +1,4 @@
-"""The clock of the event loop."""
+"""Finds the clock of the running event loop, trio or asyncio, for the library's synchronous code."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Keeps an idle TCP connection to each watched member, to notice at once when the member's process ends.
+"""Holds an idle TCP connection to each member that the fast failure detector watches.
 
-The kernel of the member's host closes the connection then.  Until then, no packets are necessary.
+When a member's process ends, its kernel closes the connection.  So the detector notices a crash at once,
+without any packets before.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from memberlist.wire.packet import Wire
 
 RETRY_INTERVAL: Final = 1.0
 """Seconds until the next attempt to connect."""
-LONG_INTERVAL: Final = 60.0
+UNSUPPORTED_RETRY_INTERVAL: Final = 60.0
 """Seconds until the next attempt to connect to a member that does not keep connections open."""
 
 
@@ -29,28 +30,30 @@ class Connections:
     def __init__(
         self, tasks: TaskGroup, wire: Wire, timeout: float, changed: Callable[[Address, bool], None]
     ) -> None:
-        """`timeout`: longest time in seconds to open a connection.
+        """Start without connections.  `timeout` is the longest time in seconds to open one.
 
         `changed` is called with the address of a member: with True when the connection is open, and with
         False when the member has closed it.
         """
         self._tasks, self._wire, self._timeout, self._changed = tasks, wire, timeout, changed
-        self._kept: dict[Address, anyio.CancelScope] = {}
+        self._scopes: dict[Address, anyio.CancelScope] = {}
 
     def keep(self, addresses: Collection[Address]) -> None:
         """Keep connections to the members at these addresses, and close all others."""
-        for address in self._kept.keys() - set(addresses):
-            self._kept.pop(address).cancel()
-        for address in set(addresses) - self._kept.keys():
-            self._kept[address] = anyio.CancelScope()
-            self._tasks.start_soon(self._keep, address, self._kept[address])
+        for address in self._scopes.keys() - set(addresses):
+            self._scopes.pop(address).cancel()
+        for address in set(addresses) - self._scopes.keys():
+            self._scopes[address] = anyio.CancelScope()
+            self._tasks.start_soon(self._keep, address, self._scopes[address])
 
     async def _keep(self, address: Address, scope: anyio.CancelScope) -> None:
         changed = partial(self._changed, address)
         with scope:
             while True:
                 try:
-                    keeps = await tcp.keep_connection(address, self._wire, changed, timeout=self._timeout)
+                    is_supported = await tcp.keep_connection(
+                        address, self._wire, changed, timeout=self._timeout
+                    )
                 except (OSError, DecodeError):
-                    keeps = True  # the pings show whether the member is reachable
-                await anyio.sleep(RETRY_INTERVAL if keeps else LONG_INTERVAL)
+                    is_supported = True  # the pings show whether the member is reachable
+                await anyio.sleep(RETRY_INTERVAL if is_supported else UNSUPPORTED_RETRY_INTERVAL)

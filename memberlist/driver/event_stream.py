@@ -14,9 +14,9 @@ from memberlist.events import Event, Lagged
 class Events:
     """An async iterator over events.  It ends after `close`, or when the membership ends."""
 
-    def __init__(self, capacity: int, forget: Callable[[Events], None]) -> None:
+    def __init__(self, capacity: int, on_close: Callable[[Events], None]) -> None:
         self._waiting: deque[Event] = deque()
-        self._capacity, self._forget = capacity, forget
+        self._capacity, self._on_close = capacity, on_close
         self._lost = 0
         self._closed = False
         self._changed = anyio.Event()
@@ -34,7 +34,7 @@ class Events:
     def close(self) -> None:
         if not self._closed:
             self._closed = True
-            self._forget(self)
+            self._on_close(self)
             self._changed.set()
 
     def __aiter__(self) -> Events:

@@ -1,6 +1,8 @@
-"""Pings hosts in a thread of its own, and reports to the event loop only if the state of a host changes.
+"""Sends ICMP echo requests to the hosts of the members that the fast failure detector watches.
 
-Such a thread takes a third of the processor time that a task of the event loop would take.
+`HostMonitor` decides when to ping, and which host is silent.  This module does the I/O with raw sockets, in a
+thread of its own, and wakes up the event loop only when the state of a host changes.  The thread takes a
+third of the CPU time that a task of the event loop would take.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ class _PingSocket:
     """The raw socket for one host.  The kernel gives it only packets from this host."""
 
     def __init__(self, address: str, local: Address) -> None:
-        """`local`: the address and port of this member.
+        """Open the socket.  `local` is the address and port of the local member.
 
         Raises OSError without the capability CAP_NET_RAW.
         """
@@ -61,7 +63,7 @@ class _PingSocket:
         self._protocol = protocol = _ICMPV6 if ":" in address else _ICMP
         self._port = struct.pack("!H", local[1])
         self._identity = os.urandom(4)
-        """Identifier and sequence number.  The answers end with them."""
+        """Identifier and sequence number.  The replies end with them."""
         first, second = struct.unpack("!HH", self._identity)
         total = (protocol.request << 8) + first + second
         checksum = 0xFFFF ^ (total % 0xFFFF)  # for ICMPv6, the kernel replaces it
@@ -88,10 +90,10 @@ class _PingSocket:
                 self._connected = True
             self.socket.send(self._request)
         except OSError:
-            return  # there is no route, or the host does not answer ARP requests
+            return  # there is no route, or the host does not reply to ARP requests
 
     def read(self) -> bool | None:
-        """Read one packet, and return True if the host has answered a ping.
+        """Read one packet, and return True if the host has replied to a ping.
 
         Return False if it has refused a packet of this member because the port is closed.  Return None for
         any other packet, and if there is none.
@@ -103,13 +105,13 @@ class _PingSocket:
         if packet.endswith(self._identity):
             return True
         message = packet[_ipv4_header(packet) :] if self._protocol is _ICMP else packet
-        is_error = message.startswith(self._protocol.port_closed) and self._has_sent(message[8:])
+        is_error = message.startswith(self._protocol.port_closed) and self._is_own_packet(message[8:])
         return False if is_error else None
 
-    def _has_sent(self, refused: bytes) -> bool:
-        """Return True if this member has sent the packet, which the error message contains."""
-        start = _ipv4_header(refused) if self._protocol is _ICMP else 40
-        return refused[start : start + 2] == self._port
+    def _is_own_packet(self, quoted: bytes) -> bool:
+        """Return whether the packet that an ICMP error quotes came from the local member's port."""
+        start = _ipv4_header(quoted) if self._protocol is _ICMP else 40
+        return quoted[start : start + 2] == self._port
 
 
 def _ipv4_header(packet: bytes) -> int:
@@ -118,7 +120,7 @@ def _ipv4_header(packet: bytes) -> int:
 
 
 def _wait(readable: select.poll, seconds: float) -> list[tuple[int, int]]:
-    """Return the descriptors that are ready, after at most so many seconds."""
+    """Return the descriptors that are ready, after at most `seconds`."""
     if seconds < _POLL_STEP:
         time.sleep(seconds)
     return readable.poll(int(seconds / _POLL_STEP))
@@ -128,15 +130,15 @@ def _plan_rounds(
     hosts: Collection[_PingSocket], timings: Mapping[str, HostTiming], interval: float
 ) -> list[list[_PingSocket]]:
     """Return the hosts to ping in each of several rounds, which follow each other after `interval`."""
-    every = {host: int(timings[host.address].interval / interval + 0.01) for host in hosts}
-    return [[host for host in hosts if number % every[host] == 0] for number in range(max(every.values()))]
+    period = {host: int(timings[host.address].interval / interval + 0.01) for host in hosts}
+    return [[host for host in hosts if number % period[host] == 0] for number in range(max(period.values()))]
 
 
 class HostPings:
     """Pings the hosts that `set_hosts` names, until `close`.  `run` passes the reports on."""
 
     def __init__(self, local: Address, report: Callable[[HostReport], None]) -> None:
-        """`local`: the address and port to which this member is bound.  `run` calls `report`.
+        """Start the thread.  `local` is the local member's bound address; `run` calls `report`.
 
         Raises OSError without the capability CAP_NET_RAW.
         """
@@ -179,13 +181,14 @@ class HostPings:
         self._reported.close()
 
     def _ping(self, wakeup: int, policy: int, priority: os.sched_param) -> None:
+        """Run the thread's loop: read replies and send the pings that are due, until `close`."""
         with suppress(OSError):
             os.sched_setscheduler(0, policy, priority)
         monitor, readable = HostMonitor(), select.poll()
         readable.register(wakeup, select.POLLIN)
         hosts: dict[int, _PingSocket] = {}
         timings: Mapping[str, HostTiming] = {}
-        read = 0
+        packet_count = 0
         while not self._closed:
             if timings is not self._timings:
                 timings = self._timings
@@ -194,17 +197,17 @@ class HostPings:
                     {host.address: timings[host.address] for host in hosts.values()}, self._now()
                 )
             seconds = min(max(monitor.due_at - self._now(), 0), IDLE_INTERVAL)
-            if read >= _MAX_PACKETS:
+            if packet_count >= _MAX_PACKETS:
                 time.sleep(seconds)
             elif ready := _wait(readable, seconds):
-                # Read all packets before the next ping.  An old answer would hide a failure of its host.
-                read += len(ready)
+                # Read all packets before the next ping.  An old reply would hide a failure of its host.
+                packet_count += len(ready)
                 self._read_all(ready, wakeup, hosts, monitor)
                 continue
             if self._now() >= monitor.due_at:
-                read = 0
-                if monitor.all_answer:
-                    self._ping_while_all_answer(monitor, hosts.values(), timings, readable)
+                packet_count = 0
+                if monitor.are_all_responsive:
+                    self._ping_while_all_reply(monitor, hosts.values(), timings, readable)
                 else:
                     self._ping_due(monitor, hosts.values())
         self._open((), hosts, readable)
@@ -219,34 +222,34 @@ class HostPings:
             if host.address in due:
                 host.ping()
 
-    def _ping_while_all_answer(
+    def _ping_while_all_reply(
         self,
         monitor: HostMonitor,
         hosts: Collection[_PingSocket],
         timings: Mapping[str, HostTiming],
         readable: select.poll,
     ) -> None:
-        """Ping the hosts until one does not answer, or until there is something else to do.
+        """Ping the hosts until one does not reply, or until there is something else to do.
 
         `_ping` could do the same.  But it executes more code, which takes twice the CPU time.
         """
         interval = monitor.shortest_interval
-        pause = round(1000 * interval)
-        patience = int(round(1000 * min(timings[host.address].retry_interval for host in hosts), 3))
+        interval_ms = round(1000 * interval)
+        reply_timeout_ms = int(round(1000 * min(timings[host.address].retry_interval for host in hosts), 3))
         for due in itertools.cycle(_plan_rounds(hosts, timings, interval)):
             pinged_at = time.monotonic()
             for host in due:
                 host.ping()
             for number, host in enumerate(due):
-                answered = host.read() if host.readable.poll(patience) else None
-                if not answered:
+                has_replied = host.read() if host.readable.poll(reply_timeout_ms) else None
+                if not has_replied:
                     monitor.skip_to(pinged_at + self._clock_offset + interval)
                     for unread in due[number:]:
                         monitor.missed(unread.address, pinged_at + self._clock_offset)
-                    if answered is False:
-                        self._forward(monitor.refused(host.address))
+                    if has_replied is False:
+                        self._forward(monitor.port_unreachable_received(host.address))
                     return
-            if readable.poll(pause):
+            if readable.poll(interval_ms):
                 monitor.skip_to(pinged_at + self._clock_offset + interval)
                 return
 
@@ -270,11 +273,11 @@ class HostPings:
             if number == wakeup:
                 os.eventfd_read(number)
                 continue
-            answered = hosts[number].read()
-            if answered is True:
-                self._forward(monitor.answered(hosts[number].address))
-            elif answered is False:
-                self._forward(monitor.refused(hosts[number].address))
+            has_replied = hosts[number].read()
+            if has_replied is True:
+                self._forward(monitor.reply_received(hosts[number].address))
+            elif has_replied is False:
+                self._forward(monitor.port_unreachable_received(hosts[number].address))
 
     def _now(self) -> float:
         """Return the time on the event loop's clock."""

@@ -1,6 +1,6 @@
 """Runs one member: does the I/O for `Core`, which decides everything, and has the library's public methods.
 
-UDP packets are handled in synchronous calls.  So a slow TCP peer cannot delay the answer to a ping, and a
+UDP packets are handled in synchronous calls.  So a slow TCP peer cannot delay the reply to a ping, and a
 cancellation cannot interrupt the handling of a packet.
 """
 
@@ -37,7 +37,7 @@ from memberlist.effects import (
     KeepConnections,
     MonitorHosts,
     Notify,
-    PingAnswered,
+    PingAcked,
     SendPacket,
     StartPushPull,
     StartStreamPing,
@@ -73,7 +73,7 @@ WORTH_COMPRESSING: Final = 200
 MAX_JOINS: Final = 32
 """Limit for the addresses that one `join` contacts at the same time."""
 MAX_PUSH_PULLS: Final = 4
-"""Limit for periodic push/pulls at the same time.  Without it, they would pile up if peers do not answer."""
+"""Limit for periodic push/pulls at the same time.  Without it, they would pile up if peers do not reply."""
 
 
 class Member:
@@ -91,7 +91,7 @@ class Member:
     ) -> None:
         self._config, self._core, self._wire, self._udp, self._tasks = config, core, wire, udp, tasks
         self._now = clock()
-        self._bare = dataclasses.replace(wire, compress=False)
+        self._uncompressed_wire = dataclasses.replace(wire, compress=False)
         self._ipv6 = udp.family == socket.AF_INET6
         self._poller = poller
         self._nonces = nonces()
@@ -99,7 +99,7 @@ class Member:
         self._streams: list[Events] = []
         self._finished: dict[int, anyio.Event] = {}
         self._push_pulls = 0
-        self._pinged: dict[int, tuple[anyio.Event, list[float]]] = {}
+        self._pending_pings: dict[int, tuple[anyio.Event, list[float]]] = {}
         self._received = self._dropped = self._sent = self._unsent = 0
         self._messages: Counter[type] = Counter()
         self._backlog: deque[SendPacket] = deque(maxlen=MAX_BACKLOG)
@@ -125,7 +125,7 @@ class Member:
     def health(self) -> int:
         """Lifeguard's health score of this member: 0 is healthy.
 
-        It grows if other members suspect this member, or if this member gets no answers.
+        It grows if other members suspect this member, or if this member gets no replies.
         """
         return self._core.health.score
 
@@ -135,7 +135,7 @@ class Member:
         return self._core.detector is not None and self._core.detector.isolated
 
     def members(self) -> tuple[Node, ...]:
-        """Return all members that are alive or suspect, this one included, sorted by name."""
+        """Return all members that are alive or suspect, including the local one, sorted by name."""
         return self._core.members()
 
     def nodes(self) -> tuple[Node, ...]:
@@ -147,12 +147,12 @@ class Member:
         return self._core.node(name)
 
     async def join(self, addresses: Iterable[Seed]) -> int:
-        """Join the cluster of the members at these addresses.  Return how many of them answered.
+        """Join the cluster of the members at these addresses.  Return how many of them replied.
 
         An address is `[name/]host[:port]`, an object of `ipaddress`, or a pair like `Member.address`.  The
         default port is that of this member.  This member reconnects to the addresses later if necessary, like
         `keep_joined`.  Raises JoinError if all addresses have failed, or if this member has left.  An address
-        fails if the member there has the name of this one.
+        fails if the member there has the local member's name.
         """
         self._check_open()
         texts = check_addresses(addresses)
@@ -177,11 +177,11 @@ class Member:
             nonlocal joined
             async with limit:
                 try:
-                    answered = await self._push_pull(to, join=True)
+                    is_other_member = await self._push_pull(to, join=True)
                 except (OSError, MemberlistError) as problem:
                     failures.append(f"{to[0]}:{to[1]}: {reason(problem)}")
                 else:
-                    joined += answered
+                    joined += is_other_member
 
         async with anyio.create_task_group() as tasks:
             for text in texts:
@@ -206,7 +206,7 @@ class Member:
         """Announce that this member leaves the cluster, and wait until the message was gossiped.
 
         Raises Timeout if this takes longer than `timeout` seconds, by default a second more than gossip
-        needs.  Most members have the message even then.  This member answers pings until the `async with`
+        needs.  Most members have the message even then.  This member replies to pings until the `async with`
         block of `open_member` ends.
         """
         self._check_open()
@@ -226,7 +226,7 @@ class Member:
         await self._wait(self._core.update(self._now()), timeout)
 
     async def ping(self, name: str, timeout: float | None = None) -> float:
-        """Send one UDP ping and return the seconds until its answer.  Changes no membership state.
+        """Send one UDP ping and return the seconds until its reply.  Changes no membership state.
 
         `timeout` is in seconds, by default the configured `probe_timeout`.  Raises Timeout, and
         MemberlistError for an unknown name.
@@ -235,13 +235,13 @@ class Member:
         check_seconds("timeout", timeout)
         entry = self._entry(name)
         seq_no, effects = self._core.ping(entry, self._now())
-        answered, rtts = self._pinged[seq_no] = (anyio.Event(), [])
+        acked, rtts = self._pending_pings[seq_no] = (anyio.Event(), [])
         try:
             self._perform(effects)
             with anyio.move_on_after(timeout):
-                await answered.wait()
+                await acked.wait()
         finally:
-            del self._pinged[seq_no]
+            del self._pending_pings[seq_no]
             self._core.forget_ping(seq_no)
         if not rtts:
             raise Timeout(f"{name} ({entry.to[0]} port {entry.to[1]}): no answer to a ping in {timeout:g} s")
@@ -298,7 +298,7 @@ class Member:
         check_octets("payload", payload)
         to = self._entry(name)
         timeout = self._config.tcp_timeout
-        await tcp.exchange(to.to, User(payload), self._wire, timeout=timeout, answered=False)
+        await tcp.exchange(to.to, User(payload), self._wire, timeout=timeout, expects_reply=False)
 
     def observe(self, callback: Callable[[Event], None]) -> Callable[[], None]:
         """Call `callback` immediately with every event.  Return a function that stops these calls.
@@ -331,7 +331,7 @@ class Member:
     async def _run(self) -> None:
         while True:
             await self._poller.wait()
-            self._turn()
+            self._handle_packets_and_timers()
 
     async def _ping_hosts(self, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Ping the hosts of the watched members until cancelled."""
@@ -352,13 +352,13 @@ class Member:
     def _connection_changed(self, address: Address, is_open: bool) -> None:
         self._perform(self._core.connection_changed(address, self._now(), is_open=is_open))
 
-    def _turn(self) -> None:
+    def _handle_packets_and_timers(self) -> None:
         now = self._now()
         core = self._core
         late = now - core.next_deadline()
         if late > self._late_max:
             self._late_max = late
-        # Read all packets first, so that no member is suspected while its answer waits in the socket.
+        # Read all packets first, so that no member is suspected while its reply waits in the socket.
         drained = self._drain(now)
         self._send_backlog(MAX_BURST)
         self._perform(core.tick(now, drained=drained) if core.next_deadline() <= now else ())
@@ -395,24 +395,25 @@ class Member:
                 continue
             self._received += 1
             if opened.form >= 0:
-                self._wire.peer_forms.heard(source, opened.form, now)
+                self._wire.peer_forms.record(source, opened.form, now)
             for message in messages:
                 self._messages[type(message)] += 1
-            self._carry_out(self._core.handle_packet(messages, source, now))
+            self._execute(self._core.handle_packet(messages, source, now))
         return False
 
     def _perform(self, effects: Sequence[Effect]) -> None:
-        self._carry_out(effects)
+        """Execute the core's effects, and set the timer to its next deadline."""
+        self._execute(effects)
         self._poller.set(self._now() if self._backlog else self._core.next_deadline())
 
-    def _carry_out(self, effects: Sequence[Effect]) -> None:  # noqa: C901 - one case for each effect
-        # Pings and their answers never wait.  Only messages to many members are encoded in advance.
-        room = 0 if self._backlog else MAX_BURST
+    def _execute(self, effects: Sequence[Effect]) -> None:  # noqa: C901 - one case for each effect
+        # Pings and their replies never wait.  Only messages to many members are encoded in advance.
+        burst_left = 0 if self._backlog else MAX_BURST
         for effect in effects:
             match effect:
                 case SendPacket() if len(effects) > MAX_BURST and isinstance(effect.parts[0], bytes):
-                    room -= 1
-                    if room >= 0:
+                    burst_left -= 1
+                    if burst_left >= 0:
                         self._send(effect)
                     else:
                         self._backlog.append(effect)
@@ -422,7 +423,7 @@ class Member:
                     self._notify(effect.event)
                 case StartPushPull():
                     if self._push_pulls < MAX_PUSH_PULLS:
-                        self._tasks.start_soon(self._push_pull_quietly, effect.to)
+                        self._tasks.start_soon(self._periodic_push_pull, effect.to)
                 case StartStreamPing():
                     self._tasks.start_soon(self._stream_ping, effect)
                 case MonitorHosts():
@@ -433,15 +434,15 @@ class Member:
                 case BroadcastFinished():
                     if (waiting := self._finished.get(effect.token)) is not None:
                         waiting.set()
-                case PingAnswered():
-                    if (pinged := self._pinged.get(effect.seq_no)) is not None:
+                case PingAcked():
+                    if (pinged := self._pending_pings.get(effect.seq_no)) is not None:
                         pinged[1].append(effect.rtt)
                         pinged[0].set()
 
     def _send(self, effect: SendPacket) -> None:
         parts = [part if isinstance(part, bytes) else codec.encode(part) for part in effect.parts]
         small = sum(map(len, parts)) < WORTH_COMPRESSING
-        wire = self._bare if small else self._wire
+        wire = self._uncompressed_wire if small else self._wire
         host, port = effect.to
         if (":" in host) != self._ipv6:
             if not self._ipv6:
@@ -462,10 +463,12 @@ class Member:
         match event:
             case Died(node) | Left(node):
                 self._wire.peer_forms.forget((node.address, node.port))
-                self._reconnector.look()
+                self._reconnector.wake_up()
             case Joined(node) | Updated(node):
-                versatile = self._core.delegate.decrypts_all_forms(node)
-                self._wire.peer_forms.set_member((node.address, node.port), versatile=versatile)
+                decrypts_all_forms = self._core.delegate.decrypts_all_forms(node)
+                self._wire.peer_forms.set_member(
+                    (node.address, node.port), decrypts_all_forms=decrypts_all_forms
+                )
         for observer in tuple(self._observers):
             try:
                 observer(event)
@@ -475,9 +478,9 @@ class Member:
             events.push(event)
 
     def _serve(self, message: StreamMessage) -> StreamMessage | None:
-        answer, effects = self._core.serve(message, self._now())
+        reply, effects = self._core.serve(message, self._now())
         self._perform(effects)
-        return answer
+        return reply
 
     async def _reconnect(self, to: Address) -> bool:
         self._core.delegate.reconnecting(to[0])
@@ -491,19 +494,19 @@ class Member:
         Return False if the address belongs to this member itself.  Raises OSError and MemberlistError.
         """
         state, timeout = partial(self._core.local_state, join=join), self._config.tcp_timeout
-        answer = await tcp.exchange(to, state, self._wire, timeout=timeout, connect_timeout=connect_timeout)
-        match answer:
+        reply = await tcp.exchange(to, state, self._wire, timeout=timeout, connect_timeout=connect_timeout)
+        match reply:
             case PushPull():
-                self._perform(self._core.merge(answer, join=join, now=self._now()))
+                self._perform(self._core.merge(reply, join=join, now=self._now()))
                 if join:
-                    self._core.check_namesake(answer, to)
-                return any(node.name != self.name for node in answer.nodes)
+                    self._core.check_duplicate_name(reply, to)
+                return any(node.name != self.name for node in reply.nodes)
             case Error():
-                raise JoinError(f"remote error: {answer.error}")
+                raise JoinError(f"remote error: {reply.error}")
             case _:
                 raise JoinError("the answer is no member list")
 
-    async def _push_pull_quietly(self, to: Address) -> None:
+    async def _periodic_push_pull(self, to: Address) -> None:
         self._push_pulls += 1
         try:
             await self._push_pull(to, join=False)
@@ -515,14 +518,14 @@ class Member:
     async def _stream_ping(self, effect: StartStreamPing) -> None:
         with anyio.CancelScope(deadline=effect.deadline_at):
             try:
-                answer = await tcp.exchange(
+                reply = await tcp.exchange(
                     effect.to, effect.ping, self._wire, timeout=self._config.tcp_timeout
                 )
             except (OSError, DecodeError) as problem:
                 log.debug("stream_ping_failed", extra={"to": effect.to, "why": str(problem)})
                 return
-            if isinstance(answer, Ack) and answer.seq_no == effect.ping.seq_no:
-                self._perform(self._core.stream_acked(answer.seq_no, self._now()))
+            if isinstance(reply, Ack) and reply.seq_no == effect.ping.seq_no:
+                self._perform(self._core.stream_acked(reply.seq_no, self._now()))
 
     async def _wait(self, command: tuple[int, list[Effect]], timeout: float) -> None:
         token, effects = command

@@ -39,7 +39,7 @@ async def open_member(
 ) -> AsyncIterator[Member]:
     """Run a member until the `async with` block ends.  It starts alone; `Member.join` joins a cluster.
 
-    Call `Member.leave` before the end.  Otherwise the other members report that this one has crashed.  Raises
+    Call `Member.leave` before the end.  Otherwise the other members report a crash.  Raises
     ConfigError if the address cannot be bound, and MemberlistError if the delegate's metadata is too large.
     """
     member = _run_member(config, delegate, rng or random.Random())

@@ -1,7 +1,7 @@
-"""Waits until a packet comes or a deadline passes.
+"""Lets a member's main task wait until a UDP packet arrives or its next deadline passes.
 
 With the fast failure detector, an idle member wakes up about 40 times a second, which takes nearly all of its
-processor time.  On Linux, a kernel timer makes this a third cheaper than the event loop's own deadlines.
+CPU time.  On Linux, a kernel timer makes this a third cheaper than the event loop's own deadlines.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class TimerPoller:
 
 
 class ScopePoller:
-    """Does the same with the event loop's deadlines.  For systems without timerfd."""
+    """Replaces `TimerPoller` on systems without timerfd, with the event loop's own deadlines."""
 
     def __init__(self, udp: socket.socket) -> None:
         self._udp, self._at = udp, 0.0

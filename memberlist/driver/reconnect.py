@@ -27,16 +27,16 @@ INTERVAL: Final = 0.2
 DIALS: Final = 3
 """Number of seeds that a member connects to in one round.  Also the average number of members that connect in
 one round.  So the load on the network does not grow with the cluster."""
-FIRST_DIALS: Final = 16
+FIRST_ROUND_DIALS: Final = 16
 """Number of seeds that a member connects to in its first round."""
 MAX_DIALS: Final = 2
 """Limit for connections to one address at the same time.  The second one helps if packets of the first were
 lost."""
 LOOK_UP_INTERVAL: Final = 5.0
 """Seconds between two DNS look-ups of the same host name."""
-REFUSAL_PAUSE: Final = 5.0
+REFUSAL_DELAY: Final = 5.0
 """Seconds until the next attempt if the peer has refused the join, or if the address led back to this member.
-Behind a load balancer, another member may answer next time."""
+Behind a load balancer, another member may reply next time."""
 MAX_SEEDS: Final = 4096
 """Limit for the number of seeds."""
 
@@ -63,9 +63,10 @@ class Reconnector:
         rng: random.Random,
         resolve: Callable[[str, int], Awaitable[list[Address]]] = resolve,
     ) -> None:
-        """`members` returns the addresses of all members, this one included.
+        """Start without seeds.
 
-        `join` connects to an address.  It returns False if the address belongs to this member itself.
+        `members` returns the addresses of all members, including the local one.  `join` connects to an
+        address, and returns False if the address belongs to the local member.
         """
         self._members, self._join, self._resolve, self._rng = members, join, resolve, rng
         self._seeds: dict[tuple[str, int], _Seed] = {}
@@ -81,21 +82,21 @@ class Reconnector:
         self._seeds = {pair: self._seeds.get(pair) or _seed(*pair) for pair in pairs[:MAX_SEEDS]}
         for memory in (self._failures, self._not_before):
             memory.clear()
-        self.look()
+        self.wake_up()
 
     def add(self, seeds: Iterable[tuple[str, int]]) -> None:
         for host, port in seeds:
             if len(self._seeds) < MAX_SEEDS:
                 self._seeds.setdefault((host, port), _seed(host, port))
-        self.look()
+        self.wake_up()
 
-    def look(self) -> None:
-        """Look soon for seeds that are not members.  Call this if a member has died or left."""
+    def wake_up(self) -> None:
+        """Make `run` look for seeds that are not members.  Call this when a member has died or left."""
         self._changed.set()
 
     async def run(self) -> None:
         """Join seeds that are not members, until cancelled."""
-        dials = FIRST_DIALS
+        dials = FIRST_ROUND_DIALS
         async with anyio.create_task_group() as tasks:
             while True:
                 self._changed = anyio.Event()
@@ -137,14 +138,14 @@ class Reconnector:
         except OSError as problem:
             self._log_failure(address, problem)
         except MemberlistError as problem:
-            self._not_before[address] = anyio.current_time() + REFUSAL_PAUSE
+            self._not_before[address] = anyio.current_time() + REFUSAL_DELAY
             self._log_failure(address, problem)
         else:
             if joined:
                 self._failures.pop(address, None)
                 log.info("joined", extra={"address": address})
             else:
-                self._not_before[address] = anyio.current_time() + REFUSAL_PAUSE
+                self._not_before[address] = anyio.current_time() + REFUSAL_DELAY
         finally:
             self._dials[address] -= 1
 

@@ -1,4 +1,4 @@
-"""Opens TCP sockets and waits for them, in trio as well as in asyncio programs.  They must not block."""
+"""Helpers for non-blocking sockets that work in both trio and asyncio programs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PRIORITY: Final = 6
 def prioritize(opened: socket.socket) -> None:
     """Let this host and the switches send the socket's packets before others.
 
-    Otherwise, the answers of a member behind a busy link could be so late that the member seems to be dead.
+    Otherwise, the replies of a member behind a busy link could be so late that the member seems to be dead.
     """
     if opened.family == socket.AF_INET6:
         opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, CLASS_SELECTOR_6)

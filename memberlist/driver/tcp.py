@@ -1,7 +1,11 @@
-"""Sends and answers messages over TCP, one message in each direction of a connection.
+"""The TCP side of the protocol: each connection carries one request and at most one reply.
 
-After a ping, the connection stays open until the peer closes it.  So a peer can use it to notice the end of
-this process (`keep_connection`).
+Members use TCP for push/pulls of the member list, for fallback pings and for reliable user messages.  After a
+ping, the listener holds the connection open until the peer closes it, so that the peer notices at once when
+this process ends (`keep_connection`).
+
+A *form* is the number of a variant of the encryption key: MetalLB's versions derive different keys from one
+secret.  A reply uses the form of its request.
 """
 
 from __future__ import annotations
@@ -32,15 +36,16 @@ log = logging.getLogger(__name__)
 MAX_INBOUND: Final = 128
 """Limit for inbound connections.  A further connection replaces the oldest one, because a normal one ends
 within milliseconds.  So idle connections of a hostile host cannot keep other members out."""
-MAX_KEPT: Final = 64
-"""Limit for inbound connections that stay open after a ping.  Further ones are closed after the answer, so
-that a hostile host cannot end those of this member's watchers."""
+MAX_HELD_OPEN: Final = 64
+"""Limit for inbound connections that stay open after a ping.  Further ones are closed after the reply, so
+that a hostile host cannot displace the connections of real members.
+"""
 KEEPALIVE: Final = 60
 """Seconds after which the kernel checks an idle connection, because firewalls forget it after some time."""
 MAX_BUFFERED: Final = 32 * 1024 * 1024
 """Limit for the unfinished messages on all inbound connections together, in bytes."""
-SHORT: Final = 0.1
-"""A connection that the peer has not closed after so many seconds will stay open."""
+CLOSE_TIMEOUT: Final = 0.1
+"""Seconds after the ack within which a peer closes the connection, if it does not hold connections open."""
 CHUNK: Final = 65536
 """Bytes that are read at once."""
 
@@ -49,16 +54,18 @@ Serve = Callable[[StreamMessage], StreamMessage | None]
 
 
 class Listener:
-    """Answers inbound connections.  `serve` returns the answer to a message and must not block."""
+    """Serves inbound TCP connections.  `serve` returns the reply to a message, and must not block."""
 
     def __init__(self, listening: socket.socket, wire: Wire, *, timeout: float, serve: Serve) -> None:
         self._listening, self._wire, self._timeout, self._serve = listening, wire, timeout, serve
         self._connections: dict[anyio.CancelScope, None] = {}
-        self._kept = 0
+        self._held_open = 0
         """Number of connections that stay open after a ping."""
         self._buffered = 0
-        self._heavy = anyio.Lock()
-        """One large message at a time, because each one takes a step in each turn of the event loop."""
+        self._large_message_lock = anyio.Lock()
+        """Admits one large message at a time, because each takes a millisecond in every turn of the event
+        loop.
+        """
         self._log = LimitedLog(log)
 
     async def run(self) -> None:
@@ -88,12 +95,12 @@ class Listener:
         with connection, scope:
             try:
                 message, form = await self._read(connection)
-                answer = None if message is None else self._serve(message)
-                if answer is not None:
-                    await self._answer(connection, answer, form)
-                    if isinstance(message, Ping) and self._kept < MAX_KEPT:
+                reply = None if message is None else self._serve(message)
+                if reply is not None:
+                    await self._send_reply(connection, reply, form)
+                    if isinstance(message, Ping) and self._held_open < MAX_HELD_OPEN:
                         self._connections.pop(scope, None)
-                        await self._keep(connection)
+                        await self._hold_open(connection)
             except DecodeError as problem:
                 self._report(logging.WARNING, "stream_dropped", peer, problem)
             except (OSError, CannotSendError) as problem:
@@ -101,14 +108,14 @@ class Listener:
             finally:
                 self._connections.pop(scope, None)
 
-    async def _keep(self, connection: socket.socket) -> None:
-        """Keep the connection open until the peer closes it, or until the peer's host no longer answers."""
-        self._kept += 1
+    async def _hold_open(self, connection: socket.socket) -> None:
+        """Keep the connection open until the peer closes it, or until the peer's host no longer replies."""
+        self._held_open += 1
         try:
-            _check_regularly(connection)
-            await _wait_for_end(connection)
+            _enable_keepalive(connection)
+            await _wait_for_close(connection)
         finally:
-            self._kept -= 1
+            self._held_open -= 1
 
     def _report(self, level: int, event: str, peer: Address, problem: Exception) -> None:
         self._log.write(level, event, anyio.current_time(), peer=peer, why=str(problem))
@@ -127,18 +134,22 @@ class Listener:
                     self._buffered += len(data)
                     if self._buffered > MAX_BUFFERED:
                         raise DecodeError("too much is waiting on all connections together")
-                    if (message := await _take_steps(reader.feed_in_steps(data), self._heavy)) is not None:
+                    if (
+                        message := await _run_steps(reader.feed_in_steps(data), self._large_message_lock)
+                    ) is not None:
                         return message, reader.form
         except stream.Refused as problem:
-            await self._answer(connection, Error(str(problem)))
+            await self._send_reply(connection, Error(str(problem)))
             raise
         finally:
             self._buffered -= buffered
         return None, 0
 
-    async def _answer(self, connection: socket.socket, answer: StreamMessage, form: int = 0) -> None:
+    async def _send_reply(self, connection: socket.socket, reply: StreamMessage, form: int = 0) -> None:
         with anyio.move_on_after(self._timeout):
-            data = await _encode(answer, self._wire, max(form, 0), dialling=False, lock=self._heavy)
+            data = await _encode(
+                reply, self._wire, max(form, 0), dialling=False, lock=self._large_message_lock
+            )
             await send_all(connection, data)
 
 
@@ -149,24 +160,26 @@ async def exchange(
     *,
     timeout: float,
     connect_timeout: float | None = None,
-    answered: bool = True,
+    expects_reply: bool = True,
 ) -> StreamMessage | None:
-    """Connect to a member, send it a message, and return its answer, or None if `answered` is False.
+    """Connect to a member, send it a message, and return its reply, or None if `expects_reply` is False.
 
     `message` can be a function, which is called only if the member accepts the connection.
     Each of these three steps may take `timeout` seconds.  Raises OSError, such as TimeoutError, DecodeError
-    for an invalid answer, and CannotSendError for a message that is too large.
+    for an invalid reply, and CannotSendError for a message that is too large.
     """
-    several = wire.keyring is not None and wire.keyring.forms > 1
-    if several and not answered and not wire.peer_forms.knows(to):
-        # Without an answer, this member would not notice that the other one cannot decrypt the message.
+    has_several_forms = wire.keyring is not None and wire.keyring.forms > 1
+    if has_several_forms and not expects_reply and not wire.peer_forms.knows(to):
+        # Without a reply, this member would not notice that the other one cannot decrypt the message.
         await exchange(to, Ping(0, ""), wire, timeout=timeout, connect_timeout=connect_timeout)
     form = wire.peer_forms.last(to)
-    answer = await _exchange(to, message, wire, form, timeout, connect_timeout, answered=answered)
-    if several and isinstance(answer, Error) and (other := wire.peer_forms.last(to)) != form:
+    reply = await _exchange(to, message, wire, form, timeout, connect_timeout, expects_reply=expects_reply)
+    if has_several_forms and isinstance(reply, Error) and (other := wire.peer_forms.last(to)) != form:
         # The member has refused the message in its own form of the key.
-        answer = await _exchange(to, message, wire, other, timeout, connect_timeout, answered=answered)
-    return answer
+        reply = await _exchange(
+            to, message, wire, other, timeout, connect_timeout, expects_reply=expects_reply
+        )
+    return reply
 
 
 async def _exchange(
@@ -177,7 +190,7 @@ async def _exchange(
     timeout: float,
     connect_timeout: float | None,
     *,
-    answered: bool,
+    expects_reply: bool,
 ) -> StreamMessage | None:
     """Do what `exchange` does, with one form of the key."""
     with tcp_socket(to) as connection:
@@ -187,7 +200,7 @@ async def _exchange(
         message = message() if callable(message) else message
         with _deadline(timeout, f"not taken in {timeout:g} s"):
             await send_all(connection, await _encode(message, wire, form, dialling=True))
-        return await _read_answer(connection, to, wire, timeout) if answered else None
+        return await _read_reply(connection, to, wire, timeout) if expects_reply else None
 
 
 async def keep_connection(
@@ -197,52 +210,52 @@ async def keep_connection(
 
     The kernel closes it at once when the member's process ends.  Call `changed` with True when the connection
     is open, and with False when it has ended.  Return False if the member does not keep connections open:
-    hashicorp/memberlist closes them after the first answer.  Raises OSError and DecodeError if no connection
+    hashicorp/memberlist closes them after the first reply.  Raises OSError and DecodeError if no connection
     was possible.
     """
     with tcp_socket(to) as connection:
-        _check_regularly(connection)
+        _enable_keepalive(connection)
         with _deadline(timeout, f"no answer in {timeout:g} s"):
             await connect(connection, to)
             form = wire.peer_forms.last(to)
             await send_all(connection, await _encode(Ping(0, ""), wire, form, dialling=True))
-            answer = await _read_answer(connection, to, wire, timeout)
-        if isinstance(answer, Error):
-            raise DecodeError(answer.error)
-        with anyio.move_on_after(SHORT) as scope:
-            await _wait_for_end(connection)
+            reply = await _read_reply(connection, to, wire, timeout)
+        if isinstance(reply, Error):
+            raise DecodeError(reply.error)
+        with anyio.move_on_after(CLOSE_TIMEOUT) as scope:
+            await _wait_for_close(connection)
         if not scope.cancelled_caught:
             return False
         changed(True)
-        await _wait_for_end(connection)
+        await _wait_for_close(connection)
         changed(False)
         return True
 
 
-def _check_regularly(connection: socket.socket) -> None:
-    """Let the kernel check an idle connection, and close it if the peer's host no longer answers."""
+def _enable_keepalive(connection: socket.socket) -> None:
+    """Let the kernel check an idle connection, and close it if the peer's host no longer replies."""
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE)
 
 
-async def _wait_for_end(connection: socket.socket) -> None:
+async def _wait_for_close(connection: socket.socket) -> None:
     """Wait until the peer closes the connection."""
     with suppress(OSError):
         await receive(connection, 1)
 
 
-async def _read_answer(connection: socket.socket, to: Address, wire: Wire, timeout: float) -> StreamMessage:
+async def _read_reply(connection: socket.socket, to: Address, wire: Wire, timeout: float) -> StreamMessage:
     reader = stream.Reader(wire, accepted=False, max_nodes=MAX_MEMBERS)
     with _deadline(timeout, f"no answer in {timeout:g} s"):
         while data := await receive(connection, CHUNK):
-            if (answer := await _take_steps(reader.feed_in_steps(data))) is not None:
+            if (reply := await _run_steps(reader.feed_in_steps(data))) is not None:
                 if reader.form >= 0:
-                    wire.peer_forms.heard(to, reader.form, anyio.current_time())
-                return answer
+                    wire.peer_forms.record(to, reader.form, anyio.current_time())
+                return reply
     raise DecodeError("closed without an answer")
 
 
-async def _take_steps(steps: Steps[T], lock: anyio.Lock | None = None) -> T:
+async def _run_steps(steps: Steps[T], lock: anyio.Lock | None = None) -> T:
     """Let other tasks run between the steps.  Work with only one step does not wait for the lock."""
     try:
         next(steps)
@@ -261,7 +274,7 @@ async def _encode(
     """Encode a message.  Raises CannotSendError if it is too large to send."""
     steps = stream.encode_in_steps(message, wire, dialling=dialling, nonce=os.urandom(NONCE_SIZE), form=form)
     try:
-        return await _take_steps(steps, lock)
+        return await _run_steps(steps, lock)
     except ValueError as problem:
         raise CannotSendError(str(problem)) from None
 

@@ -8,7 +8,7 @@ from typing import Final
 class Awareness:
     """The health score of this member: 0 is healthy, `limit - 1` is the worst.
 
-    A member that is slow itself must give other members more time to answer.  So a high score makes its
+    A member that is slow itself must give other members more time to reply.  So a high score makes its
     probe interval longer.
     """
 
@@ -26,8 +26,7 @@ class Awareness:
 
 
 MAX_EXTENSIONS: Final = 3
-"""How many times in quick succession this member may extend the deadlines of others because it ran late
-itself."""
+"""How often in quick succession a member that has run late may extend the timeouts of its peers."""
 EXTENSION_INTERVAL: Final = 1.0
 """Seconds after which this member may extend the deadlines once more."""
 

@@ -10,7 +10,7 @@ from memberlist.events import Node
 from memberlist.swim.timing import LONG_AGO
 from memberlist.wire.messages import Address, Alive, IndirectPing, Ping, PushNodeState, State
 
-MAPPED: Final = bytes(10) + b"\xff\xff"
+IPV4_MAPPED_PREFIX: Final = bytes(10) + b"\xff\xff"
 """First bytes of an IPv4-mapped IPv6 address (RFC 4291)."""
 
 
@@ -23,7 +23,7 @@ def address_text(addr: bytes) -> str:
         raise ValueError(f"an address of {len(addr)} bytes")
     if len(addr) == 4:
         return socket.inet_ntop(socket.AF_INET, addr)
-    if addr.startswith(MAPPED):
+    if addr.startswith(IPV4_MAPPED_PREFIX):
         return socket.inet_ntop(socket.AF_INET, addr[12:])
     return socket.inet_ntop(socket.AF_INET6, addr)
 
@@ -44,16 +44,18 @@ class MemberEntry:
     changed_at: float
     unreachable: bool = False
     """True if the fast failure detector cannot reach the member."""
-    excused_until: float = LONG_AGO
-    """Before this time, unanswered pings alone are no reason to suspect it.  See `isolation.RETURN_TIME`."""
+    grace_period_until: float = LONG_AGO
+    """Before this time, missed pings alone are no reason to suspect the member: it or the local member has
+    just been reconnected, and is busy with queued packets.
+    """
     former: tuple[bytes, int] = (b"", 0)
     """The member's previous address and port."""
     conflict: tuple[bytes, int, float] = (b"", 0, 0.0)
     """Address and port of the last other host that used this member's name, and the time of the report."""
     rtt: float = 0.0
-    """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first answer."""
+    """Smoothed round-trip time of direct probes in seconds (RFC 6298).  0 before the first reply."""
     piggyback_at: float = -1e18
-    """Time of the last answer to this member that also carried broadcasts."""
+    """Time of the last reply to this member that also carried broadcasts."""
     to: Address = field(init=False)
     """Address and port for packets to this member."""
 
@@ -133,7 +135,7 @@ def remote_node(state: PushNodeState) -> Node:
 
 
 def return_address(message: Ping | IndirectPing, source: Address) -> Address:
-    """Return the address for the answer: the one in the message if it has one, else the packet's source.
+    """Return the address for the reply: the one in the message if it has one, else the packet's source.
 
     Address translation can change the packet's source.
     """

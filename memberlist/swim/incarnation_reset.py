@@ -1,15 +1,17 @@
-"""Lets a member leave and return in the view of others, if they have an incarnation that it cannot exceed.
+"""Recovers from a forged message that gives the local member an incarnation which it cannot exceed.
 
-One forged message with the highest incarnation is enough.  Members of this library ignore it.  Members of
-hashicorp/memberlist, and of this library before, ignore everything that has a lower incarnation, with one
-exception: a member that has left may return with another address and any incarnation.  So this member
+In SWIM, a member refutes a suspect or dead message with a higher incarnation number.  So one forged message
+with the highest number would make it dead for ever.  This library ignores such a message, but its earlier
+versions and hashicorp/memberlist accept it.  They then ignore all lower incarnations, with one exception: a
+member that has left may return with another address and any incarnation.  So the local member
 
-1. leaves with the forged incarnation, and waits until the others no longer repeat this message,
+1. leaves with the forged incarnation, and waits until its peers no longer gossip this message,
 2. returns with another port and a low incarnation,
 3. leaves with this low incarnation,
 4. returns with its own port and the next incarnation.
 
-Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore them.
+Members that have not accepted the forged message have a newer incarnation than steps 1 to 3, and ignore
+them.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ STEP_TIME: Final = 0.3
 """Seconds between the next steps."""
 REPEAT_AFTER: Final = 0.1
 """Seconds after which each message is repeated, because a packet may get lost."""
-REST_TIME: Final = 10.0
+MIN_RESET_INTERVAL: Final = 10.0
 """Shortest time in seconds between two resets.  A hostile member cannot cause more."""
 
 
@@ -36,7 +38,7 @@ def detour_port(port: int) -> int:
 
 
 class IncarnationReset:
-    """The steps that are due.  `tick` returns a message for all members, or None for the last step."""
+    """The schedule of a running reset.  `tick` returns the messages to send to all members."""
 
     def __init__(self) -> None:
         self._steps: list[tuple[float, Alive | Dead | None]] = []
@@ -46,16 +48,16 @@ class IncarnationReset:
         """Begin to replace the incarnation `forged` by that of `me`, unless a reset began shortly before."""
         if now < self._may_start_at:
             return
-        self._may_start_at = now + REST_TIME
+        self._may_start_at = now + MIN_RESET_INTERVAL
         low = max(me.incarnation - 1, 0)
         moved = replace(me, incarnation=low, port=detour_port(me.port))
         returns_at = now + ECHO_TIME
-        begins: list[tuple[float, Alive | Dead]] = [
+        first_sends: list[tuple[float, Alive | Dead]] = [
             (now, Dead(forged, me.node, me.node)),
             (returns_at, moved),
             (returns_at + STEP_TIME, Dead(low, me.node, me.node)),
         ]
-        self._steps = [(at + delay, message) for at, message in begins for delay in (0.0, REPEAT_AFTER)]
+        self._steps = [(at + delay, message) for at, message in first_sends for delay in (0.0, REPEAT_AFTER)]
         self._steps.append((returns_at + 2 * STEP_TIME, None))
 
     def next_deadline(self) -> float:

@@ -37,11 +37,11 @@ class Piggyback:
 
     def gossip(self, now: float) -> list[SendPacket]:
         """Send broadcasts to a few random members.  Members that died recently can be among them."""
-        patience = self._config.gossip_to_the_dead_time
+        dead_time = self._config.gossip_to_the_dead_time
         targets = self._table.sample(
             self._config.gossip_nodes,
             lambda member: (
-                not member.gone or (member.state is State.DEAD and now - member.changed_at <= patience)
+                not member.gone or (member.state is State.DEAD and now - member.changed_at <= dead_time)
             ),
         )
         packets: list[SendPacket] = []

@@ -1,4 +1,4 @@
-"""The state of one probe: a ping to a member and, without an answer, indirect pings (SWIM, section 3.1)."""
+"""The state of one probe: a ping to a member and, without a reply, indirect pings (SWIM, section 3.1)."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from dataclasses import dataclass
 
 @dataclass(slots=True, kw_only=True)
 class Probe:
-    """One probe of one member.  `Core` sends the messages."""
+    """One probe of one member.  `Prober` sends the messages."""
 
     target: str
     incarnation: int
     seq_no: int
-    """Sequence number of the direct ping, the indirect pings and the TCP ping.  Any answer ends the probe."""
+    """Sequence number of the direct ping, the indirect pings and the TCP ping.  Any reply ends the probe."""
     started_at: float
     indirect_at: float
     """Time at which other members are asked to ping the target."""
     deadline_at: float
-    """Time at which the probe has failed if there was no answer."""
+    """Time at which the probe has failed if there was no reply."""
     indirect: bool = False
     """True after other members were asked to ping the target."""
     nacks_wanted: int = 0
@@ -25,7 +25,7 @@ class Probe:
     nacks: int = 0
     """Number of received nacks.  A member sends one if it cannot reach the target either."""
     stream_contact: bool = False
-    """True if the TCP ping was answered."""
+    """True if the TCP ping got a reply."""
 
     def next_deadline(self) -> float:
         return self.deadline_at if self.indirect else self.indirect_at
@@ -36,9 +36,9 @@ class Probe:
         self.deadline_at += seconds
 
     def health_penalty(self) -> int:
-        """Return the number that a failed probe adds to our own health score (0 is healthy).
+        """Return the number that a failed probe adds to the local health score (0 is healthy).
 
         Each member that was asked to ping sends a nack if it cannot reach the target.  If nacks are missing,
-        our own network has probably failed.  If no member supports nacks, the result is 1.
+        the local network has probably failed.  If no member supports nacks, the result is 1.
         """
         return max(0, self.nacks_wanted - self.nacks) if self.nacks_wanted else 1

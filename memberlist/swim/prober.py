@@ -133,7 +133,7 @@ class Prober:
             log.info("udp_blocked", extra={"member": member.name, "address": member.to[0]})
             self._health.adjust(-1)
             return []
-        if probe.started_at < member.excused_until:
+        if probe.started_at < member.grace_period_until:
             # The target or this member has just been reconnected and gets packets from the whole cluster.
             # The ping or its ack may still be queued behind those.
             return []

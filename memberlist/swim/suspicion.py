@@ -33,7 +33,7 @@ class Suspicion:
         now: float,
         notice: float = 0.0,
     ) -> None:
-        """`sender` suspects the member.  After `wanted` confirmations the suspect has `shortest` seconds."""
+        """Start the timer for `sender`'s suspicion.  `wanted` confirmations shorten it to `shortest`."""
         self.started_at = now
         self.confirmed = 0
         self._notice, self._notices, self._notified_at = notice, 0, now
@@ -62,8 +62,8 @@ class Suspicion:
         """Return when the suspect gets the next message or, after the last one, is declared dead."""
         if self._notices == 0:
             return self.due_at - self._notice
-        answered_at = self._notified_at + self._notice / MAX_NOTICES
-        return answered_at if self._notices < MAX_NOTICES else max(self.due_at, answered_at)
+        reply_due_at = self._notified_at + self._notice / MAX_NOTICES
+        return reply_due_at if self._notices < MAX_NOTICES else max(self.due_at, reply_due_at)
 
     def notify(self, now: float) -> bool:
         """Return True if the suspect must get a message now, False if it must be declared dead."""

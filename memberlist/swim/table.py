@@ -66,7 +66,7 @@ MembershipEffect: TypeAlias = Broadcast | Refutation | NotifySuspect | Unrefutab
 
 
 class MemberTable:
-    """All known members, this one included after `start`.
+    """All known members, including the local one after `start`.
 
     Each method handles one message or command.  It returns messages to broadcast and events to report.
     """
@@ -79,7 +79,7 @@ class MemberTable:
         rng: random.Random,
         refuse_alive: Callable[[Node], str | None] | None = None,
     ) -> None:
-        """`refuse_alive` returns None to accept an alive message, or the reason to ignore it."""
+        """Create an empty table.  `refuse_alive` returns the reason to ignore an alive message, or None."""
         self._config, self._port, self._rng = config, port, rng
         self._refuse_alive = refuse_alive
         self.members: dict[str, MemberEntry] = {}
@@ -99,10 +99,10 @@ class MemberTable:
         return self.members[self._config.name]
 
     def others(self) -> Iterable[MemberEntry]:
-        """Yield all members except this one."""
+        """Yield all members except the local one."""
         return (member for member in self.members.values() if member.name != self._config.name)
 
-    # --------------------------------------------------------------------------------------- ourselves
+    # --------------------------------------------------------------------------------------local member
 
     def start(
         self, addr: bytes, meta: bytes | None, now: float, *, incarnation: int = 1
@@ -110,7 +110,7 @@ class MemberTable:
         """Add this member to the table."""
         incarnation = self._first_incarnation = min(max(incarnation, 1), MAX_ACCUSED_INCARNATION)
         message = Alive(incarnation, self._config.name, addr, self._port, meta, self._config.vsn)
-        self._insert(_record(message, now))
+        self._insert(_new_entry(message, now))
         return [Broadcast(message.node, message), Joined(self.me.node())]
 
     def update(self, meta: bytes | None) -> list[MembershipEffect]:
@@ -155,13 +155,13 @@ class MemberTable:
         if message.port == 0:
             message = dataclasses.replace(message, port=self._port)
         if message.node == self._config.name:
-            return self._alive_about_us(message, now)
+            return self._handle_alive_about_self(message, now)
         member = self.members.get(message.node)
         if member is not None and message.incarnation <= member.incarnation:
-            place = (message.addr, message.port)
-            if place in ((member.addr, member.port), member.former):
+            endpoint = (message.addr, message.port)
+            if endpoint in ((member.addr, member.port), member.former):
                 return []  # the message is old, which is the most frequent case
-        if self._refuse_alive is not None and self._refuse_alive(_record(message, now).node()) is not None:
+        if self._refuse_alive is not None and self._refuse_alive(_new_entry(message, now).node()) is not None:
             return []
         if member is None:
             return self._add(message, now)
@@ -175,7 +175,7 @@ class MemberTable:
         self._suspicions.pop(member.name, None)
         return self._replace(member, message, now)
 
-    def _alive_about_us(self, message: Alive, now: float) -> list[MembershipEffect]:
+    def _handle_alive_about_self(self, message: Alive, now: float) -> list[MembershipEffect]:
         me = self.me
         if self.leaving:
             return []
@@ -191,7 +191,7 @@ class MemberTable:
             return []
         if message.incarnation > MAX_ACCUSED_INCARNATION + MAX_STEP:
             message = dataclasses.replace(message, incarnation=1)  # so that the member can correct it
-        member = _record(message, now)
+        member = _new_entry(message, now)
         self._insert(member)
         return [Broadcast(message.node, message), Joined(member.node())]
 
@@ -315,7 +315,7 @@ class MemberTable:
     def delay_suspicions(self, seconds: float) -> None:
         """Give all suspects more time to refute.
 
-        This process did not run for so many seconds, and could not read refutations.
+        This process did not run for `seconds`, and could not read refutations.
         """
         for suspicion in self._suspicions.values():
             suspicion.delay(seconds)
@@ -366,9 +366,9 @@ class MemberTable:
         self.members[member.name] = member
         self.population += 1
         self.generation += 1
-        place = self._rng.randint(0, len(self._probe_order))
-        self._probe_order.insert(place, member.name)
-        if place < self._next_probe:
+        position = self._rng.randint(0, len(self._probe_order))
+        self._probe_order.insert(position, member.name)
+        if position < self._next_probe:
             self._next_probe += 1
 
     def _remove_dead(self, now: float) -> None:
@@ -386,7 +386,7 @@ class MemberTable:
 
 
 def _is_plausible(incarnation: int, member: MemberEntry) -> bool:
-    """Return whether an alive message may raise a member's incarnation to this one."""
+    """Return whether an alive message may raise a member's incarnation to this value."""
     return incarnation <= max(member.incarnation, MAX_ACCUSED_INCARNATION) + MAX_STEP
 
 
@@ -408,7 +408,7 @@ def _is_valid(message: Alive) -> bool:
     return 0 < message.vsn[0] <= message.vsn[1]
 
 
-def _record(message: Alive, now: float) -> MemberEntry:
+def _new_entry(message: Alive, now: float) -> MemberEntry:
     return MemberEntry(
         name=message.node,
         addr=message.addr,

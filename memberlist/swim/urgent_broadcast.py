@@ -12,8 +12,8 @@ from memberlist.swim.timing import LONG_AGO, NEVER
 REPEAT_AFTER: Final = (0.1, 0.25)
 """Seconds after which the message is repeated, because a packet may get lost."""
 MIN_INTERVAL: Final = 0.2
-"""Shortest time between two urgent messages, in seconds.  A hostile member that suspects this one again and
-again cannot cause more."""
+"""Shortest time between two urgent messages, in seconds.  A hostile member that suspects the local member
+again and again cannot cause more."""
 
 
 class UrgentBroadcast:

@@ -1,4 +1,4 @@
-"""Checks that the protocol versions of all members are compatible."""
+"""Checks, before a member list is merged, that the protocol versions of all members are compatible."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Decides which members watch which (rendezvous hashing).  All members compute the same result.
+"""Assigns watchers, the few members that ping a member for the fast failure detector.
 
-For each member, all other members are ranked by a hash of both names.  The first reachable ones are its
-watchers, three by default.  If a member comes or goes, only few assignments change.
+It uses rendezvous hashing, so all members compute the same result.  For each member, all other members are
+ranked by a hash of both names.  The first reachable ones, three by default, are its watchers.  If a member
+joins or leaves, only few assignments change.
 """
 
 from __future__ import annotations
@@ -33,23 +34,24 @@ def rank(member: str, watcher: str) -> bytes:
 
 
 @dataclass(slots=True)
-class _Ahead:
-    """Reachable members that rank before this one as watchers of one member."""
+class _HigherRanked:
+    """The reachable members that outrank the local member as watchers of one member."""
 
     names: set[str] = field(default_factory=set)
-    """Names of these members.  If there are as many as a member has watchers, this member is not a watcher,
-    and the search for more names ends."""
+    """Their names.  The search ends when there are as many as a member has watchers, because the local member
+    is then no watcher.
+    """
     complete: bool = False
-    """True if `names` contains all these members."""
+    """True if the search has checked all reachable members."""
 
 
 class WatcherAssignment:
-    """Computes the watchers of each member, and the members that this one watches."""
+    """Computes the watchers of each member, and the members that the local member watches."""
 
     def __init__(self, name: str, watchers: int) -> None:
-        """`name` is the name of this member.  `watchers` is the number of watchers of each member."""
+        """Start with empty caches.  `name` is the local member's; `watchers` is the number per member."""
         self._name, self._count = name, watchers
-        self._ahead: dict[str, _Ahead] = {}
+        self._higher_ranked: dict[str, _HigherRanked] = {}
         self._reachable: frozenset[str] = frozenset()
         self._rankings: dict[str, tuple[str, ...]] = {}
         self._population = -1
@@ -71,10 +73,10 @@ class WatcherAssignment:
         return list(islice(reachable, self._count))
 
     def other_watchers(self, name: str, table: MemberTable) -> list[MemberEntry]:
-        """Return the watchers of a member without this one."""
+        """Return the watchers of a member, except for the local member."""
         return [table.members[watcher] for watcher in self.watchers(name, table) if watcher != self._name]
 
-    def monitored(self, names: Iterable[str], reachable: Sequence[str]) -> list[str]:
+    def select_watched(self, names: Iterable[str], reachable: Sequence[str]) -> list[str]:
         """Return the members among `names` that this member must watch.
 
         `reachable` has the names of all other members that are reachable.  The method uses results of the
@@ -83,21 +85,21 @@ class WatcherAssignment:
         current = frozenset(reachable)
         added, removed = tuple(current - self._reachable), self._reachable - current
         self._reachable = current
-        before, self._ahead = self._ahead, {}
-        ours = []
+        before, self._higher_ranked = self._higher_ranked, {}
+        assigned = []
         for name in names:
-            ahead = self._ahead[name] = before.get(name) or _Ahead()
-            ahead.names -= removed
-            if ahead.complete:
-                ahead.complete = self._find_ahead(name, added, ahead)
-            elif len(ahead.names) < self._count:
-                ahead.complete = self._find_ahead(name, reachable, ahead)
-            if len(ahead.names) < self._count:
-                ours.append(name)
-        return ours
+            higher = self._higher_ranked[name] = before.get(name) or _HigherRanked()
+            higher.names -= removed
+            if higher.complete:
+                higher.complete = self._add_higher_ranked(name, added, higher)
+            elif len(higher.names) < self._count:
+                higher.complete = self._add_higher_ranked(name, reachable, higher)
+            if len(higher.names) < self._count:
+                assigned.append(name)
+        return assigned
 
-    def _find_ahead(self, name: str, candidates: Sequence[str], ahead: _Ahead) -> bool:
-        """Add candidates that rank before this member as watchers of `name`.
+    def _add_higher_ranked(self, name: str, candidates: Sequence[str], higher: _HigherRanked) -> bool:
+        """Add candidates that outrank the local member as watchers of `name`.
 
         Return False if the search ended early, because there are enough watchers without this member.
         """
@@ -108,7 +110,7 @@ class WatcherAssignment:
         for place in range(start - len(candidates), start):
             other = candidates[place]
             if other != name and rank(name, other) > own_rank:
-                ahead.names.add(other)
-                if len(ahead.names) == self._count:
+                higher.names.add(other)
+                if len(higher.names) == self._count:
                     return False
         return True

@@ -1,10 +1,11 @@
-"""Finds out which hosts answer pings (ICMP echo requests).  Does no I/O.
+"""Decides when to ping the hosts of watched members (ICMP echo), and reports which hosts have fallen silent.
 
-The kernel of a host answers, also while the process of its member is busy or does not run.  So a host that
-is silent for a short time has probably failed.  `host_pings` sends the pings.
+A host's kernel replies even while the member's process is busy or stopped.  So a host that is silent for a
+short time has probably failed, and the fast failure detector can decide sooner.  This module does no I/O:
+`driver/host_pings.py` sends the pings.
 
-Many firewalls answer only some pings a second.  So the silence of a host means something only after it has
-answered all pings for a while.
+Many firewalls rate-limit ICMP.  So the silence of a host counts only after a *probation*, in which the host
+has replied to all pings.
 """
 
 from __future__ import annotations
@@ -17,22 +18,28 @@ from typing import Final
 from memberlist.failover_time import DEFAULT_HOST_TIMING, HostTiming
 from memberlist.swim.timing import LONG_AGO, NEVER
 
-PROOF_TIME: Final = 0.5
-"""Seconds for which a host must answer all pings before it is reported to answer.  This time doubles with
-each silence."""
-MAX_PROOF_TIME: Final = 600.0
-"""Limit for this time.  After so many seconds without a silence, it is `PROOF_TIME` again."""
+PROBATION_TIME: Final = 0.5
+"""Seconds for which a host must reply to all pings before it is reported as responsive.  This time doubles
+with each silence.
+"""
+MAX_PROBATION_TIME: Final = 600.0
+"""Limit for the probation, in seconds.  After this long without a silence, it is `PROBATION_TIME` again."""
 IDLE_INTERVAL: Final = 1.0
-"""Seconds between two pings after a host has not answered for this time, as behind a firewall."""
-JITTER: Final = DEFAULT_HOST_TIMING.silent_after
-"""A silence of fewer seconds needs no new proof.  Only a short failover time notices it, and such a time must
-not make the failover slower than the default does."""
+"""Seconds between two pings after a host has not replied for this time, as behind a firewall."""
+MAX_JITTER: Final = DEFAULT_HOST_TIMING.silent_after
+"""A silence of fewer seconds is jitter, and starts no new probation.  Only a short failover time notices such
+a silence, and a short time must not make the failover slower than the default.
+"""
 JITTER_INTERVAL: Final = 0.1
-"""Shortest time in seconds between two such silences.  More of them are the work of a firewall."""
+"""Shortest time in seconds between two silences that count as jitter.  More frequent ones indicate a rate
+limit.
+"""
 
 
 class HostState(Enum):
-    ANSWERS = auto()
+    """What the pings have shown about a host."""
+
+    RESPONSIVE = auto()
     SILENT = auto()
     PORT_CLOSED = auto()
     """The host's kernel has refused a packet, because no process has the member's port."""
@@ -49,84 +56,89 @@ class HostReport:
 
 
 class _Trust(Enum):
-    """The meaning of a host's silence."""
+    """Whether a host's silence is evidence of a failure."""
 
-    UNPROVEN = auto()
-    """Nothing: the host has not answered for long enough."""
-    ANSWERS = auto()
-    """A failure."""
-    DOUBTED = auto()
-    """It was reported as silent, but that may be jitter.  Its next answer restores `ANSWERS`."""
+    ON_PROBATION = auto()
+    """No: the host has not replied for long enough."""
+    RESPONSIVE = auto()
+    """Yes."""
+    BRIEFLY_SILENT = auto()
+    """The host was reported as silent, but that may be jitter.  Its next reply restores `RESPONSIVE`."""
 
 
 @dataclass(slots=True, eq=False)
 class _Host:
+    """The ping schedule and the history of one host."""
+
     address: str
     timing: HostTiming
     ping_at: float
     """Time of the next regular ping."""
     retry_at: float = NEVER
-    """Time at which the last ping is repeated, unless its answer comes before."""
-    trust: _Trust = _Trust.UNPROVEN
+    """Time at which the last ping is repeated, unless its reply comes before."""
+    trust: _Trust = _Trust.ON_PROBATION
     unanswered_since: float | None = None
-    """Time of the first ping since the last answer."""
+    """Time of the first ping since the last reply."""
     steady_since: float | None = None
-    """Time since which the host has answered without a silence; None during one."""
-    proof_time: float = PROOF_TIME
-    doubted_at: float = LONG_AGO
+    """Time since which the host has replied without a silence; None during one."""
+    probation_time: float = PROBATION_TIME
+    reported_silent_at: float = LONG_AGO
 
     def is_due(self, now: float, shortest_interval: float) -> bool:
-        """Return True if it gets a ping now.  It shares the turn of another host, to save a wake-up."""
+        """Return whether to ping the host now.  A ping goes early along with another, to save a wake-up."""
         return now >= self.retry_at or now >= self.ping_at - shortest_interval / 2
 
     def ping(self, now: float, late: float) -> HostReport | None:
-        """Record a ping, which this process sends `late`.  Report if the host has fallen silent."""
+        """Record a ping that goes out `late` seconds too late.  Report if the host has fallen silent."""
         report = None
         if self.unanswered_since is None:
             self.unanswered_since = now
             if self.steady_since is None:
                 self.steady_since = now
         else:
-            # While this process did not run, answers may have been lost.  So this time does not count.
+            # While this process did not run, replies may have been lost.  So this time does not count.
             self.unanswered_since += late
-            report = self._judge_silence(self.unanswered_since, now)
+            report = self._classify_silence(self.unanswered_since, now)
         is_idle = self.steady_since is None and now - self.unanswered_since >= IDLE_INTERVAL
         self.ping_at = now + (IDLE_INTERVAL if is_idle else self.timing.interval)
         # More pings to a silent host would take CPU time from the check of its member.
-        is_silent = self.steady_since is None or self.trust is _Trust.DOUBTED
+        is_silent = self.steady_since is None or self.trust is _Trust.BRIEFLY_SILENT
         self.retry_at = NEVER if is_silent else now + self.timing.retry_interval
         return report
 
-    def answer(self) -> HostReport | None:
-        """Record an answer.  Report if the host's silence means something from now on."""
+    def record_reply(self) -> HostReport | None:
+        """Record an echo reply.  Report if the host counts as responsive from now on."""
         self.unanswered_since = None
         self.retry_at = NEVER
-        if self.trust is _Trust.ANSWERS or self.steady_since is None:
+        if self.trust is _Trust.RESPONSIVE or self.steady_since is None:
             return None
-        if self.trust is _Trust.UNPROVEN and self.ping_at - self.steady_since < self.proof_time:
+        if self.trust is _Trust.ON_PROBATION and self.ping_at - self.steady_since < self.probation_time:
             return None
-        self.trust = _Trust.ANSWERS
-        return HostReport(self.address, HostState.ANSWERS)
+        self.trust = _Trust.RESPONSIVE
+        return HostReport(self.address, HostState.RESPONSIVE)
 
-    def _judge_silence(self, since: float, now: float) -> HostReport | None:
+    def _classify_silence(self, since: float, now: float) -> HostReport | None:
+        """Report a responsive host that has timed out, and start a probation unless this is jitter."""
         if now - since < self.timing.silent_after:
             return None
-        is_jitter = now - since < JITTER
+        is_jitter = now - since < MAX_JITTER
         report = None
-        if self.trust is _Trust.ANSWERS:
+        if self.trust is _Trust.RESPONSIVE:
             report = HostReport(self.address, HostState.SILENT, since)
-            is_jitter = is_jitter and now - self.doubted_at >= JITTER_INTERVAL
-            self.trust, self.doubted_at = _Trust.DOUBTED, now
+            is_jitter = is_jitter and now - self.reported_silent_at >= JITTER_INTERVAL
+            self.trust, self.reported_silent_at = _Trust.BRIEFLY_SILENT, now
         if not is_jitter:
-            self._demand_proof(now)
+            self._start_probation(now)
         return report
 
-    def _demand_proof(self, now: float) -> None:
-        if self.trust is _Trust.DOUBTED:
+    def _start_probation(self, now: float) -> None:
+        if self.trust is _Trust.BRIEFLY_SILENT:
             assert self.steady_since is not None
-            was_reliable = now - self.steady_since >= MAX_PROOF_TIME
-            self.proof_time = PROOF_TIME if was_reliable else min(2 * self.proof_time, MAX_PROOF_TIME)
-        self.trust = _Trust.UNPROVEN
+            was_reliable = now - self.steady_since >= MAX_PROBATION_TIME
+            self.probation_time = (
+                PROBATION_TIME if was_reliable else min(2 * self.probation_time, MAX_PROBATION_TIME)
+            )
+        self.trust = _Trust.ON_PROBATION
         self.steady_since = None
 
 
@@ -145,28 +157,28 @@ class HostMonitor:
 
     @property
     def due_at(self) -> float:
-        """The time of the next call of `tick`.  It can change with each answer."""
+        """The time of the next call of `tick`.  It can change with each reply."""
         return min((min(host.ping_at, host.retry_at) for host in self._hosts.values()), default=NEVER)
 
     @property
-    def all_answer(self) -> bool:
-        """True if all hosts were reported to answer, and have answered the last ping.
+    def are_all_responsive(self) -> bool:
+        """True if all hosts are responsive, and have replied to their last ping.
 
-        While all of them answer each ping, the caller may ping them at their intervals without `tick`.  It
-        then calls `skip_to`, and goes on with `tick`.
+        As long as each ping gets a reply, the caller may ping the hosts at their intervals without `tick`.
+        It then calls `skip_to`, and continues with `tick`.
         """
         hosts = self._hosts.values()
         return bool(hosts) and all(
-            host.trust is _Trust.ANSWERS and host.unanswered_since is None for host in hosts
+            host.trust is _Trust.RESPONSIVE and host.unanswered_since is None for host in hosts
         )
 
     def skip_to(self, now: float) -> None:
-        """Record that all hosts have answered all pings, and that the next ones are due at this time."""
+        """Record that all hosts have replied to all pings, and that the next ones are due at this time."""
         for host in self._hosts.values():
             host.ping_at = now
 
     def missed(self, address: str, pinged_at: float) -> None:
-        """Record a ping without `tick` that has no answer yet."""
+        """Record a ping that the caller has sent without `tick`, and that has no reply yet."""
         self._hosts[address].ping(pinged_at, late=0.0)
 
     def set_hosts(self, timings: Mapping[str, HostTiming], now: float) -> None:
@@ -178,12 +190,12 @@ class HostMonitor:
             host.ping_at = now
         self.shortest_interval = min((timing.interval for timing in timings.values()), default=IDLE_INTERVAL)
 
-    def answered(self, address: str) -> HostReport | None:
-        """Record an answer.  Call this for all received answers before `tick`."""
+    def reply_received(self, address: str) -> HostReport | None:
+        """Record a reply.  Call this for all received replies before `tick`."""
         host = self._hosts.get(address)
-        return host.answer() if host is not None else None
+        return host.record_reply() if host is not None else None
 
-    def refused(self, address: str) -> HostReport | None:
+    def port_unreachable_received(self, address: str) -> HostReport | None:
         """Record that a host has refused a packet to the member's port."""
         return HostReport(address, HostState.PORT_CLOSED) if address in self._hosts else None
 

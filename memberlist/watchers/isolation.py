@@ -1,10 +1,11 @@
-"""Notices that this member itself is cut off, and keeps track of the others when it returns.
+"""Notices that the local member itself is cut off, so that its fast failure detector accuses no healthy peer.
 
-A watcher that misses a member also pings others, to test its own network.  If it receives no packet at all,
-it is *isolated*, and all others are *lost*: unreachable, although no watcher has voted against them.
+When a watched member falls silent, the detector also pings a few other members: a *network test*. If no
+packet arrives at all, the local member is *isolated*, and its peers are *lost*: unreachable, although nobody
+has voted against them.
 
-The packet that ends the isolation shows only that its sender is reachable.  The others may be on the other
-side of a partition.  So each lost member gets pings until it answers.
+The packet that ends the isolation shows only that its sender is reachable.  Other peers may be behind a
+partition.  So each lost member is pinged until it replies.
 """
 
 from __future__ import annotations
@@ -16,16 +17,19 @@ from memberlist.swim.table import MemberTable
 from memberlist.swim.timing import NEVER
 
 LOST_PING_INTERVAL: Final = 4.0
-"""Watch intervals between two pings to a member that was lost while this one was isolated."""
+"""Watch intervals between two pings to a lost member."""
 MIN_NETWORK_TESTS: Final = 2
 """Rounds of pings to other members that must be unanswered, too.  A process that is late sends few pings, so
 it gets few packets although its network works."""
 VOTE_AFTER_ISOLATION: Final = 6.0
-"""Watch intervals after the end of the isolation in which watched members can answer, before this one votes
-against them.  They get at least two pings."""
+"""Watch intervals after an isolation before the local member votes against a silent member.  The silent
+member gets at least two pings in that time.
+"""
 RETURN_TIME: Final = 0.002
-"""Seconds for each member of the cluster that one needs when it returns.  All send packets to it then, and
-pings and their answers wait behind those.  Meanwhile, neither side suspects the other for its silence."""
+"""The grace period after a member was reconnected, in seconds per member of the cluster.  All peers send it
+packets then, and pings and acks queue behind those.  Meanwhile, silence is no reason for a suspicion in
+either direction.
+"""
 
 
 class Isolation:
@@ -41,29 +45,29 @@ class Isolation:
         self.received_at = now
         """The time of the last packet from any member."""
         self._network_worked_at = now
-        """Time at which the newest answered ping was sent.  Our own network worked at that time."""
+        """Time at which the newest acknowledged ping was sent.  The local network worked at that time."""
         self._unanswered_tests: set[float] = set()
         """Times of the first rounds of network tests since the last received packet."""
 
     def delay(self, seconds: float, now: float) -> None:
-        """See `FailureDetector.delay`."""
+        """Move all times forward by the seconds in which this process did not run, but at most to `now`."""
         self.received_at = min(self.received_at + seconds, now)
         self._network_worked_at = min(self._network_worked_at + seconds, now)
-        self.ping_lost_at += seconds  # new pings would make the unread answers void
+        self.ping_lost_at += seconds  # new pings would make the unread replies void
 
-    # ----------------------------------------------------------------------- does our own network work?
+    # ----------------------------------------------------------------------- does the network work?
 
     def network_test_sent(self, now: float) -> None:
         if len(self._unanswered_tests) < MIN_NETWORK_TESTS:
             self._unanswered_tests.add(now)
 
-    def ping_answered(self, sent_at: float) -> None:
+    def ack_received(self, sent_at: float) -> None:
         self._network_worked_at = max(self._network_worked_at, sent_at)
 
     def network_works(self, since: float, silent: MemberEntry) -> bool:
-        """Return True if our own network works: another member has answered a ping sent after `since`.
+        """Return whether the local network works: a peer has acknowledged a ping that was sent after `since`.
 
-        Also return True if no other member than the silent one is reachable, because none can answer then.
+        Also return True if no peer except `silent` is reachable, because nobody could reply then.
         """
         if self._network_worked_at >= since:
             return True
@@ -71,8 +75,8 @@ class Isolation:
 
     def is_network_silent(self, since: float, now: float, timeout: float) -> bool:
         """Return whether no packet has come for `timeout` seconds, although this member has sent pings."""
-        has_asked = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
-        return has_asked and now - max(since, self.received_at) >= timeout
+        has_sent_tests = len(self._unanswered_tests - {now}) >= MIN_NETWORK_TESTS
+        return has_sent_tests and now - max(since, self.received_at) >= timeout
 
     # ------------------------------------------------------------------------------ isolation and return
 
@@ -97,12 +101,12 @@ class Isolation:
         return True
 
     def excuse(self, member: MemberEntry, now: float) -> None:
-        """Give a member a grace period, because it or this one has just returned."""
-        member.excused_until = now + RETURN_TIME * len(self._table.members)
+        """Give a member a grace period, because it or the local member has just been reconnected."""
+        member.grace_period_until = now + RETURN_TIME * len(self._table.members)
 
     def first_vote_at(self, member: MemberEntry, now: float) -> float:
-        """Return when this member, which returns now, may vote against one that stays silent."""
-        return max(now + VOTE_AFTER_ISOLATION * self._interval, member.excused_until)
+        """Return the earliest time for a vote against a silent member, if the isolation ends now."""
+        return max(now + VOTE_AFTER_ISOLATION * self._interval, member.grace_period_until)
 
     def take_lost_to_ping(self, now: float) -> list[MemberEntry]:
         """Return the members that are still lost, and schedule the next round of pings to them."""

@@ -1,4 +1,4 @@
-"""The pings of the fast failure detector that wait for an answer."""
+"""The pings of the fast failure detector that wait for an ack, by sequence number."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ MAX_UNANSWERED: Final = 64
 
 
 class Purpose(Enum):
+    """Why a ping was sent."""
+
     WATCH = auto()
-    """A watched member must answer, directly or through another member."""
+    """Tests a watched member over UDP, directly or through another member."""
     STREAM = auto()
-    """The same over TCP."""
+    """Tests a watched member over TCP."""
     NETWORK_TEST = auto()
-    """An answer shows that our own network works."""
+    """Tests the local network: an ack from any healthy member shows that it works."""
     LOST = auto()
-    """The member is unreachable only because this one was isolated."""
+    """Tests a member that counts as unreachable only because the local member was cut off."""
 
 
 class Pending(NamedTuple):
@@ -53,7 +55,7 @@ class PendingPings:
         return member in self._numbers[purpose]
 
     def select(self, purpose: Purpose, member: str | None = None) -> Iterator[tuple[int, float]]:
-        """Yield the sequence number and time of each such ping.  `member` None: to all members."""
+        """Yield sequence number and send time of the pings with this purpose, to `member` or to all."""
         members = self._numbers[purpose]
         for numbers in members.values() if member is None else (members.get(member, {}),):
             for seq_no in numbers:
@@ -67,12 +69,12 @@ class PendingPings:
             del members[member]
 
     def forget(self, purpose: Purpose, member: str | None = None, *, until: float = float("inf")) -> None:
-        """Remove such pings, if they were not sent after `until`."""
+        """Remove the pings that `select` yields, except for those that were sent after `until`."""
         for seq_no in [seq_no for seq_no, sent_at in self.select(purpose, member) if sent_at <= until]:
             self.remove(seq_no)
 
     def delay(self, seconds: float, now: float) -> None:
         """Move the pings forward by the time in which this process did not run, but at most to `now`."""
-        for purpose in (Purpose.WATCH, Purpose.NETWORK_TEST):  # the time of the others decides nothing
+        for purpose in (Purpose.WATCH, Purpose.NETWORK_TEST):  # only their send times are used
             for seq_no, sent_at in self.select(purpose):
                 self._pings[seq_no] = self._pings[seq_no]._replace(sent_at=min(sent_at + seconds, now))

@@ -1,8 +1,11 @@
-"""Sends the votes of this watcher against members that it suspects.
+"""Sends the votes of the local member's fast failure detector.
 
-The votes go directly to the members, because gossip would take too long.  At first, only those get them that
-are needed: the other watchers, until a vote is decisive, and then the members that must act.  All members get
-them a little later.  So the first ones have little to do before they can act.
+A few members, its watchers, ping each member.  A *vote* is a watcher's suspect message, and the votes of half
+of the watchers make the member unreachable.  Votes are sent directly, because gossip would take too long.
+
+A new vote first goes to a few members only: to the other watchers or, if it is the deciding vote, to the
+members that must act on the failure.  The rest of the cluster gets it 10 ms later, so that those packets do
+not delay the failover.
 """
 
 from __future__ import annotations
@@ -20,11 +23,10 @@ from memberlist.watchers.watched import Suspected
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 
-# In watch intervals.
 TELL_ALL_AFTER: Final = 0.125
-"""Time (10 ms) between the first vote to some members and the same vote to all."""
+"""Watch intervals (10 ms by default) between the vote to a few members and the same vote to all."""
 REPEAT_AFTER: Final = (1.0, 2.0, 4.0)
-"""Times between the first votes to all members.  A vote is repeated because a packet may get lost."""
+"""Watch intervals between the first repetitions of a vote, which make up for lost packets."""
 
 REPEAT_INTERVAL: Final = 1.0
 """Seconds between later votes.  These inform members that have joined in the meantime."""
@@ -43,18 +45,18 @@ class VoteSender:
         votes: WatcherVotes,
         inform_first: Callable[[str], Collection[str]],
     ) -> None:
-        """`inform_first`: see `Delegate`."""
+        """Store the dependencies.  `inform_first` returns the members that must act if a member fails."""
         self._config, self._table, self._assignment, self._votes = config, table, assignment, votes
         self._inform_first = inform_first
 
     def vote(self, member: MemberEntry) -> Suspect:
-        """Return our vote against `member`."""
+        """Return the local member's vote against `member`."""
         return Suspect(member.incarnation, member.name, self._config.name)
 
     def start(self, member: MemberEntry, state: Suspected, now: float) -> list[Effect]:
         """Vote against a member.  Send the vote to those that need it first, and schedule `send_to_all`."""
         self._votes.add(self.vote(member), now)
-        if self._votes.suffice(member.name, now):
+        if self._votes.has_quorum(member.name, now):
             names = self._inform_first(member.name)
             first = [other for other in self._find_receivers(member) if other.name in names]
         else:
@@ -83,7 +85,7 @@ class VoteSender:
     def _send(
         self, suspect: MemberEntry, receivers: Iterable[MemberEntry], now: float, *, alone: bool = False
     ) -> list[Effect]:
-        """Send our vote, and the new votes of other watchers unless `alone` is True."""
+        """Send the local vote, and the new votes of other watchers unless `alone` is True."""
         votes = [self.vote(suspect)]
         if not alone:  # later, other watchers may have withdrawn their votes
             votes += self._votes.of_others(suspect.name, now - self._config.watch_interval)

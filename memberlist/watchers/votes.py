@@ -1,6 +1,7 @@
-"""Counts the votes against a member.  It is unreachable if at least half of its watchers suspect it.
+"""Counts the votes of the fast failure detector, and decides which members are unreachable.
 
-A vote is a suspect message of a watcher (SWIM).
+A few members, its watchers, ping each member.  A *vote* is a SWIM suspect message from one of them.  A member
+is unreachable if at least half of its watchers vote against it.  Every member counts the votes for itself.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ VOTE_LIFETIME: Final = 2.5
 """Seconds for which a vote counts.  A watcher repeats its vote while it suspects the member."""
 MAX_VOTES: Final = 64
 """Limit for the votes that are kept against one member."""
-DECISIONS: Final = 4
+MAX_DECISIONS_PER_CALL: Final = 4
 """Limit for the members that one call of `decide` checks.  Each one takes up to 4 ms in a cluster of 500."""
 
 
@@ -27,7 +28,7 @@ class WatcherVotes:
     """The watchers' votes against each member."""
 
     def __init__(self, name: str, table: MemberTable, assignment: WatcherAssignment) -> None:
-        """`name` is the name of this member."""
+        """Start without votes.  `name` is the name of the local member."""
         self._name, self._table, self._assignment = name, table, assignment
         self._votes: dict[str, dict[str, tuple[int, float]]] = {}
         """For each member and watcher, the suspected incarnation and the time of the vote."""
@@ -51,7 +52,7 @@ class WatcherVotes:
         self._changed = True
 
     def of_others(self, name: str, since: float) -> list[Suspect]:
-        """Return the votes against a member that its other watchers have sent since then."""
+        """Return the votes against a member that watchers other than the local one have sent since then."""
         votes = self._votes.get(name, {})
         return [
             Suspect(votes[watcher.name][0], name, watcher.name)
@@ -60,7 +61,7 @@ class WatcherVotes:
         ]
 
     def withdraw(self, name: str) -> None:
-        """Remove the vote of this member against another one."""
+        """Remove the local member's vote against the member `name`."""
         self._votes.get(name, {}).pop(self._name, None)
 
     def clear(self, name: str) -> None:
@@ -71,28 +72,29 @@ class WatcherVotes:
         """Make `decide` check all members again."""
         self._changed = True
 
-    def decide(self, now: float, answers: Callable[[str], bool]) -> list[MemberEntry]:
+    def decide(self, now: float, is_responsive: Callable[[str], bool]) -> list[MemberEntry]:
         """Return the members that have become unreachable.
 
-        `answers` returns True for a member that answers our own pings.  Such a member is reachable.  One call
-        checks at most `DECISIONS` members, so that this process can answer pings between two calls.
+        `is_responsive` returns True for a member that replies to the local member's pings.  Such a member is
+        reachable.  One call checks at most `MAX_DECISIONS_PER_CALL` members, so that this process can reply
+        to pings between two calls.
         """
         # One vote can change the decision on all members, because a suspected watcher has no vote itself.
         if self._changed:
             self._changed = False
             self._undecided |= dict.fromkeys(self._votes)
         unreachable = []
-        for name in tuple(islice(self._undecided, DECISIONS)):
+        for name in tuple(islice(self._undecided, MAX_DECISIONS_PER_CALL)):
             del self._undecided[name]
             member = self._table.members.get(name)
             if member is None or member.gone:
                 self._votes.pop(name, None)
-            elif not member.unreachable and not answers(name) and self.suffice(name, now):
+            elif not member.unreachable and not is_responsive(name) and self.has_quorum(name, now):
                 unreachable.append(member)
         self.decide_at = now if self._undecided else NEVER
         return unreachable
 
-    def suffice(self, name: str, now: float) -> bool:
+    def has_quorum(self, name: str, now: float) -> bool:
         """Return True if enough watchers suspect the member to call it unreachable."""
         votes = self._current_votes(name, now)
         if not votes:

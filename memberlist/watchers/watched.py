@@ -1,16 +1,17 @@
-"""The state of one watched member, and when its watcher must take the next step.
+"""The state of one member that the fast failure detector watches, and the times of the detector's next steps.
 
-    from               to          when
-    Answering          Missing     it gets a ping
-    Missing            Checked     it does not answer in time, or there is evidence for a failure
-    Checked            Suspected   no indirect ping is answered either, but other members answer
-    any                Answering   it answers, or refutes a suspicion; `Missing` if a later ping is unanswered
+    from            to              when
+    Responsive      AwaitingAck     the watcher sends a ping
+    AwaitingAck     IndirectCheck   no ack comes in time, or there is other evidence of a failure
+    IndirectCheck   Suspected       the indirect pings get no ack either, but other members reply
+    any             Responsive      the member replies or refutes; `AwaitingAck` if a later ping is pending
 
-Each state has only its own fields, so a new silence finds no values of the last one.
+Each state has only its own fields, so no value of an earlier silence carries over.
 
-A member that does not answer pings may only be busy.  So its watcher waits for a shorter time if there is
-more evidence for a failure: its host is silent too, its port is closed, or its TCP connection has ended.
-`memberlist.failover_time` has all these times.
+A silent member may only be busy.  So the watcher waits for a shorter time if there is *evidence* of a
+failure: the member's host is silent too, its port is closed, or its idle TCP connection has ended.  The
+watcher waits longer if the member has recovered from a *pause* before.  `memberlist/failover_time.py` derives
+the timeouts.
 """
 
 from __future__ import annotations
@@ -22,66 +23,67 @@ from memberlist.failover_time import Check, Timing
 from memberlist.swim.entry import MemberEntry
 from memberlist.swim.timing import NEVER
 
-MARGIN: Final = 1.5
-"""The member gets so many times its longest pause."""
-SIMILAR: Final = 0.75
-"""A pause of at least this part of the longest one renews the memory of it."""
-LIFETIME: Final = 600.0
+PAUSE_MARGIN: Final = 1.5
+"""A member's timeout is at least this multiple of its longest recent pause."""
+SIMILAR_PAUSE_RATIO: Final = 0.75
+"""A pause of at least this fraction of the longest one restarts `PAUSE_LIFETIME`."""
+PAUSE_LIFETIME: Final = 600.0
 """Seconds for which a pause is remembered."""
 
 
 @dataclass(slots=True)
-class Pauses:
-    """The pauses of one member, for example during a live migration or while a switch learns its ports."""
+class PauseHistory:
+    """The longest recent pause of a member, as in a live migration or while a switch learns its ports."""
 
     longest: float = 0.0
     at: float = 0.0
 
     def add(self, seconds: float, now: float, limit: float) -> None:
-        """Record that the member has answered again after a silence of so many seconds."""
+        """Record that the member has replied again after a silence of `seconds`."""
         if seconds > limit:
             return  # Waiting would not bridge the next such pause, but would delay each failover.
-        if now - self.at > LIFETIME:
+        if now - self.at > PAUSE_LIFETIME:
             self.longest = 0.0
-        if seconds >= SIMILAR * self.longest:
+        if seconds >= SIMILAR_PAUSE_RATIO * self.longest:
             self.longest, self.at = max(self.longest, seconds), now
 
     def expected(self, now: float, limit: float) -> float:
         """Return for how many seconds the member may be silent without a failure."""
-        return min(MARGIN * self.longest, limit) if now - self.at <= LIFETIME else 0.0
+        return min(PAUSE_MARGIN * self.longest, limit) if now - self.at <= PAUSE_LIFETIME else 0.0
 
 
 MIN_MISSED_PINGS: Final = 4
 """Least number of missed pings before a member is suspected.  Until then, this member sends seven pings, or
 fewer if its process is late."""
 MIN_MISSED_WITH_EVIDENCE: Final = 2
-"""Replaces `MIN_MISSED_PINGS` if the host does not answer either."""
-INTERVAL_WITH_HOST: Final = 3.0
-"""Watch intervals between two pings to a member whose host answers.  A failure of the host is noticed sooner
-anyway."""
+"""Replaces `MIN_MISSED_PINGS` if the host does not reply either."""
+INTERVAL_WITH_HOST_PINGS: Final = 3.0
+"""Watch intervals between two pings to a member whose host replies to ICMP pings.  Those notice a failure of
+the host sooner anyway.
+"""
 INTERVAL_WITH_CONNECTION: Final = 12.5
-"""Replaces `INTERVAL_WITH_HOST` while the TCP connection to the member is open (1 s).  The end of its process
-is noticed sooner, too, so these pings only find processes that hang."""
-MAX_STRETCH: Final = 4.0
+"""Replaces `INTERVAL_WITH_HOST_PINGS` while the TCP connection to the member is open (1 s).  The end of its
+process is noticed sooner, too, so these pings only find processes that hang."""
+MAX_RTT_FACTOR: Final = 4.0
 """Greatest factor by which the times for a silent process grow if its round-trip time is long."""
 FALSE_POSITIVE_WINDOW: Final = 0.5
-"""If the member answers within this many seconds after a suspicion, it had only stood still.  If it answers
+"""If the member replies within this many seconds after a suspicion, it was only paused.  If it replies
 later, it was really unreachable."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answering:
-    """The member has answered all pings."""
+class Responsive:
+    """The member has replied to all pings."""
 
 
 @dataclass(slots=True)
-class Missing:
-    """A ping waits for its answer."""
+class AwaitingAck:
+    """A ping waits for its reply."""
 
     since: float
     """Time of the oldest unanswered ping."""
     missed: int = 0
-    """Number of direct pings since the member last answered."""
+    """Number of direct pings since the member last replied."""
 
 
 @dataclass(slots=True)
@@ -89,7 +91,7 @@ class Evidence:
     """The signs of a failure beside unanswered pings."""
 
     since: float | None = None
-    """The time from which they shorten the check; None if they do not."""
+    """The time of the first sign, from which the shorter timeout runs; None if there is no sign."""
     connection_ended: bool = False
     """True if the idle TCP connection to the member has ended."""
     port_closed: bool = False
@@ -97,21 +99,21 @@ class Evidence:
 
 
 @dataclass(slots=True, kw_only=True)
-class Checked(Missing):
-    """Other members ping it, too."""
+class IndirectCheck(AwaitingAck):
+    """Other members were requested to ping the member, too."""
 
-    asked_at: float
-    """Time at which they were first asked to."""
+    indirect_sent_at: float
+    """Time of the first request."""
     until: float = 0.0
-    """Time by which an answer must have come."""
+    """Time by which a reply must have come."""
     evidence: Evidence = field(default_factory=Evidence)
     tcp_ping_is_due: bool = False
-    """True if a hurried check has left out the ping over TCP.  It follows the vote."""
+    """True if the ping over TCP was postponed to save CPU time.  It follows the vote."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Suspected(Checked):
-    """This watcher votes against it."""
+class Suspected(IndirectCheck):
+    """The local member votes against the member: it sends suspect messages."""
 
     suspected_at: float
     vote_at: float = NEVER
@@ -120,22 +122,22 @@ class Suspected(Checked):
     """How often the vote was sent to all members."""
 
 
-State: TypeAlias = Answering | Missing | Checked | Suspected
-ANSWERING: Final = Answering()
+State: TypeAlias = Responsive | AwaitingAck | IndirectCheck | Suspected
+RESPONSIVE: Final = Responsive()
 
 
 @dataclass(slots=True, eq=False)
-class MonitoredMember:
+class WatchedMember:
     """One member that this member watches.  Times are in seconds."""
 
     member: MemberEntry
     timing: Timing
-    state: State = ANSWERING
+    state: State = RESPONSIVE
     """Only the four methods under "transitions" replace it."""
-    answered: bool = False
-    """True if the member has answered at least one ping."""
-    host_answers: bool = False
-    """True if the member's host answers pings."""
+    has_replied: bool = False
+    """True if the member has replied to at least one ping."""
+    is_host_responsive: bool = False
+    """True if the member's host replies to pings."""
     connected: bool = False
     """True while an idle TCP connection to the member is open.  It ends when the member's process ends."""
     ping_at: float = 0.0
@@ -143,11 +145,11 @@ class MonitoredMember:
     pinged_at: float = 0.0
     """Time of the last ping."""
     skipped: int = 0
-    """Regular pings that were left out in a row, because the member itself has pinged us."""
-    pauses: Pauses = field(default_factory=Pauses)
-    """Pauses of the member in which its host answered, or was not pinged."""
-    host_pauses: Pauses = field(default_factory=Pauses)
-    """Pauses in which the host did not answer either."""
+    """Regular pings that were left out in a row, because the member itself has sent pings."""
+    pauses: PauseHistory = field(default_factory=PauseHistory)
+    """Pauses of the member in which its host replied, or was not pinged."""
+    host_pauses: PauseHistory = field(default_factory=PauseHistory)
+    """Pauses in which the host did not reply either."""
     rtt: float = 0.0
     rtt_deviation: float = 0.0
     least_rtt: float = 0.0
@@ -166,25 +168,25 @@ class MonitoredMember:
 
     def note_ping(self, now: float) -> None:
         """Record that the member gets a direct ping."""
-        if isinstance(self.state, Answering):
-            self.state = Missing(now)
+        if isinstance(self.state, Responsive):
+            self.state = AwaitingAck(now)
         self.state.missed += 1
         self.pinged_at, self.skipped = now, 0
 
-    def begin_check(self, now: float) -> Checked:
-        """Record that other members are asked to ping it.  A check that runs begins again."""
+    def begin_check(self, now: float) -> IndirectCheck:
+        """Record that indirect pings are requested.  A running check starts again, with its evidence."""
         before = self.state
-        assert isinstance(before, Missing)
-        evidence = before.evidence if isinstance(before, Checked) else Evidence()
-        self.state = Checked(before.since, before.missed, asked_at=now, evidence=evidence)
+        assert isinstance(before, AwaitingAck)
+        evidence = before.evidence if isinstance(before, IndirectCheck) else Evidence()
+        self.state = IndirectCheck(before.since, before.missed, indirect_sent_at=now, evidence=evidence)
         return self.state
 
-    def suspect(self, check: Checked, now: float) -> Suspected:
+    def suspect(self, check: IndirectCheck, now: float) -> Suspected:
         """Record that the check has found no sign of life."""
         self.state = Suspected(
             check.since,
             check.missed,
-            asked_at=check.asked_at,
+            indirect_sent_at=check.indirect_sent_at,
             evidence=check.evidence,
             tcp_ping_is_due=check.tcp_ping_is_due,
             suspected_at=now,
@@ -193,25 +195,26 @@ class MonitoredMember:
 
     def mark_alive(self, now: float, *, has_later_pings: bool = False) -> None:
         """Record that the member is alive.  Later pings count as if they were sent now."""
-        if isinstance(self.state, Checked):
+        if isinstance(self.state, IndirectCheck):
             self._learn_pause(self.state, now)
-        self.state = Missing(now) if has_later_pings else ANSWERING
+        self.state = AwaitingAck(now) if has_later_pings else RESPONSIVE
 
-    def _learn_pause(self, check: Checked, now: float) -> None:
+    def _learn_pause(self, check: IndirectCheck, now: float) -> None:
+        """Remember the silence that has just ended, so that an equal one causes no suspicion."""
         was_down = isinstance(check, Suspected) and now - check.suspected_at >= FALSE_POSITIVE_WINDOW
         if was_down or check.evidence.port_closed or check.evidence.connection_ended:
             return  # it has failed or restarted, which is no pause
         if check.evidence.since is not None:
             self.host_pauses.add(now - check.evidence.since, now, self.timing.longest_pause)
-        elif check.since >= self.member.excused_until:
+        elif check.since >= self.member.grace_period_until:
             self.pauses.add(now - check.since, now, self.timing.longest_pause)
 
     # -------------------------------------------------------------------------------------------- times
 
     def ignore_end_of_connection(self, now: float) -> None:
-        """Give the member as much time to answer as if its connection had not ended."""
+        """Give the member as much time to reply as if its connection had not ended."""
         check = self.state
-        if isinstance(check, Checked) and check.evidence.connection_ended and not self.suspected:
+        if isinstance(check, IndirectCheck) and check.evidence.connection_ended and not self.suspected:
             check.evidence.connection_ended = False
             if not check.evidence.port_closed:
                 check.evidence.since = None
@@ -221,10 +224,10 @@ class MonitoredMember:
         """Move all times forward by the time in which this process did not run, but at most to `now`."""
         state = self.state
         self.pinged_at = min(self.pinged_at + seconds, now)
-        if isinstance(state, Missing):
+        if isinstance(state, AwaitingAck):
             state.since = min(state.since + seconds, now)
-        if isinstance(state, Checked):
-            state.asked_at = min(state.asked_at + seconds, now)
+        if isinstance(state, IndirectCheck):
+            state.indirect_sent_at = min(state.indirect_sent_at + seconds, now)
             state.until += seconds
             if state.evidence.since is not None:
                 state.evidence.since = min(state.evidence.since + seconds, now)
@@ -238,61 +241,63 @@ class MonitoredMember:
     @property
     def has_evidence(self) -> bool:
         """True if there is more evidence for a failure than unanswered pings."""
-        return isinstance(self.state, Checked) and self.state.evidence.since is not None
+        return isinstance(self.state, IndirectCheck) and self.state.evidence.since is not None
 
     @property
     def _connection_ended(self) -> bool:
-        return isinstance(self.state, Checked) and self.state.evidence.connection_ended
+        return isinstance(self.state, IndirectCheck) and self.state.evidence.connection_ended
 
-    def has_missed_enough(self, check: Checked) -> bool:
+    def has_missed_enough(self, check: IndirectCheck) -> bool:
         """Return True if the member has missed enough pings to be suspected."""
         return check.missed >= (MIN_MISSED_WITH_EVIDENCE if self.has_evidence else MIN_MISSED_PINGS)
 
-    def may_agree(self, now: float) -> bool:
-        """Return True if its watcher may suspect it as soon as another watcher does."""
+    def may_follow_vote(self, now: float) -> bool:
+        """Return whether to vote against the member as soon as another watcher does."""
         return self.has_evidence and not self.host_pauses.expected(now, self.timing.longest_pause)
 
     @property
     def ping_interval(self) -> float:
         """The seconds between two regular pings to the member."""
         interval = self.timing.watch_interval
-        if not self.host_answers:
+        if not self.is_host_responsive:
             return interval
-        return (INTERVAL_WITH_CONNECTION if self.connected else INTERVAL_WITH_HOST) * interval
+        return (INTERVAL_WITH_CONNECTION if self.connected else INTERVAL_WITH_HOST_PINGS) * interval
 
     def urgent_ping_at(self) -> float:
         """Return the time of the next extra ping.  Only a silent member that is not suspected gets these."""
-        if isinstance(self.state, (Answering, Suspected)):
+        if isinstance(self.state, (Responsive, Suspected)):
             return NEVER
         if self.has_evidence:
             return self.pinged_at + self._check_with_evidence.ping_interval
-        missed_at = self.state.since + self.timing.missed_after * self._stretch
+        missed_at = self.state.since + self.timing.missed_after * self._rtt_factor
         return max(missed_at, self.pinged_at + self.timing.silent_process.ping_interval)
 
     def next_step_at(self) -> float:
-        """Return when the indirect pings must start, their answer must have come, or the vote is repeated."""
+        """Return when the indirect pings must start, their reply must have come, or the vote is repeated."""
         state = self.state
-        if isinstance(state, Answering):
+        if isinstance(state, Responsive):
             return NEVER
         if isinstance(state, Suspected):
             return state.vote_at
-        if isinstance(state, Checked):
+        if isinstance(state, IndirectCheck):
             return state.until
-        return state.since + self.timing.indirect_after * self._stretch
+        return state.since + self.timing.indirect_after * self._rtt_factor
 
     def next_deadline(self) -> float:
         """Return the time of the next ping or other step."""
-        if self.state is ANSWERING:
+        if self.state is RESPONSIVE:
             return self.ping_at
         return min(self.ping_at, self.urgent_ping_at(), self.next_step_at())
 
-    def indirect_timeout(self, check: Checked, now: float) -> float:
-        """Return the seconds for which answers to indirect pings are awaited."""
+    def indirect_timeout(self, check: IndirectCheck, now: float) -> float:
+        """Return the seconds for which replies to indirect pings are awaited."""
         if check.evidence.since is not None:
             suspect_at = check.evidence.since + self.failure_timeout(now, with_host=True)
             return max(suspect_at - now, self._check_with_evidence.indirect_wait)
-        suspect_at = max(check.since + self.failure_timeout(now, with_host=False), self.member.excused_until)
-        return max(suspect_at - now, self.timing.silent_process.indirect_wait * self._stretch)
+        suspect_at = max(
+            check.since + self.failure_timeout(now, with_host=False), self.member.grace_period_until
+        )
+        return max(suspect_at - now, self.timing.silent_process.indirect_wait * self._rtt_factor)
 
     def failure_timeout(self, now: float, *, with_host: bool) -> float:
         """Return the seconds of silence after which the member is suspected.
@@ -312,22 +317,23 @@ class MonitoredMember:
     def _usual_timeout(self, *, with_host: bool) -> float:
         if self._connection_ended or with_host:
             return self._check_with_evidence.timeout + self._round_trips
-        return self.timing.silent_process.timeout * self._stretch
+        return self.timing.silent_process.timeout * self._rtt_factor
 
     @property
     def _check_with_evidence(self) -> Check:
+        """The times of the check for the kind of evidence that there is."""
         return self.timing.ended_connection if self._connection_ended else self.timing.silent_host
 
     @property
     def _round_trips(self) -> float:
-        """The seconds in which a member that works answers an indirect ping.
+        """The seconds in which a member that works replies to an indirect ping.
 
-        They are limited, because this process may have stood still during its first ping.
+        They are limited, because this process may have been paused during its first ping.
         """
-        return min(2 * self.least_rtt, MAX_STRETCH * self.timing.watch_interval)
+        return min(2 * self.least_rtt, MAX_RTT_FACTOR * self.timing.watch_interval)
 
     @property
-    def _stretch(self) -> float:
+    def _rtt_factor(self) -> float:
         """The factor for the times of a silent process.  It is above 1 if the round-trip time is long."""
         expected = self.rtt + 4 * self.rtt_deviation
-        return min(max(1.0, expected / self.timing.missed_after), MAX_STRETCH)
+        return min(max(1.0, expected / self.timing.missed_after), MAX_RTT_FACTOR)

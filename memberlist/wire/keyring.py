@@ -54,9 +54,9 @@ def nonces() -> Iterator[bytes]:
     A forked process must not use the iterator of its parent, because both would yield the same nonces.
     """
     while True:
-        chance = os.urandom(NONCES_AT_ONCE * NONCE_SIZE)
-        for start in range(0, len(chance), NONCE_SIZE):
-            yield chance[start : start + NONCE_SIZE]
+        random_bytes = os.urandom(NONCES_AT_ONCE * NONCE_SIZE)
+        for start in range(0, len(random_bytes), NONCE_SIZE):
+            yield random_bytes[start : start + NONCE_SIZE]
 
 
 class MetallbKey(bytes):
@@ -85,10 +85,10 @@ def metallb_key(secret: bytes) -> MetallbKey:
 
 
 class SuccessorKey(bytes):
-    """A key whose second form is an earlier key.  That form only serves members that have no other.
+    """A key that replaces an earlier key, which remains its second form for members that have only that key.
 
-    Members with a `SuccessorKey` send the earlier key in the format of version 0, and accept it only in that
-    of version 1.  So two of them understand each other only if their new keys are equal.
+    Members with a `SuccessorKey` encrypt with the earlier key in format version 0, and accept it only in
+    format version 1.  So two such members understand each other only if their new keys are equal.
     """
 
     second_form: bytes
@@ -238,7 +238,7 @@ class Keyring:
 
         `start` has `START_SIZE` bytes.  True means only that a key probably fits; `decrypt` proves it.
         """
-        # GCM encrypts like CTR, so the first bytes can be decrypted without the others.  Each message on a
+        # GCM encrypts like CTR, so the first bytes can be decrypted without the rest.  Each message on a
         # stream starts with its type, the header of a map, and the header of a text.
         nonce, ciphertext = start[1 : 1 + NONCE_SIZE], start[1 + NONCE_SIZE :]
         for cipher in chain.from_iterable(self._ciphers.values()):

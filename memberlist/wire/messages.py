@@ -72,7 +72,7 @@ class Ping:
 
     seq_no: U32
     node: Text
-    """Name of the member that must answer.  Other members ignore the ping."""
+    """Name of the member that must reply.  Other members ignore the ping."""
     source_addr: Annotated[IpAddress, OMITTED_WHEN_EMPTY] = b""
     source_port: Annotated[U16, OMITTED_WHEN_EMPTY] = 0
     source_node: Annotated[Text, OMITTED_WHEN_EMPTY] = ""
@@ -80,7 +80,7 @@ class Ping:
 
 @dataclass(frozen=True, slots=True)
 class IndirectPing:
-    """Asks a member to ping another one, the target, and to forward the answer."""
+    """Asks a member to ping another one, the target, and to forward the reply."""
 
     seq_no: U32
     target: IpAddress
@@ -89,7 +89,7 @@ class IndirectPing:
     node: Text
     """Name of the target."""
     nack: Bool
-    """True if the sender wants a `Nack` in case the target does not answer."""
+    """True if the sender wants a `Nack` in case the target does not reply."""
     source_addr: Annotated[IpAddress, OMITTED_WHEN_EMPTY] = b""
     source_port: Annotated[U16, OMITTED_WHEN_EMPTY] = 0
     source_node: Annotated[Text, OMITTED_WHEN_EMPTY] = ""
@@ -97,7 +97,7 @@ class IndirectPing:
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """The answer to a ping with the same sequence number."""
+    """The reply to a ping with the same sequence number."""
 
     seq_no: U32
     payload: Octets = None
@@ -105,7 +105,7 @@ class Ack:
 
 @dataclass(frozen=True, slots=True)
 class Nack:
-    """Reports that the target of an indirect ping has not answered yet."""
+    """Reports that the target of an indirect ping has not replied yet."""
 
     seq_no: U32
 
@@ -169,7 +169,7 @@ class PushNodeState:
 
 @dataclass(frozen=True, slots=True)
 class PushPull:
-    """The whole member list of the sender.  The receiver answers with its own."""
+    """The whole member list of the sender.  The receiver replies with its own."""
 
     join: bool
     """True if the sender wants to join the receiver's cluster."""

@@ -1,7 +1,10 @@
-"""Chooses the form of the key that encrypts for each member, if the key has several (`MetallbKey`).
+"""Chooses the form of the gossip key with which to encrypt for each peer.
 
-Most members know only one form.  A member can decrypt the form in which it encrypts itself.  So it gets its
-own form, and until it is known, each packet once in each full-length form.
+MetalLB's versions derive different AES keys from the same secret.  These are the key's *forms*, numbered as
+in `MetallbKey`: 0 for MetalLB 0.14 to 0.16.1, 1 for later versions, and 2 for 0.13.
+
+Most peers know only one form: the one in which they encrypt themselves.  So a peer gets the form of its last
+message.  Until it has sent one, it gets each packet twice, in forms 0 and 1.
 """
 
 from __future__ import annotations
@@ -11,13 +14,15 @@ from typing import Final
 
 from memberlist.wire.messages import Address
 
-DOUBT: Final = 60.0
+FORM_CHANGE_GRACE_PERIOD: Final = 60.0
 """Seconds for which a member gets both forms after its form has changed.  Any host can repeat a recorded
 packet with the address of another member.  This must not silence that member."""
 MAX_PEERS: Final = 16384
 """Largest number of addresses whose form is stored."""
 FIRST: Final = (0,)
+"""Only form 0."""
 ALL: Final = (0, 1)
+"""Both AES-256 forms."""
 SHORT: Final = 2
 """The form of MetalLB 0.13.  It is weaker, so a member gets it only if it uses it and knows no other."""
 
@@ -28,35 +33,32 @@ class PeerForms:
     def __init__(self) -> None:
         self._last: dict[Address, int] = {}
         """The form of the last message from each address."""
-        self._doubtful: dict[Address, float] = {}
+        self._all_forms_until: dict[Address, float] = {}
         """Addresses that have changed their form, and the time until which they get both."""
-        self._versatile: set[Address] = set()
+        self._multi_form_members: set[Address] = set()
         """The addresses of members that can decrypt all forms."""
 
-    def heard(self, peer: Address, form: int, now: float) -> None:
+    def record(self, peer: Address, form: int, now: float) -> None:
         """Remember that a message from this address was encrypted in this form."""
         last = self._last.get(peer)
         if last == form or (last is None and len(self._last) >= MAX_PEERS):
             return
         self._last[peer] = form
         if last is not None:
-            self._doubtful[peer] = now + DOUBT
+            self._all_forms_until[peer] = now + FORM_CHANGE_GRACE_PERIOD
 
-    def set_member(self, peer: Address, *, versatile: bool) -> None:
-        """Handle the news that a member at this address has started or has other abilities.
-
-        `versatile`: True if it can decrypt all forms.
-        """
-        if versatile:
-            self._versatile.add(peer)
-        elif peer in self._versatile:
-            self._versatile.discard(peer)
+    def set_member(self, peer: Address, *, decrypts_all_forms: bool) -> None:
+        """Record whether the member that has joined or changed at this address can decrypt all forms."""
+        if decrypts_all_forms:
+            self._multi_form_members.add(peer)
+        elif peer in self._multi_form_members:
+            self._multi_form_members.discard(peer)
             self.forget(peer)
 
     def forget(self, peer: Address) -> None:
         """Forget the form of this address, because another program may have started there."""
         self._last.pop(peer, None)
-        self._doubtful.pop(peer, None)
+        self._all_forms_until.pop(peer, None)
 
     def knows(self, peer: Address) -> bool:
         return peer in self._last
@@ -68,8 +70,8 @@ class PeerForms:
     def choose(self, peer: Address, now: float) -> Sequence[int]:
         """Return the forms in which to send a packet to this address."""
         last = self._last.get(peer)
-        if peer in self._versatile:
+        if peer in self._multi_form_members:
             return (last,) if last and last != SHORT else FIRST
-        if last is None or now < self._doubtful.get(peer, now):
+        if last is None or now < self._all_forms_until.get(peer, now):
             return (*ALL, SHORT) if last == SHORT else ALL
         return (last,) if last else FIRST

@@ -1,4 +1,4 @@
-"""Divides long work into steps of about a millisecond, so that an event loop can answer pings in between.
+"""Divides long work into steps of about a millisecond, so that an event loop can reply to pings in between.
 
 A thread would not do.  It holds Python's interpreter lock, also while the kernel lets other programs run.  So
 on a busy machine it stops an event loop that has real-time priority.

@@ -51,14 +51,14 @@ _NODES_IN_STEP: Final = 64
 _ENCRYPTED: Final = struct.Struct("!BI")
 
 T = TypeVar("T")
-Wait = Steps[T]
+ReadSteps = Steps[T]
 """Steps that also yield False, each time they need more bytes."""
 
 
 class Refused(DecodeError):
     """The message cannot be decrypted or decompressed.  The peer gets an `Error` message with this text.
 
-    After any other DecodeError the connection is closed without an answer.
+    After any other DecodeError the connection is closed without a reply.
     """
 
 
@@ -121,16 +121,16 @@ class Reader:
         """
         self.layers: list[str] = []
         """The layers that were found so far, the outermost first: label, encrypt, compress."""
-        self._octets = _Octets(b"", whole=False)
+        self._buffer = _Buffer(b"", whole=False)
         # The generator must not have a reference to the reader.  Such a cycle would keep all received bytes
         # in memory until the garbage collector runs.
-        self._steps = _read(self._octets, wire, self.layers, accepted, min(max_nodes, MAX_NODES))
+        self._steps = _read(self._buffer, wire, self.layers, accepted, min(max_nodes, MAX_NODES))
         next(self._steps)
 
     @property
     def form(self) -> int:
         """The form of the key that has encrypted the message, -1 if it was not encrypted."""
-        return self._octets.form
+        return self._buffer.form
 
     def feed(self, data: bytes) -> StreamMessage | None:
         """Add received bytes.  Return the message if it is complete now, else None.
@@ -141,7 +141,7 @@ class Reader:
         return finish(self.feed_in_steps(data))
 
     def feed_in_steps(self, data: bytes) -> Steps[StreamMessage | None]:
-        self._octets.append(data)
+        self._buffer.append(data)
         try:
             while next(self._steps):
                 yield True
@@ -152,15 +152,15 @@ class Reader:
 
 
 def _read(
-    source: _Octets, wire: Wire, layers: list[str], accepted: bool, max_nodes: int
-) -> Wait[StreamMessage]:
+    source: _Buffer, wire: Wire, layers: list[str], accepted: bool, max_nodes: int
+) -> ReadSteps[StreamMessage]:
     yield False  # the first bytes come with the first `feed`
     if accepted:
         yield from _read_label(source, wire, layers)
     (kind,) = yield from source.take(1)
     if kind == MessageType.ENCRYPT:
         layers.append("encrypt")
-        source = _Octets((yield from _read_encrypted(source, wire)), whole=True)
+        source = _Buffer((yield from _read_encrypted(source, wire)), whole=True)
         (kind,) = yield from source.take(1)
     elif wire.keyring and wire.verify_incoming:
         raise Refused("encryption is configured but remote state is not encrypted")
@@ -171,12 +171,12 @@ def _read(
             text = yield from inflate_in_steps(wrapper, MAX_TEXT)
         except DecodeError as problem:
             raise Refused(str(problem)) from None
-        source = _Octets(text, whole=True)
+        source = _Buffer(text, whole=True)
         (kind,) = yield from source.take(1)
     return (yield from _read_message(kind, source, max_nodes))
 
 
-def _read_label(source: _Octets, wire: Wire, layers: list[str]) -> Wait[None]:
+def _read_label(source: _Buffer, wire: Wire, layers: list[str]) -> ReadSteps[None]:
     label = b""
     if (yield from source.peek()) == MessageType.LABEL:
         _, size = yield from source.take(2)
@@ -187,7 +187,7 @@ def _read_label(source: _Octets, wire: Wire, layers: list[str]) -> Wait[None]:
     wire.check_label(label)
 
 
-def _read_encrypted(source: _Octets, wire: Wire) -> Wait[bytes]:
+def _read_encrypted(source: _Buffer, wire: Wire) -> ReadSteps[bytes]:
     length = yield from source.take(4)
     if not wire.keyring:
         raise Refused("remote state is encrypted and encryption is not configured")
@@ -207,7 +207,7 @@ def _read_encrypted(source: _Octets, wire: Wire) -> Wait[bytes]:
     return text
 
 
-def _read_message(kind: int, source: _Octets, max_nodes: int) -> Wait[StreamMessage]:
+def _read_message(kind: int, source: _Buffer, max_nodes: int) -> ReadSteps[StreamMessage]:
     try:
         if kind == MessageType.PING:
             return codec.PING.decode((yield from source.take_object()))
@@ -225,7 +225,7 @@ def _read_message(kind: int, source: _Octets, max_nodes: int) -> Wait[StreamMess
     raise DecodeError(f"message type {kind} has no place on a stream")
 
 
-def _read_push_pull(source: _Octets, max_nodes: int) -> Wait[PushPull]:
+def _read_push_pull(source: _Buffer, max_nodes: int) -> ReadSteps[PushPull]:
     header = codec.PUSH_PULL_HEADER.decode((yield from source.take_object()))
     if header.nodes > max_nodes:
         raise DecodeError(f"{header.nodes} nodes; at most {max_nodes} are read")
@@ -239,7 +239,7 @@ def _read_push_pull(source: _Octets, max_nodes: int) -> Wait[PushPull]:
     return PushPull(header.join, tuple(nodes), user_state)
 
 
-class _Octets:
+class _Buffer:
     """A buffer for received bytes that are not decoded yet."""
 
     def __init__(self, data: bytes, *, whole: bool) -> None:
@@ -258,22 +258,22 @@ class _Octets:
             self._at = 0
         self._data += data
 
-    def _wait(self) -> Wait[None]:
+    def _wait(self) -> ReadSteps[None]:
         if self._whole:
             raise DecodeError("cut off")
         yield False
 
-    def peek(self) -> Wait[int]:
+    def peek(self) -> ReadSteps[int]:
         while self._at >= len(self._data):
             yield from self._wait()
         return self._data[self._at]
 
-    def take(self, size: int) -> Wait[bytes]:
+    def take(self, size: int) -> ReadSteps[bytes]:
         while len(self._data) - self._at < size:
             yield from self._wait()
         return self._use(self._at + size)
 
-    def take_object(self, limit: int = MAX_BODY) -> Wait[bytes]:
+    def take_object(self, limit: int = MAX_BODY) -> ReadSteps[bytes]:
         """Read one MessagePack object of at most `limit` bytes."""
         while (end := measure(self._data, self._at)) is None:
             if len(self._data) - self._at > limit:

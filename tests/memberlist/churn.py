@@ -112,17 +112,17 @@ def bounded(simulation: Simulation, ever: int, what: str = "") -> None:
         core = simulation.hosts[name].core
         detector = core.detector
         assert detector is not None
-        monitored = detector._monitored.values()
+        watched = detector._watched.values()
         assert len(core.table.members) == len(core.table._probe_order) <= ever, what
         assert len(core.broadcasts) <= ever, what
         assert len(core._ping_server.indirect_pings) < 100, what
-        assert len(monitored) <= ever, what
+        assert len(watched) <= ever, what
         to_watched = [
             ping
-            for one in monitored
+            for one in watched
             for purpose in (Purpose.WATCH, Purpose.STREAM)
             for ping in detector._pings.select(purpose, one.member.name)
         ]
-        assert len(to_watched) <= 2 * MAX_UNANSWERED * len(monitored), what
+        assert len(to_watched) <= 2 * MAX_UNANSWERED * len(watched), what
         assert len(detector._pings) - len(to_watched) <= 100 + ever, what  # network tests, and lost members
         assert len(detector._votes._votes) <= ever, what

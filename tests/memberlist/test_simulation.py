@@ -538,7 +538,7 @@ def test_a_host_never_wakes_up_before_its_deadline() -> None:
     host, rng = simulation.hosts["n0"], random.Random(1)
     for _ in range(100):
         host.clock, host.wake_at = rng.uniform(256, 300), float("inf")
-        deadline = host.core._swim_at = rng.uniform(900, 1000)
+        deadline = host.core._swim_deadline = rng.uniform(900, 1000)
         simulation._rearm(host)
         assert host.wake_at + host.clock >= deadline
 

@@ -38,7 +38,7 @@ async def test_the_end_of_a_process_is_reported() -> None:
 
 async def test_further_connections_do_not_end_the_first_ones() -> None:
     """If gossip is not encrypted, any host can open them.  The first ones may belong to watchers."""
-    send, receive = trio.open_memory_channel[tuple[int, bool]](2 * tcp.MAX_KEPT)
+    send, receive = trio.open_memory_channel[tuple[int, bool]](2 * tcp.MAX_HELD_OPEN)
     with trio.fail_after(PATIENCE):
         async with open_member(config("a")) as member, trio.open_nursery() as nursery:
 
@@ -48,12 +48,12 @@ async def test_further_connections_do_not_end_the_first_ones() -> None:
 
                 changed(await tcp.keep_connection(member.address, Wire(), changed, timeout=PATIENCE))
 
-            for number in range(tcp.MAX_KEPT):
+            for number in range(tcp.MAX_HELD_OPEN):
                 nursery.start_soon(connect, number)
-            for _ in range(tcp.MAX_KEPT):
+            for _ in range(tcp.MAX_HELD_OPEN):
                 assert (await receive.receive())[1]
-            nursery.start_soon(connect, tcp.MAX_KEPT)
-            assert await receive.receive() == (tcp.MAX_KEPT, False)
+            nursery.start_soon(connect, tcp.MAX_HELD_OPEN)
+            assert await receive.receive() == (tcp.MAX_HELD_OPEN, False)
             nursery.cancel_scope.cancel()
 
 

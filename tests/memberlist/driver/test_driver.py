@@ -488,7 +488,7 @@ async def test_a_ping_returns_the_round_trip_time() -> None:
         async with anyio.create_task_group() as tasks:
             for _ in range(20):
                 tasks.start_soon(b.ping, "a", PATIENCE)
-        assert not a._pinged
+        assert not a._pending_pings
         assert not a._core._pings
 
 
@@ -505,7 +505,7 @@ async def test_an_unanswered_ping_is_a_timeout() -> None:
             await a.ping("b", timeout=0.05)
         with pytest.raises(MemberlistError, match=r"^c: no such member$"):
             await a.ping("c")
-        assert not a._pinged
+        assert not a._pending_pings
         assert not a._core._pings
 
 

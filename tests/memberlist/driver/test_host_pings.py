@@ -61,7 +61,7 @@ async def test_a_host_answers_and_refuses_packets_to_a_closed_port(udp: socket.s
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
         pings.set_hosts(usual("127.0.0.2", host))
-        await reports.wait_for(pings, host, HostState.ANSWERS)
+        await reports.wait_for(pings, host, HostState.RESPONSIVE)
         udp.sendto(b"x", closed)
         await reports.wait_for(pings, host, HostState.PORT_CLOSED)
 
@@ -86,7 +86,7 @@ async def test_old_answers_do_not_hide_that_a_host_is_silent(monkeypatch: pytest
     with contextlib.closing(pings):
         monkeypatch.setattr(host_pings._PingSocket, "ping", ping_until_answered)
         pings.set_hosts(usual("127.0.0.1"))
-        await reports.wait_for(pings, "127.0.0.1", HostState.ANSWERS)
+        await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
         has_answered = True
         await reports.wait_for(pings, "127.0.0.1", HostState.SILENT)
         assert number < 40
@@ -107,7 +107,7 @@ async def test_hosts_that_are_named_during_a_report_are_pinged() -> None:
         pytest.skip(f"CAP_NET_RAW: {problem}")
     with contextlib.closing(pings):
         pings.set_hosts(usual("127.0.0.1"))
-        await reports.wait_for(pings, "127.0.0.2", HostState.ANSWERS)
+        await reports.wait_for(pings, "127.0.0.2", HostState.RESPONSIVE)
 
 
 async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ async def test_pings_begin_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     with contextlib.closing(pings):
         await trio.testing.wait_all_tasks_blocked(0.01)
         pings.set_hosts(usual("127.0.0.1"))
-        await reports.wait_for(pings, "127.0.0.1", HostState.ANSWERS)
+        await reports.wait_for(pings, "127.0.0.1", HostState.RESPONSIVE)
 
 
 @pytest.mark.parametrize("thread_ends_first", [True, False])

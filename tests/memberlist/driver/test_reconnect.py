@@ -8,7 +8,7 @@ import trio
 from trio.testing import MockClock
 
 from memberlist import JoinError, open_member
-from memberlist.driver.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_PAUSE, Reconnector, choose
+from memberlist.driver.reconnect import DIALS, LOOK_UP_INTERVAL, REFUSAL_DELAY, Reconnector, choose
 from memberlist.wire.messages import Address
 from tests.memberlist.local_members import at, config, names
 from tests.tools.places import free_port
@@ -53,7 +53,7 @@ async def test_a_seed_is_joined_again_after_a_partition(autojump_clock: MockCloc
         assert cluster.dialled == [seed], "members are left alone"
         cluster.alive.clear()
         cluster.members.remove(seed)
-        cluster.reconnector.look()
+        cluster.reconnector.wake_up()
         await trio.sleep(75)
         assert seed not in cluster.members
         cluster.alive.add(seed)
@@ -69,7 +69,7 @@ async def test_a_seed_that_refuses_us_is_dialled_rarely(autojump_clock: MockCloc
     async with trio.open_nursery() as nursery:
         nursery.start_soon(cluster.reconnector.run)
         cluster.reconnector.replace(["10.0.0.2"], 7946)
-        await trio.sleep(10 * REFUSAL_PAUSE)
+        await trio.sleep(10 * REFUSAL_DELAY)
         assert 9 <= len(cluster.dialled) <= 10
         nursery.cancel_scope.cancel()
 

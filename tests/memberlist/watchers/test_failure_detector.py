@@ -17,17 +17,17 @@ from memberlist.swim.awareness import MAX_EXTENSIONS
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import COALESCING, FailureDetector
 from memberlist.watchers.host_monitor import HostReport, HostState
-from memberlist.watchers.votes import DECISIONS
+from memberlist.watchers.votes import MAX_DECISIONS_PER_CALL
 from memberlist.watchers.watched import (
-    LIFETIME,
-    MARGIN,
     MIN_MISSED_PINGS,
-    Checked,
+    PAUSE_LIFETIME,
+    PAUSE_MARGIN,
+    AwaitingAck,
     Evidence,
-    Missing,
-    MonitoredMember,
-    Pauses,
+    IndirectCheck,
+    PauseHistory,
     Suspected,
+    WatchedMember,
 )
 from memberlist.wire.messages import Ack, Alive, Dead, IndirectPing, Ping, Suspect
 from tests.memberlist.one_core import SENDER, only, run
@@ -80,9 +80,9 @@ def test_all_members_compute_the_same_watchers() -> None:
     for name in simulation.running:
         detector = simulation.hosts[name].core.detector
         assert detector is not None
-        watched.update(detector.monitored)
-        for target in detector.monitored:
-            if len(detector.monitored) > 1:
+        watched.update(detector.watched_names)
+        for target in detector.watched_names:
+            if len(detector.watched_names) > 1:
                 assert name in watchers(detector, target)
     # Each member watches at least one other, so some members have more than three watchers.
     assert set(watched) == set(simulation.running)
@@ -99,20 +99,20 @@ def test_a_new_member_is_monitored_soon() -> None:
     core, detector = make(1)
     core.handle_packet([Alive(1, "new", bytes((10, 0, 2, 1)), 7946)], SENDER, 1.0)
     run(core, 1.0, 1.03)
-    assert set(detector.monitored) == {"n1", "new"}
+    assert set(detector.watched_names) == {"n1", "new"}
 
 
 def test_a_dead_member_is_no_longer_monitored() -> None:
     core, detector = make(2)
     core.handle_packet([Dead(1, "n2", "n1")], SENDER, 1.0)
     run(core, 1.0, 1.03)
-    assert set(detector.monitored) == {
+    assert set(detector.watched_names) == {
         "n1",
         "n2",
     }  # it answers us, so the message of another member makes it only a suspect
     core.handle_packet([Dead(1, "n2", "n2")], SENDER, 1.03)  # its own word counts
     run(core, 1.03, 1.06)
-    assert detector.monitored == ("n1",)
+    assert detector.watched_names == ("n1",)
 
 
 # ------------------------------------------------------------------------------------ what is concluded
@@ -121,7 +121,7 @@ def test_a_dead_member_is_no_longer_monitored() -> None:
 def test_two_of_three_watchers_make_a_member_unreachable() -> None:
     """n0 is not a watcher of this member.  It counts the votes of the watchers."""
     core, detector = make(20)
-    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    victim = next(name for name in core.table.members if name not in (*detector.watched_names, "n0"))
     one, other, _ = watchers(detector, victim)
     assert verdicts(core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)) == []
     assert verdicts(core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)) == [], "the same again"
@@ -134,7 +134,7 @@ def test_two_of_three_watchers_make_a_member_unreachable() -> None:
 
 def test_suspicions_of_other_members_than_watchers_do_not_count() -> None:
     core, detector = make(20)
-    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    victim = next(name for name in core.table.members if name not in (*detector.watched_names, "n0"))
     others = [name for name in core.table.members if name not in (*watchers(detector, victim), victim)]
     effects = core.handle_packet([Suspect(1, victim, name) for name in (*others, "nobody")], SENDER, 1.0)
     assert verdicts(effects) == []
@@ -142,7 +142,7 @@ def test_suspicions_of_other_members_than_watchers_do_not_count() -> None:
 
 def test_old_votes_do_not_count() -> None:
     core, detector = make(20)
-    victim = next(name for name in core.table.members if name not in (*detector.monitored, "n0"))
+    victim = next(name for name in core.table.members if name not in (*detector.watched_names, "n0"))
     one, other, _ = watchers(detector, victim)
     core.handle_packet([Suspect(1, victim, one)], SENDER, 1.0)
     assert verdicts(core.handle_packet([Suspect(1, victim, other)], SENDER, 4.0)) == []
@@ -154,7 +154,7 @@ def test_old_votes_do_not_count() -> None:
 def test_a_suspected_watcher_has_no_vote() -> None:
     """A watcher that has failed together with the member cannot vote, so its vote must not be needed."""
     core, detector = make(20)
-    names = [name for name in core.table.members if name not in (*detector.monitored, "n0")]
+    names = [name for name in core.table.members if name not in (*detector.watched_names, "n0")]
     victim, fallen = next(
         (a, w) for a in names for w in watchers(detector, a) if w in names and a not in watchers(detector, w)
     )
@@ -195,7 +195,7 @@ def test_pings_due_soon_are_sent_after_a_received_packet() -> None:
     early = due - COALESCING * 0.08
     assert not only(Ping, core.handle_packet([Ack(1)], SENDER, early - 0.001))
     pings = answer(core, core.handle_packet([Ack(1)], SENDER, early + 0.001), early + 0.001)
-    assert {ping.node for ping in pings} == set(detector.monitored)
+    assert {ping.node for ping in pings} == set(detector.watched_names)
     assert detector.next_deadline() == pytest.approx(early + 0.001 + (1 + COALESCING) * 0.08)
 
 
@@ -229,7 +229,7 @@ def accused_after(core: Core, silent: str, lateness: float) -> tuple[float, int]
 @pytest.mark.parametrize("lateness", [0.0, 0.03, 0.1, 0.3])
 def test_a_late_process_still_suspects_a_silent_member(lateness: float) -> None:
     core, detector = make(5)
-    took, missed = accused_after(core, detector.monitored[0], lateness)
+    took, missed = accused_after(core, detector.watched_names[0], lateness)
     assert missed >= MIN_MISSED_PINGS
     if lateness == 0:
         assert took == pytest.approx(0.16, abs=0.005)
@@ -250,9 +250,9 @@ def test_after_a_long_pause_no_member_is_suspected() -> None:
 def test_a_pause_extends_the_deadlines_once() -> None:
     """Otherwise a member that dies in a pause of this process counts as alive for as long again."""
     core, detector = make(5, probe_interval=1.0)
-    silent = detector.monitored[0]
-    monitored = detector._monitored[silent]
-    core.connection_changed(monitored.member.to, 0.1, is_open=True)
+    silent = detector.watched_names[0]
+    watched = detector._watched[silent]
+    core.connection_changed(watched.member.to, 0.1, is_open=True)
     while core.prober.probe is None:
         now = core.next_deadline()
         sent = core.tick(now)
@@ -260,9 +260,9 @@ def test_a_pause_extends_the_deadlines_once() -> None:
             answer(core, sent, now + 0.001)
     now = end = core.next_deadline() + 3.0
     core.tick(now, drained=False)
-    core.connection_changed(monitored.member.to, now, is_open=False)
+    core.connection_changed(watched.member.to, now, is_open=False)
     core.tick(now)
-    while not monitored.suspected:
+    while not watched.suspected:
         now = core.next_deadline()
         answer(core, [effect for effect in core.tick(now) if silent not in str(effect)], now + 0.001)
     assert now - end < 0.5
@@ -270,7 +270,7 @@ def test_a_pause_extends_the_deadlines_once() -> None:
 
 def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
     core, detector = make(5)
-    silent = detector.monitored[0]
+    silent = detector.watched_names[0]
     now, receivers = 0.0, Counter[str]()
     while now < 1.0:
         now = core.next_deadline()
@@ -283,7 +283,7 @@ def test_a_suspicion_is_sent_to_all_members_several_times() -> None:
     assert set(receivers) == addresses, "the suspect too, so that it can refute"
     assert min(receivers.values()) >= 4
     assert {name for name, accused in detector.suspected().items() if accused} == {silent}
-    assert set(detector.suspected()) == set(detector.monitored)
+    assert set(detector.suspected()) == set(detector.watched_names)
 
 
 def test_after_one_lost_ping_an_answer_over_tcp_does_not_stop_the_pings() -> None:
@@ -341,16 +341,18 @@ def test_a_hurried_check_asks_one_member_and_pings_over_tcp_after_its_vote() -> 
 
 def test_a_member_that_has_paused_before_gets_its_time_from_each_watcher() -> None:
     core, detector = make(5)
-    detector._monitored["n1"].host_pauses.add(0.08, 0.0, 1.0)
-    assert suspicion_of_silent_host(core, 0.075) == pytest.approx(0.03 + MARGIN * 0.08)
+    detector._watched["n1"].host_pauses.add(0.08, 0.0, 1.0)
+    assert suspicion_of_silent_host(core, 0.075) == pytest.approx(0.03 + PAUSE_MARGIN * 0.08)
 
 
 # ---------------------------------------------------------------------------------------- arithmetic
 
 
-def target(**changes: object) -> MonitoredMember:
+def target(**changes: object) -> WatchedMember:
     core, _ = make(1)
-    one = MonitoredMember(core.table.members["n1"], Timing.derive(None, 0.08), Missing(10.0), pinged_at=10.0)
+    one = WatchedMember(
+        core.table.members["n1"], Timing.derive(None, 0.08), AwaitingAck(10.0), pinged_at=10.0
+    )
     for name, value in changes.items():
         setattr(one, name, value)
     return one
@@ -370,14 +372,16 @@ def test_a_long_round_trip_time_extends_the_steps() -> None:
 
 
 def test_a_pause_of_this_process_during_its_first_ping_does_not_delay_the_detection() -> None:
-    one = target(state=Checked(10.0, asked_at=10.0, evidence=Evidence(connection_ended=True)))
+    one = target(state=IndirectCheck(10.0, indirect_sent_at=10.0, evidence=Evidence(connection_ended=True)))
     one.add_rtt(3.0)
     assert one.failure_timeout(10.0, with_host=True) < 0.5
 
 
-def paused(one: MonitoredMember, seconds: float, at: float, *, port_closed: bool = False) -> None:
+def paused(one: WatchedMember, seconds: float, at: float, *, port_closed: bool = False) -> None:
     """Let the member stand still, long enough to be suspected."""
-    one.state = Suspected(at, asked_at=at, evidence=Evidence(port_closed=port_closed), suspected_at=at + 0.16)
+    one.state = Suspected(
+        at, indirect_sent_at=at, evidence=Evidence(port_closed=port_closed), suspected_at=at + 0.16
+    )
     one.mark_alive(at + seconds)
 
 
@@ -387,7 +391,7 @@ def test_a_pause_of_the_same_length_causes_no_second_suspicion() -> None:
     paused(one, 0.4, 100.0)
     assert one.failure_timeout(500.0, with_host=False) > 0.5
     assert one.failure_timeout(500.0, with_host=True) == pytest.approx(0.056), "its host did not stand still"
-    assert one.failure_timeout(100.0 + 2 * LIFETIME, with_host=False) == pytest.approx(0.16)
+    assert one.failure_timeout(100.0 + 2 * PAUSE_LIFETIME, with_host=False) == pytest.approx(0.16)
 
 
 def test_a_failure_is_no_pause() -> None:
@@ -399,20 +403,20 @@ def test_a_failure_is_no_pause() -> None:
 
 
 def test_the_longest_pause_is_remembered_while_similar_ones_follow() -> None:
-    pauses = Pauses()
+    pauses = PauseHistory()
     for number in range(10):
-        pauses.add(0.2 if number == 0 else 0.16, number * LIFETIME / 2, limit=1.0)
-    assert pauses.expected(5 * LIFETIME, limit=1.0) == pytest.approx(MARGIN * 0.2)
-    pauses.add(0.01, 5 * LIFETIME, limit=1.0)
-    assert pauses.expected(5.6 * LIFETIME, limit=1.0) == 0
-    pauses.add(0.01, 5.6 * LIFETIME, limit=1.0)
-    assert pauses.expected(5.6 * LIFETIME, limit=1.0) == pytest.approx(MARGIN * 0.01)
+        pauses.add(0.2 if number == 0 else 0.16, number * PAUSE_LIFETIME / 2, limit=1.0)
+    assert pauses.expected(5 * PAUSE_LIFETIME, limit=1.0) == pytest.approx(PAUSE_MARGIN * 0.2)
+    pauses.add(0.01, 5 * PAUSE_LIFETIME, limit=1.0)
+    assert pauses.expected(5.6 * PAUSE_LIFETIME, limit=1.0) == 0
+    pauses.add(0.01, 5.6 * PAUSE_LIFETIME, limit=1.0)
+    assert pauses.expected(5.6 * PAUSE_LIFETIME, limit=1.0) == pytest.approx(PAUSE_MARGIN * 0.01)
 
 
 def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
     one = target()
     for number, seconds in enumerate((0.5, 0.9, 1.3, 1.9, 2.6)):  # each is a little longer than the timeout
-        one.state = Checked(100.0 * number, asked_at=100.0 * number)
+        one.state = IndirectCheck(100.0 * number, indirect_sent_at=100.0 * number)
         one.mark_alive(100.0 * number + seconds)
     assert one.failure_timeout(500.0, with_host=False) == pytest.approx(1.0)
     assert one.time_for_pauses(500.0, with_host=False) == pytest.approx(1.0 - 0.16)
@@ -421,7 +425,7 @@ def test_pauses_delay_a_failover_by_at_most_ten_failover_times() -> None:
 def test_a_pause_that_is_too_long_to_wait_for_delays_no_failover() -> None:
     one = target()
     one.timing = Timing.derive(0.02, 0.08)
-    one.state = Checked(100.0, asked_at=100.0, evidence=Evidence(100.0))
+    one.state = IndirectCheck(100.0, indirect_sent_at=100.0, evidence=Evidence(100.0))
     one.mark_alive(100.3)
     assert one.time_for_pauses(101.0, with_host=True) == 0
 
@@ -448,10 +452,10 @@ def test_the_next_deadline_of_a_silent_member(
     one = target()
     for sample in samples:
         one.add_rtt(sample)
-    one.state, one.pinged_at = Missing(silent_since), silent_since + after
+    one.state, one.pinged_at = AwaitingAck(silent_since), silent_since + after
     if doubted is not None:
         check = one.begin_check(silent_since + doubted)
-        check.until = check.asked_at + one.indirect_timeout(check, check.asked_at)
+        check.until = check.indirect_sent_at + one.indirect_timeout(check, check.indirect_sent_at)
     one.ping_at = 99.0
     assert one.next_deadline() == min(one.urgent_ping_at(), one.next_step_at())
 
@@ -462,7 +466,7 @@ def test_many_accusations_in_one_datagram_are_judged_in_turns() -> None:
     accused = [f"n{number}" for number in range(1, 9)]
     votes = [Suspect(1, name, f"n{number}") for name in accused for number in range(9, 41)]
     first = verdicts(core.handle_packet(votes, SENDER, 0.03))
-    assert len(first) <= DECISIONS
+    assert len(first) <= MAX_DECISIONS_PER_CALL
     later = verdicts([effect for _ in accused for effect in core.tick(0.03)])
     assert {name for _, name in first + later} == set(accused)
 

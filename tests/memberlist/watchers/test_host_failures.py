@@ -10,7 +10,7 @@ from memberlist.effects import Effect, SendPacket
 from memberlist.failover_time import DEFAULT_HOST_TIMING, VOTING_TIME
 from memberlist.testing import Simulation
 from memberlist.watchers.detector import COALESCING
-from memberlist.watchers.watched import MARGIN
+from memberlist.watchers.watched import PAUSE_MARGIN
 from memberlist.wire import codec
 from memberlist.wire.messages import Suspect
 from tests.memberlist.churn import agree
@@ -44,7 +44,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
     simulation = cluster(seed, 30, delegate=lambda _: Application())
     detectors = {name: simulation.hosts[name].core.detector for name in simulation.running}
     one, two, three = (
-        name for name, detector in detectors.items() if detector and "n1" in detector.monitored
+        name for name, detector in detectors.items() if detector and "n1" in detector.watched_names
     )
     others = set(simulation.running) - {"n1", one, two, three}
     must_act.append(max(others))
@@ -64,9 +64,9 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
         return suspicion
 
     def suspect(detector, now: float) -> list[Effect]:
-        monitored = detector._monitored["n1"]
-        monitored.note_ping(now)
-        return detector._suspect(monitored.member, monitored.suspect(monitored.begin_check(now), now), now)
+        watched = detector._watched["n1"]
+        watched.note_ping(now)
+        return detector._suspect(watched.member, watched.suspect(watched.begin_check(now), now), now)
 
     first, second = detectors[one], detectors[two]
     assert first is not None
@@ -74,7 +74,7 @@ def test_those_that_need_a_vote_get_it_first(seed: int) -> None:
     now = simulation.now
     assert voters(suspect(first, now)) == {two: [one], three: [one]}
     second.suspect_received(Suspect(simulation.hosts["n1"].core.table.me.incarnation, "n1", one), now)
-    silent = second._monitored["n1"]
+    silent = second._watched["n1"]
     assert voters(suspect(second, now)) == {must_act[0]: [two, one]}
     assert now < silent.state.vote_at < now + 0.02
     assert voters(second._vote_sender.send_to_all(silent.member, silent.state, now)) == {
@@ -140,9 +140,9 @@ def test_the_connection_to_an_unreachable_member_does_not_count(seed: int) -> No
     for name in simulation.running:
         detector = simulation.hosts[name].core.detector
         assert detector is not None
-        if name != "n1" and (monitored := detector._monitored.get("n1")) is not None:
-            assert monitored.suspected
-            assert not monitored.connected
+        if name != "n1" and (watched := detector._watched.get("n1")) is not None:
+            assert watched.suspected
+            assert not watched.connected
 
 
 @seeds
@@ -206,7 +206,9 @@ def test_after_one_or_two_longer_pauses_a_member_gets_more_time(seed: int, size:
     simulation.run(1.0)
     # The silence of a host that pauses so often proves nothing.  The next ping to the member counts.
     next_ping = (1 + COALESCING) * simulation.hosts["n0"].core.config.watch_interval
-    assert max(seen(simulation, Unreachable).values()) - at < next_ping + MARGIN * 0.15 + 2 * VOTING_TIME
+    assert (
+        max(seen(simulation, Unreachable).values()) - at < next_ping + PAUSE_MARGIN * 0.15 + 2 * VOTING_TIME
+    )
 
 
 @seeds

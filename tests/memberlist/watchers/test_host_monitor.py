@@ -28,7 +28,7 @@ def run(
     reports: list[tuple[float, HostReport]] = []
     while (now := monitor.due_at + lateness) <= until:
         due, silent = monitor.tick(now)
-        answered = [monitor.answered(address) for address in due if answers(address, now)]
+        answered = [monitor.reply_received(address) for address in due if answers(address, now)]
         reports += [(now, report) for report in (*silent, *answered) if report is not None]
     return reports
 
@@ -38,10 +38,10 @@ def test_a_host_is_reported_when_it_falls_silent_and_when_it_answers_again() -> 
     monitor.set_hosts(usual("a", "b"), 0.0)
     reports = run(monitor, 9.0, lambda address, now: address == "b" or not 1 < now < 2)
     assert [(report.address, report.state) for _, report in reports] == [
-        ("a", HostState.ANSWERS),
-        ("b", HostState.ANSWERS),
+        ("a", HostState.RESPONSIVE),
+        ("b", HostState.RESPONSIVE),
         ("a", HostState.SILENT),
-        ("a", HostState.ANSWERS),
+        ("a", HostState.RESPONSIVE),
     ]
     at, silent = reports[2]
     assert 1 < silent.since <= 1 + INTERVAL
@@ -52,9 +52,9 @@ def test_only_a_lost_ping_is_repeated_soon() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(usual("a", "b"), 0.0)
     monitor.tick(0.0)
-    monitor.answered("a")
+    monitor.reply_received("a")
     assert monitor.due_at == RETRY_INTERVAL
-    monitor.answered("b")
+    monitor.reply_received("b")
     assert monitor.due_at == INTERVAL
 
 
@@ -63,10 +63,10 @@ def test_ticks_may_be_left_out_while_all_hosts_answer() -> None:
     monitor.set_hosts(usual("a", "b"), 0.0)
     run(monitor, 2.0, lambda *_: True)
     monitor.tick(monitor.due_at)
-    monitor.answered("a")
-    before = monitor.all_answer
-    monitor.answered("b")
-    assert (before, monitor.all_answer) == (False, True)
+    monitor.reply_received("a")
+    before = monitor.are_all_responsive
+    monitor.reply_received("b")
+    assert (before, monitor.are_all_responsive) == (False, True)
     monitor.skip_to(100.0 + INTERVAL)
     ((at, report),) = run(monitor, 101.0, lambda address, _: address == "a")
     assert report == HostReport("b", HostState.SILENT, 100.0 + INTERVAL)
@@ -78,7 +78,7 @@ def test_one_lost_ping_is_not_reported() -> None:
     monitor.set_hosts(usual("a"), 0.0)
     pings = itertools.count()
     reports = run(monitor, 9.0, lambda *_: next(pings) % 5 != 4)
-    assert [report.state for _, report in reports] == [HostState.ANSWERS]
+    assert [report.state for _, report in reports] == [HostState.RESPONSIVE]
 
 
 def test_a_host_that_never_answers_is_not_reported_and_gets_few_pings() -> None:
@@ -110,7 +110,7 @@ def test_a_host_that_falls_silent_again_and_again_must_answer_for_longer() -> No
     monitor = HostMonitor()
     monitor.set_hosts(usual("a"), 0.0)
     reports = run(monitor, 1000.0, lambda _, now: now % 5 > 0.1)
-    assert [report.state for _, report in reports] == 4 * [HostState.ANSWERS, HostState.SILENT]
+    assert [report.state for _, report in reports] == 4 * [HostState.RESPONSIVE, HostState.SILENT]
 
 
 @given(st.floats(0.001, 5.0))
@@ -119,7 +119,7 @@ def test_time_in_which_this_process_did_not_run_does_not_count(pause: float) -> 
     monitor = HostMonitor()
     monitor.set_hosts(usual("a"), 0.0)
     run(monitor, 1.0, lambda *_: True)
-    monitor.answered("a")
+    monitor.reply_received("a")
     monitor.tick(monitor.due_at)
     assert monitor.tick(monitor.due_at + pause) == (["a"], [])
 
@@ -128,15 +128,15 @@ def test_a_late_process_still_notices_a_silent_host() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(usual("a"), 0.0)
     reports = run(monitor, 9.0, lambda _, now: now < 2, lateness=0.2)
-    assert [report.state for _, report in reports] == [HostState.ANSWERS, HostState.SILENT]
+    assert [report.state for _, report in reports] == [HostState.RESPONSIVE, HostState.SILENT]
 
 
 def test_only_monitored_hosts_are_reported() -> None:
     monitor = HostMonitor()
     monitor.set_hosts(usual("a"), 0.0)
-    assert monitor.answered("b") is None
-    assert monitor.refused("b") is None
-    assert monitor.refused("a") == HostReport("a", HostState.PORT_CLOSED)
+    assert monitor.reply_received("b") is None
+    assert monitor.port_unreachable_received("b") is None
+    assert monitor.port_unreachable_received("a") == HostReport("a", HostState.PORT_CLOSED)
     monitor.set_hosts(usual(), 1.0)
     assert monitor.due_at == float("inf")
 
@@ -146,7 +146,7 @@ def test_only_the_host_with_a_short_failover_time_gets_many_pings() -> None:
     monitor.set_hosts({"fast": FAST, **usual("usual")}, 0.0)
     reports = run(monitor, 10.0, lambda address, _: pings.update([address]) is None)
     assert pings == {"fast": pytest.approx(10 / 0.007, rel=0.1), "usual": pytest.approx(250, rel=0.05)}
-    assert {report.state for _, report in reports} == {HostState.ANSWERS}
+    assert {report.state for _, report in reports} == {HostState.RESPONSIVE}
 
 
 def test_jitter_does_not_cost_a_host_its_short_failover_time() -> None:
@@ -154,7 +154,7 @@ def test_jitter_does_not_cost_a_host_its_short_failover_time() -> None:
     monitor = HostMonitor()
     monitor.set_hosts({"a": FAST}, 0.0)
     reports = run(monitor, 100.5, lambda _, now: now < 1 or now % 1 > 0.018)
-    assert [report.state for _, report in reports[1:]] == 100 * [HostState.SILENT, HostState.ANSWERS]
+    assert [report.state for _, report in reports[1:]] == 100 * [HostState.SILENT, HostState.RESPONSIVE]
     assert all(at % 1 < 0.03 for at, _ in reports[1:])
 
 

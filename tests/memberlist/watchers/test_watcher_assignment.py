@@ -17,10 +17,10 @@ def computed(names: Iterable[str], reachable: Iterable[str], watchers: int) -> l
     """Compute the members that one member must watch, in the simplest way."""
     others = list(reachable)
 
-    def ahead(name: str) -> int:
+    def higher(name: str) -> int:
         return sum(rank(name, other) > rank(name, ME) for other in others if other != name)
 
-    return [name for name in names if ahead(name) < watchers]
+    return [name for name in names if higher(name) < watchers]
 
 
 @given(st.sets(st.text(min_size=1, max_size=5), min_size=5, max_size=12), st.integers(0, 100))
@@ -49,9 +49,9 @@ def test_any_changes_lead_to_the_same_assignment_as_a_new_computation(
 ) -> None:
     order = WatcherAssignment(ME, watchers)
     for present, reachable in history:
-        assert order.monitored(present, reachable) == computed(present, reachable, watchers)
-        assert order._ahead.keys() == set(present), "it stores results only for members"
-        assert all(len(ahead.names) <= watchers for ahead in order._ahead.values())
+        assert order.select_watched(present, reachable) == computed(present, reachable, watchers)
+        assert order._higher_ranked.keys() == set(present), "it stores results only for members"
+        assert all(len(higher.names) <= watchers for higher in order._higher_ranked.values())
 
 
 @given(st.lists(st.integers(0, len(NAMES) - 1), max_size=60), st.integers(1, 4))
@@ -63,7 +63,7 @@ def test_single_changes_lead_to_the_same_assignment_as_a_new_computation(
     for step in steps:
         name = NAMES[step]
         reachable = [n for n in reachable if n != name] if name in reachable else [*reachable, name]
-        assert order.monitored(NAMES, reachable) == computed(NAMES, reachable, watchers)
+        assert order.select_watched(NAMES, reachable) == computed(NAMES, reachable, watchers)
 
 
 def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -77,13 +77,13 @@ def test_a_change_among_a_thousand_members_costs_few_hashes(monkeypatch: pytest.
     monkeypatch.setattr(watcher_assignment, "rank", counted)
     names = [f"n{number}" for number in range(1000)]
     order = WatcherAssignment(ME, 3)
-    order.monitored(names, names)
+    order.select_watched(names, names)
     at_first, dearest = hashes, 0
     assert at_first > 10_000
     for gone in names[::50]:
         rest = [name for name in names if name != gone]
         for now in (rest, names):
             hashes = 0
-            order.monitored(now, now)
+            order.select_watched(now, now)
             dearest = max(dearest, hashes)
     assert dearest < at_first / 5

@@ -14,7 +14,7 @@ from memberlist.wire import stream
 from memberlist.wire.keyring import NONCE_SIZE
 from memberlist.wire.messages import PushNodeState, PushPull
 from memberlist.wire.packet import Wire
-from memberlist.wire.peer_forms import ALL, DOUBT, FIRST, MAX_PEERS, SHORT, PeerForms
+from memberlist.wire.peer_forms import ALL, FIRST, FORM_CHANGE_GRACE_PERIOD, MAX_PEERS, SHORT, PeerForms
 from tests.memberlist.local_members import at, config, names
 from tests.tools.waiting import PATIENCE, until
 
@@ -72,48 +72,48 @@ def test_a_large_message_in_the_second_form_is_read() -> None:
 def test_a_member_gets_the_form_in_which_it_writes() -> None:
     forms = PeerForms()
     assert forms.choose(PEER, 0.0) == ALL
-    forms.heard(PEER, 1, 0.0)
+    forms.record(PEER, 1, 0.0)
     assert forms.choose(PEER, 0.0) == (1,)
-    forms.heard(PEER, 0, 10.0)  # another program has started there, or a host repeats an old packet
+    forms.record(PEER, 0, 10.0)  # another program has started there, or a host repeats an old packet
     assert forms.choose(PEER, 10.0) == ALL
-    assert forms.choose(PEER, 10.0 + DOUBT) == FIRST
+    assert forms.choose(PEER, 10.0 + FORM_CHANGE_GRACE_PERIOD) == FIRST
 
 
 def test_repeated_packets_of_another_member_do_not_silence_a_member() -> None:
     forms = PeerForms()
-    forms.heard(PEER, 1, 0.0)
+    forms.record(PEER, 1, 0.0)
     for second in range(600):
-        forms.heard(PEER, 0, float(second))
+        forms.record(PEER, 0, float(second))
         assert 1 in forms.choose(PEER, float(second))
         if second % 20 == 0:
-            forms.heard(PEER, 1, float(second))
+            forms.record(PEER, 1, float(second))
 
 
 def test_a_member_that_reads_all_forms_gets_one_packet() -> None:
     forms = PeerForms()
-    forms.set_member(PEER, versatile=True)
+    forms.set_member(PEER, decrypts_all_forms=True)
     assert forms.choose(PEER, 0.0) == FIRST
     for form in (1, 0, 1):
-        forms.heard(PEER, form, 0.0)
+        forms.record(PEER, form, 0.0)
         assert forms.choose(PEER, 0.0) == (form,)
-    forms.set_member(PEER, versatile=False)  # an older version has started at this address
+    forms.set_member(PEER, decrypts_all_forms=False)  # an older version has started at this address
     assert forms.choose(PEER, 0.0) == ALL
 
 
 def test_only_a_member_that_knows_no_other_form_gets_the_short_one() -> None:
     forms = PeerForms()
-    forms.heard(PEER, 0, 0.0)
-    forms.heard(PEER, SHORT, 0.0)
+    forms.record(PEER, 0, 0.0)
+    forms.record(PEER, SHORT, 0.0)
     assert forms.choose(PEER, 0.0) == (*ALL, SHORT)
-    assert forms.choose(PEER, DOUBT) == (SHORT,)
-    forms.set_member(PEER, versatile=True)
-    assert forms.choose(PEER, DOUBT) == FIRST
+    assert forms.choose(PEER, FORM_CHANGE_GRACE_PERIOD) == (SHORT,)
+    forms.set_member(PEER, decrypts_all_forms=True)
+    assert forms.choose(PEER, FORM_CHANGE_GRACE_PERIOD) == FIRST
 
 
 def test_forged_addresses_fill_no_memory() -> None:
     forms = PeerForms()
     for number in range(MAX_PEERS + 10):
-        forms.heard(("10.0.0.1", number), 1, 0.0)
+        forms.record(("10.0.0.1", number), 1, 0.0)
     assert forms.choose(("10.0.0.1", MAX_PEERS - 1), 0.0) == (1,)
     assert forms.choose(("10.0.0.1", MAX_PEERS + 1), 0.0) == ALL
 

@@ -173,10 +173,10 @@ def test_a_node_that_is_cut_off_from_a_large_cluster_takes_no_vips_and_watches_n
     cluster = LargeCluster(60, 60)
     victim, before = cluster.find_victim(set()), dict(cluster.places)
     own = {vip for vip, node in before.items() if node == victim}
-    watched = cluster.hosts[victim].core.detector.monitored
+    watched = cluster.hosts[victim].core.detector.watched_names
     cluster.happen("cut off", victim, 0.9)
     assert cluster.speakers[victim].answering.keys() == own
-    assert cluster.hosts[victim].core.detector.monitored == watched
+    assert cluster.hosts[victim].core.detector.watched_names == watched
     cluster.happen("nothing", "", 3.0)
     assert all(len(cluster.answering(vip)) == 1 for vip in before)
     assert all(cluster.places[vip] == node for vip, node in before.items() if node != victim)
@@ -224,7 +224,7 @@ def test_a_member_that_reaches_few_others_does_not_watch_all():
     for entry in list(core.table.others())[1:]:
         entry.unreachable = True
     core.tick(core.detector.next_deadline())
-    assert len(core.detector.monitored) == MAX_WATCHED
+    assert len(core.detector.watched_names) == MAX_WATCHED
 
 
 @pytest.mark.parametrize(
