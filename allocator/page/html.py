@@ -15,9 +15,9 @@ from typing import Final
 
 from allocator.page import timeline
 from allocator.page.elements import Row, folded, node, section, table, tag
-from crier.diagnosis.health import EXPLANATIONS
 from crier.diagnosis.lines import ControllerLine, FamilyLine, NodeLine, PoolLine, count_text
 from crier.diagnosis.overview import Overview, Problem
+from crier.diagnosis.verdict import EXPLANATIONS
 from crier.diagnosis.vips import VipLine
 from crier.ops.text import escape
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from bgp_lite.errors import Explanation
-from crier.diagnosis.health import RouteFault
-from crier.diagnosis.sentences import read_session_error
+from crier.diagnosis.legacy_messages import read_session_error
+from crier.diagnosis.observations import RouteFault
 from crier.inspect.cluster import Speaker
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.kube.model.states import ServiceBgpStatus

@@ -95,9 +95,9 @@ def _is_explained(effect: Finding, causes: Mapping[Subject, int]) -> bool:
     The cause for one of its addresses must not hide the others.
     """
     unexplained = {subject.kind for subject in effect.subjects if subject not in causes}
-    if {subject.kind for subject in causes} - unexplained:
-        return True
-    return bool(effect.suspects) and causes.keys() >= {*effect.suspects}
+    fully_explained_kinds = {subject.kind for subject in causes} - unexplained
+    explains_all_suspects = bool(effect.suspects) and causes.keys() >= {*effect.suspects}
+    return bool(fully_explained_kinds) or explains_all_suspects
 
 
 def _add_effect(cause: Finding, effect: Finding) -> Finding:

@@ -7,7 +7,7 @@ from dataclasses import astuple, dataclass, replace
 from types import MappingProxyType
 from typing import Final
 
-from crier.diagnosis.sentences import read_announcement
+from crier.diagnosis.legacy_messages import read_announcement
 from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY
 
@@ -63,8 +63,7 @@ def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType(
 
 def _read_starts(events: Iterable[Event], owners: Mapping[str, str]) -> list[Move]:
     """Return each time that a node began to announce a Service, the oldest first."""
-    starts: list[tuple[int, Move]] = []
-    """The moves, each with the resource version of its Event."""
+    starts: list[tuple[int, Move]] = []  # each with the resource version of its Event
     last_second: dict[str, str] = {}
     for event in events:
         found = read_announcement(event) if event.reason == BEGAN else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crier.diagnosis.sentences import read_summary
+from crier.diagnosis.legacy_messages import read_summary
 from crier.election.own_addresses import find_own_addresses
 from crier.inspect.cluster import ClusterState
 from crier.kube.model.pool import PoolIndex, read_pools
@@ -21,7 +21,8 @@ FIGHT: Final = 15.0
 def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
     """Return these Services, by `namespace/name`, with what the controller says about it."""
     since, just = (format_time(cluster.at - seconds) for seconds in (RECENT, FIGHT))
-    if read_pools(cluster.pools.values())[1]:  # the programs use an earlier version, with unknown addresses
+    _, pool_errors = read_pools(cluster.pools.values())
+    if pool_errors:  # the controller uses an earlier version of that pool, whose addresses are unknown here
         since = just
     found: dict[str, str] = {}
     for event in cluster.events:

@@ -7,8 +7,8 @@ from itertools import chain
 from typing import Final
 
 from crier.diagnosis.finding import Finding
+from crier.diagnosis.legacy_messages import read_mistake
 from crier.diagnosis.obstacles import Fix
-from crier.diagnosis.sentences import read_mistake
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import Mistake
 from crier.kube.model.advertisement import AdvertisementSpecWire, read_l2_advertisements
@@ -43,18 +43,18 @@ def find_refused(cluster: ClusterState) -> list[Mistake]:
 
 
 def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
-    """Read pools and L2Advertisements as the programs do.  Only speakers know the other mistakes."""
-    own = {
-        POOL: read_pools(cluster.pools.values())[1],
-        LAYER2: read_l2_advertisements(cluster.l2_advertisements)[1],
-    }
-    found = [Mistake(text, kind, find_object(text)) for kind, texts in own.items() for text in texts]
-    told = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
-    found += chain.from_iterable(told.values())
+    """Validate pools and L2Advertisements here, and add the other mistakes, which only speakers know."""
+    _, pool_errors = read_pools(cluster.pools.values())
+    _, layer2_errors = read_l2_advertisements(cluster.l2_advertisements)
+    found = [Mistake(text, POOL, find_object(text)) for text in pool_errors]
+    found += [Mistake(text, LAYER2, find_object(text)) for text in layer2_errors]
+    reported = {node: each.mistakes for node, each in cluster.documents.items() if each.mistakes is not None}
+    found += chain.from_iterable(reported.values())
     if any(each.document for each in cluster.controllers):
-        told[""] = ()  # its state names no node, and has only the mistakes in pools
-    older = (state for state in cluster.states if state.problems and state.node not in told)
-    return found or [read_mistake(state.problems, cluster) for state in older]
+        reported[""] = ()  # the controller's ConfigurationState names no node, and has only mistakes in pools
+    # MetalLB and older speakers report their mistakes only in a ConfigurationState.
+    legacy_states = (state for state in cluster.states if state.problems and state.node not in reported)
+    return found or [read_mistake(state.problems, cluster) for state in legacy_states]
 
 
 def explain_refused(mistake: Mistake, namespace: str) -> Finding:

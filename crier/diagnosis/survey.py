@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from crier.diagnosis.finding import Finding
@@ -65,12 +65,15 @@ class Rule:
         return (replace(finding, check=finding.check or self.name) for finding in found)
 
 
-def check(name: str, well: str = "", *needs: str) -> Callable[[Callable[[Survey], Iterable[Finding]]], Rule]:
+def check(
+    name: str, *, ok: str = "", needs: Sequence[str] = ()
+) -> Callable[[Callable[[Survey], Iterable[Finding]]], Rule]:
     """Declare a function of a module in `checks` as a check.
 
     Args:
-        name: see `Finding.check`.
-        well: what `crier doctor` says if the function finds nothing.
-        needs: without these inputs it is skipped: resources, `speakers` for `/status`, `hosts` for `/host`.
+        name: the check's name in `crier doctor`.
+        ok: what `crier doctor` prints if the function finds nothing.
+        needs: the inputs without which the check is skipped: plural names of API resources, `speakers` for
+            the speakers' `/status` documents, and `hosts` for their `/host` documents.
     """
-    return lambda find: Rule(name, well, needs, find)
+    return lambda find: Rule(name, ok, tuple(needs), find)

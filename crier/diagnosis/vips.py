@@ -12,11 +12,14 @@ import msgspec
 from crier.diagnosis.admission import Admission, Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, merge_peers, planned_peers
 from crier.diagnosis.finding import Finding, Symptom
-from crier.diagnosis.health import Health, Observations, Verdict, judge, kube_proxy_problem
+from crier.diagnosis.health import judge
+from crier.diagnosis.kube_proxy import kube_proxy_problem
+from crier.diagnosis.legacy_messages import read_fix, read_remedy
+from crier.diagnosis.observations import Observations
 from crier.diagnosis.obstacles import BGP_FIXES, Fix, complete, explain_endpoints
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.refused import find_refused, find_refused_cause
-from crier.diagnosis.sentences import read_fix, read_remedy
+from crier.diagnosis.verdict import Health, Verdict
 from crier.election.cluster_state import group_by_service
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (

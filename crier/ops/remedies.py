@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 
 class Remedy(NamedTuple):
@@ -47,3 +47,6 @@ def edit_service(key: str) -> str:
 def watch_packets(words: str, node: str, *condition: str) -> Remedy:
     """Return the remedy that shows some packets on a node.  `condition`: the words of tcpdump's filter."""
     return Remedy(f"{words}; on {node}", shell("tcpdump", "-eni", "any", *condition))
+
+
+DOCTOR: Final = shell("crier", "doctor")

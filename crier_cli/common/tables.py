@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crier.diagnosis.health import since
 from crier.diagnosis.history import Move
 from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
-from crier.ops.text import some
+from crier.ops.text import since, some
 from crier_cli.common.output import Styled, Table
 
 # colour only repeats the meaning of the word, because some readers cannot see it

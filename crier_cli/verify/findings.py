@@ -9,11 +9,10 @@ from typing import Final
 from crier.diagnosis.checks.gossip import members
 from crier.diagnosis.checks.programs import balancing, speakers
 from crier.diagnosis.finding import Finding, step
-from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BgpPlacement
-from crier.ops.remedies import Remedy, shell, watch_packets
+from crier.ops.remedies import DOCTOR, Remedy, shell, watch_packets
 from crier.ops.text import some
 from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target

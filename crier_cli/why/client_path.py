@@ -11,15 +11,15 @@ import msgspec
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.return_path import find_asymmetry, find_interfaces
+from crier.diagnosis.conflicts import other_host
 from crier.diagnosis.finding import Finding, Symptom, named, step
-from crier.diagnosis.health import other_host, since
 from crier.diagnosis.vips import VipLine, find_addresses
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
-from crier.ops.text import some
+from crier.ops.text import since, some
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.steps import StepName

@@ -7,9 +7,8 @@ from itertools import product
 from typing import Final, Literal, NamedTuple
 
 from crier.diagnosis.finding import Finding, Grade, Symptom
-from crier.diagnosis.health import DOCTOR
 from crier.inspect.lan_document import ClientFlows
-from crier.ops.remedies import Remedy, shell
+from crier.ops.remedies import DOCTOR, Remedy, shell
 from crier.ops.text import some
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.service_path import ServicePath

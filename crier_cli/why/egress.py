@@ -11,12 +11,11 @@ from msgspec.structs import asdict
 
 from crier.diagnosis.checks.egress import OF_OTHER_PODS, asks_for_egress, find_pod_nodes
 from crier.diagnosis.finding import Finding, Symptom, step
-from crier.diagnosis.health import since
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
-from crier.ops.text import some
+from crier.ops.text import since, some
 from crier_cli.common.output import Table
 from crier_cli.why.steps import StepName
 

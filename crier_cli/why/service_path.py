@@ -12,9 +12,9 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
+from crier.diagnosis.conflicts import DUPLICATES
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
-from crier.diagnosis.health import DUPLICATES
 from crier.diagnosis.history import moves
 from crier.diagnosis.obstacles import count_pods, explain_endpoints, find_obstacle
 from crier.diagnosis.refused import explain_refused, find_refused, may_concern

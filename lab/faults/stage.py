@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from crier.diagnosis.sentences import read_remedy
+from crier.diagnosis.legacy_messages import read_remedy
 from lab.cluster import Cluster
 from lab.errors import LabError
 from lab.host import netns

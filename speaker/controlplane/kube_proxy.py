@@ -9,7 +9,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias
 import h11
 import trio
 
-from crier.diagnosis.health import kube_proxy_problem
+from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.inspect.speaker_documents import KubeProxyStatus
 from crier.ops.clock import unix_time
 from crier.ops.hold_down import HoldDown

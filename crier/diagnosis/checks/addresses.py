@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from crier.diagnosis.conflicts import DUPLICATES, free_address, other_host
 from crier.diagnosis.finding import Finding, Subject, Symptom, join, named
-from crier.diagnosis.health import DUPLICATES, free_address, other_host
+from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overwritten import find_overwritten
-from crier.diagnosis.sentences import read_remedy
 from crier.diagnosis.spread import uneven_vips
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
@@ -27,7 +27,7 @@ UNEVEN_SHARE: Final = 10
 """Uneven VIPs are reported if `crier rebalance` would move at least one of this many."""
 
 
-@check("answers", "every address is announced as it should be", "services")
+@check("answers", ok="every address is announced as it should be", needs=["services"])
 def answers(survey: Survey) -> Iterator[Finding]:
     yield from (finding for finding in _by_cause(survey) if finding.check != DUPLICATES)
 
@@ -60,7 +60,7 @@ def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
     return named("Address", *(vip.address for vip in vips)) + named("Service", *services)
 
 
-@check(DUPLICATES, "no address is used twice", "services")
+@check(DUPLICATES, ok="no address is used twice", needs=["services"])
 def duplicates(survey: Survey) -> Iterator[Finding]:
     cluster, vips = survey.cluster, survey.cluster.vips
     yield from (finding for finding in _by_cause(survey) if finding.check == DUPLICATES)
@@ -97,7 +97,7 @@ def _other_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
                     yield vip.address, replace(host, text=str(host))
 
 
-@check("cluster-networks", "", "services")
+@check("cluster-networks", needs=["services"])
 def cluster_networks(survey: Survey) -> Iterator[Finding]:
     """Find pools that overlap the range of the pods, or that of the cluster IPs."""
     cluster, pools = survey.cluster, survey.index
@@ -116,7 +116,7 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
         yield Finding("warning", f"pool {name} overlaps {some(found)}", remedy, grade="seen")
 
 
-@check("services", "every Service of type LoadBalancer has an address", "services")
+@check("services", ok="every Service of type LoadBalancer has an address", needs=["services"])
 def waiting(survey: Survey) -> Iterator[Finding]:
     cluster, refusals, unexplained = survey.cluster, _find_refusals(survey), _explain_waiting(survey)
     keys = sorted(

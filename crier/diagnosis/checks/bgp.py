@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple
 
 from bgp_lite.errors import Explanation
 from crier.diagnosis.bgp_routes import ESTABLISHED, describe, session_problem
 from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
-from crier.diagnosis.sentences import read_session_error
+from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, edit, watch_packets
@@ -17,8 +17,16 @@ from crier.ops.text import some
 
 BGP_PACKETS: Final = ("tcp", "port", "179")
 BFD_PACKETS: Final = ("udp", "port", "3784", "or", "4784")
-Fault: TypeAlias = tuple[str, str, str, Explanation]
-"""The node, the BGPPeer, what is wrong, and the speaker's reason."""
+
+
+class SessionFault(NamedTuple):
+    """What is wrong with the BGP session between one node and one BGPPeer."""
+
+    node: str
+    peer: str
+    problem: str
+    error: Explanation
+    """The speaker's explanation, with its remedy."""
 
 
 @check("bgp")
@@ -34,11 +42,13 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
     found = list(_find_sessions(survey))
     working = {session.peer for _, session, _ in found if not session_problem(session)}
     failed = [
-        (node, session.peer, problem, session.error or read_session_error(session.last_error, addresses))
+        SessionFault(
+            node, session.peer, problem, session.error or read_session_error(session.last_error, addresses)
+        )
         for node, session, addresses in found
         if (problem := session_problem(session))
     ]
-    for finding in _join(survey, sorted(failed, key=lambda fault: not fault[3].remedy)):
+    for finding in _join(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
         severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
         yield replace(finding, severity=severity, symptom=Symptom.SILENCE, explains=Symptom.NO_ROUTE)
 
@@ -46,7 +56,9 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
 def _find_held(survey: Survey) -> Iterator[Finding]:
     fix = Explanation(remedy="repair the session of the node that got the new settings")
     held = (
-        (node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix)
+        SessionFault(
+            node, each.peer, f"the session with {each.peer} keeps its old settings, because {each.held}", fix
+        )
         for node, each, _ in _find_sessions(survey)
         if each.held
     )
@@ -56,7 +68,7 @@ def _find_held(survey: Survey) -> Iterator[Finding]:
 @check("bfd")
 def bfd(survey: Survey) -> Iterator[Finding]:
     failed = (
-        (
+        SessionFault(
             node,
             each.peer,
             f"the session with {each.peer}: BFD is {each.bfd}",
@@ -96,7 +108,7 @@ def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tup
 
 
 def _join(
-    survey: Survey, faults: Iterable[Fault], packets: tuple[str, ...] = BGP_PACKETS
+    survey: Survey, faults: Iterable[SessionFault], packets: tuple[str, ...] = BGP_PACKETS
 ) -> Iterator[Finding]:
     """Yield a warning for each error, with all nodes that have it.  It names the addresses of all of them.
 

@@ -28,7 +28,7 @@ _BLOCKED: Final = Symptom.NO_PORT | Symptom.NO_POD
 _SNAT: Final = "SNATs clients to the node's address, or with an overlay to one of the pod range"
 
 
-@check("crds", "all CRDs are installed")
+@check("crds", ok="all CRDs are installed")
 def kinds(survey: Survey) -> Iterator[Finding]:
     if missing := survey.cluster.unknown_kinds:
         remedy = Remedy("install Crier's CRDs", shell("kubectl", "apply", "-k", "manifests/crds"))
@@ -49,12 +49,14 @@ def objects(survey: Survey) -> Iterator[Finding]:
         yield Finding("error", f"is invalid: {why}", remedy, grade="follows", about=str(each))
 
 
-@check("configuration", "controller and speakers use all pools and advertisements", "ipaddresspools")
+@check(
+    "configuration", ok="controller and speakers use all pools and advertisements", needs=["ipaddresspools"]
+)
 def mistakes(survey: Survey) -> Iterator[Finding]:
     return (explain_refused(each, survey.namespace) for each in find_refused(survey.cluster))
 
 
-@check("pools", "", "ipaddresspools")
+@check("pools", needs=["ipaddresspools"])
 def pools(survey: Survey) -> Iterator[Finding]:
     if not survey.pools and survey.cluster.surroundings.has_old_configuration:
         remedy, about = Remedy(OLD_CONFIG_MAP_FIX), "ConfigMap config"
@@ -77,7 +79,7 @@ def pools(survey: Survey) -> Iterator[Finding]:
             )
 
 
-@check("advertisements", "", "ipaddresspools", "l2advertisements", "bgpadvertisements")
+@check("advertisements", needs=["ipaddresspools", "l2advertisements", "bgpadvertisements"])
 def advertisements(survey: Survey) -> Iterator[Finding]:
     cluster, used = survey.cluster, {vip.pool for vip in survey.vips}
     layer2 = read_l2_advertisements(cluster.l2_advertisements)[0]
@@ -85,12 +87,11 @@ def advertisements(survey: Survey) -> Iterator[Finding]:
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
             remedy = complete(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
-            yield Finding(
-                "hint", text, remedy, grade="follows", is_effect=name in used
-            )  # then `answers` has it
+            # If the pool has a VIP, the check `answers` reports the same fault as an error.
+            yield Finding("hint", text, remedy, grade="follows", is_effect=name in used)
 
 
-@check("namespace", "all configuration is in Crier's namespace", "other namespaces")
+@check("namespace", ok="all configuration is in Crier's namespace", needs=["other namespaces"])
 def other_namespaces(survey: Survey) -> Iterator[Finding]:
     ours = survey.namespace
     for each in survey.cluster.surroundings.misplaced:
@@ -99,7 +100,7 @@ def other_namespaces(survey: Survey) -> Iterator[Finding]:
         yield Finding("warning", text, remedy, grade="follows")
 
 
-@check("annotations", "every annotation for the load balancer is known", "annotations")
+@check("annotations", ok="every annotation for the load balancer is known", needs=["annotations"])
 def annotations_(survey: Survey) -> Iterator[Finding]:
     yield from join("Service", _find_useless_annotations(survey))
     for name, node in sorted(survey.cluster.nodes.items()):
@@ -112,7 +113,7 @@ def annotations_(survey: Survey) -> Iterator[Finding]:
             )
 
 
-@check("external-ips", "", "annotations")
+@check("external-ips", needs=["annotations"])
 def external_ips(survey: Survey) -> Iterator[Finding]:
     """Find addresses in spec.externalIPs that neither Crier nor a node answers for."""
     cluster = survey.cluster
@@ -141,8 +142,8 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 @check(
     "network-policy",
-    "no NetworkPolicy blocks the clients of a Service (policies of network plugins are not read)",
-    "networkpolicies",
+    ok="no NetworkPolicy blocks the clients of a Service (policies of network plugins are not read)",
+    needs=["networkpolicies"],
 )
 def network_policies(survey: Survey) -> Iterator[Finding]:
     admissions = Admissions(survey.cluster)
@@ -188,5 +189,6 @@ def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding
 def _find_admitted_sources(survey: Survey, admissions: Admissions, admission: Admission) -> tuple[bool, ...]:
     """Return whether the policies admit the nodes' addresses, and whether they admit the pod range."""
     nodes = [address for node in survey.cluster.nodes.values() for address in node.internal_ips]
-    pods = admissions.find_pod_addresses(admission.service)
-    return not nodes or any(map(admission.may_admit, nodes)), any(map(admission.may_admit, pods))
+    admits_nodes = not nodes or any(map(admission.may_admit, nodes))
+    admits_pods = any(map(admission.may_admit, admissions.find_pod_addresses(admission.service)))
+    return admits_nodes, admits_pods

@@ -197,7 +197,8 @@ def _compare_nodes(
     gateway = next((each for each in gateways.values() if each and each.state == "active"), None)
     for node, servers in silent.items():
         text = f"on {node}: connections from {vip.address} to {some(servers)} get no reply"
-        if gateway and gateways[node] is None and reports[node].reply_age is None and not dead >= {*servers}:
+        gets_no_replies = reports[node].reply_age is None
+        if gateway and gateways[node] is None and gets_no_replies and not dead.issuperset(servers):
             text += f", and the node has no interface to the pool's gateway {gateway.gateway}"
             words = "run its pods only on nodes of that network, or connect this node to it"
             return Finding("error", text, Remedy(words), grade="follows")
@@ -220,8 +221,8 @@ def _find_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
     # A known cause comes before the silence that it causes.
-    order = sorted(reports, key=lambda pair: (pair[0], pair[1] == "no_replies", pair[1]))
-    return ((key, _explain(survey, key, reports[key, kind])) for key, kind in order)
+    for key, _, kind in sorted((key, kind == "no_replies", kind) for key, kind in reports):
+        yield key, _explain(survey, key, reports[key, kind])
 
 
 def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> Finding:
@@ -248,20 +249,28 @@ def _has_replies(report: EgressService) -> bool:
 
 
 def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) -> Severity:
-    """Return "error" if flows fail or have the wrong source."""
+    """Return "error" if a problem of this kind makes flows fail or leave with the wrong source address."""
     if kind in OF_OTHER_PODS:
-        has_senders = any(each.pods or each.waiting for each in _list_reports(survey) if each.service == key)
-        return "warning" if has_senders else "error"
-    if kind in _OF_RECEIVERS and all(vip.is_only_routed for vip, _ in survey.verdicts if key in vip.services):
-        # A speaker does not know to which nodes the routers send its replies.
-        services = (each for each in _list_reports(survey, nodes) if each.service == key)
-        reports = [address for each in services for address in each.addresses]
-        # A server that replies to no node is down, if others in its network reply.
-        silent = [{*each.unreplied} for each in reports]
-        down = set.intersection(*silent) if len(silent) > 1 else set()
-        has_losses = any(map(_list_unanswered, reports)) or any(each - down for each in silent)
-        return "error" if has_losses else "warning"
+        reports = (each for each in _list_reports(survey) if each.service == key)
+        has_pods_with_snat = any(each.pods or each.waiting for each in reports)
+        return "warning" if has_pods_with_snat else "error"
+    if kind in _OF_RECEIVERS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
+        # With BGP, a speaker does not know to which nodes the routers send the replies.  They may never use
+        # the faulty node.
+        return "error" if _loses_replies(survey, key, nodes) else "warning"
     return "error" if kind in _BREAKING else "warning"
+
+
+def _loses_replies(survey: Survey, key: str, nodes: Iterable[str]) -> bool:
+    """Return whether the Service's pods on these nodes miss replies that a dead server does not explain."""
+    services = (each for each in _list_reports(survey, nodes) if each.service == key)
+    reports = [address for each in services for address in each.addresses]
+    if any(map(_list_unanswered, reports)):
+        return True
+    # Each server without a reply has a neighbor that replies.  The server is down if all nodes miss it.
+    unreplied = [set(each.unreplied) for each in reports]
+    dead_servers = set.intersection(*unreplied) if len(unreplied) > 1 else set()
+    return any(servers - dead_servers for servers in unreplied)
 
 
 def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) -> tuple[Grade, Remedy]:

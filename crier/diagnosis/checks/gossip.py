@@ -14,10 +14,9 @@ from typing import Final, TypeAlias
 
 from crier.diagnosis.checks.links import find_clones, leads_to_speakers
 from crier.diagnosis.finding import Finding, Grade, Symptom, join, named, step
-from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import PortCheck
-from crier.ops.remedies import Remedy, kubectl, shell, watch_packets
+from crier.ops.remedies import DOCTOR, Remedy, kubectl, shell, watch_packets
 from crier.ops.text import some
 
 Pair: TypeAlias = tuple[str, str]
@@ -29,17 +28,18 @@ JOIN_TIME: Final = 30.0
 """Seconds after its start until a speaker must have opened its port, and must reach the others."""
 
 
-@check("gossip", "the speakers that answer reach each other", "speakers")
+@check("gossip", ok="the speakers that answer reach each other", needs=["speakers"])
 def members(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers say themselves: why gossip does not run, and whom they do not reach."""
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     closed, running = [], set()
     for node, document in survey.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
-        if why and not 0 < uptime < OPEN_TIME:
+        is_opening_port, is_joining = 0 < uptime < OPEN_TIME, 0 < uptime < JOIN_TIME
+        if why and not is_opening_port:
             text, explains = f"its gossip does not run: {why}", Symptom.SPLIT | Symptom.NO_ANSWER
             closed.append((node, Finding("error", text, remedy, grade="seen", explains=explains)))
-        elif not 0 < uptime < JOIN_TIME:
+        elif not is_joining:
             running.add(node)
     yield from join("Node", closed)
     for node, others in sorted(_find_apart(survey, running).items()):
@@ -77,7 +77,7 @@ def _explain_apart(survey: Survey, node: str, others: list[str]) -> Finding:
     return replace(finding, remedy=look, ruled_out=("closed ports", "other keys", "a smaller MTU"))
 
 
-@check("gossip-tcp", "", "hosts")
+@check("gossip-tcp", needs=["hosts"])
 def ports(survey: Survey) -> Iterator[Finding]:
     """Judge the tests between speakers that say that their gossip runs.  Other checks explain the rest."""
     reports = _select_reports(survey)
@@ -131,13 +131,9 @@ def _check_keys(survey: Survey, reports: Reports, foreign: Collection[Pair]) -> 
     """Find the speakers whose gossip key differs from that of most others."""
     if not foreign:
         return
-    groups = {node: {node} for pair in reports for node in pair}
-    for (one, other), port in reports.items():
-        if not port.tcp and not port.other_key and groups[one] is not groups[other]:
-            groups[one] |= groups[other]
-            groups |= dict.fromkeys(groups[other], groups[one])
-    apart = sorted({(*sorted(groups[node]),) for node in {*chain(*foreign)}})
-    most, *others = sorted(apart, key=len, reverse=True)
+    same_key = _group_by_key(reports)
+    groups = sorted({tuple(sorted(same_key[node])) for node in chain(*foreign)})
+    most, *others = sorted(groups, key=len, reverse=True)
     words = "let a new pod read the Secret memberlist (if you have just changed it, wait two minutes instead)"
     for nodes in others:
         text = f"the gossip key of {some(nodes)} is not that of {some(most)}, so they ignore each other"
@@ -145,13 +141,27 @@ def _check_keys(survey: Survey, reports: Reports, foreign: Collection[Pair]) -> 
         yield _fault("gossip-key", text, Remedy(words, command), [*nodes], "seen")
 
 
+def _group_by_key(reports: Reports) -> dict[str, set[str]]:
+    """Return for each node the nodes that have the same gossip key, as successful tests over TCP show."""
+    groups = {node: {node} for pair in reports for node in pair}
+    for (source, target), port in reports.items():
+        if not port.tcp and not port.other_key and groups[source] is not groups[target]:
+            groups[source] |= groups[target]
+            groups |= dict.fromkeys(groups[target], groups[source])
+    return groups
+
+
 def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
     """Find the direction in which packets get lost.  `cut`: pairs without an answer on any port."""
     senders = {pair: _find_unheard(*pair, reports) for pair in cut}
-    for first, second in _group(pair for pair, sender in senders.items() if sender == pair[0]):
+    one_way = [(source, target) for (source, target), sender in senders.items() if sender == source]
+    both_ways = [
+        (source, target) for source, target in cut if not senders[source, target] and source < target
+    ]
+    for first, second in _group(one_way):
         text = f"packets from {some(first)} do not reach {some(second)}, but the return path works"
         yield _explain_path(reports, text, first, second)
-    for first, second in _group(pair for pair, sender in senders.items() if not sender and pair[0] < pair[1]):
+    for first, second in _group(both_ways):
         text = f"no packet arrives between {some(first)} and {some(second)}"
         yield _explain_path(reports, text, first, second)
 

@@ -52,7 +52,7 @@ def unreported(survey: Survey) -> Iterator[Finding]:
         yield Finding("skipped", why)
 
 
-@check("kube-proxy", "", "hosts")
+@check("kube-proxy", needs=["hosts"])
 def strict_arp(survey: Survey) -> Iterator[Finding]:
     modes = {node: mode for node, host in survey.hosts.items() if (mode := _find_proxy_mode(survey, host))}
     loose = _find_answering_for_all(survey)
@@ -93,7 +93,7 @@ def _is_strict(host: HostDocument) -> bool:
     return host.sysctl("all", "arp_ignore") >= 1 and host.sysctl("all", "arp_announce") >= 2
 
 
-@check("rp_filter", "no node drops packets because of reverse path filtering", "hosts")
+@check("rp_filter", ok="no node drops packets because of reverse path filtering", needs=["hosts"])
 def rp_filter(survey: Survey) -> Iterator[Finding]:
     """Find strict filters on nodes with several networks.  Most of them never drop a packet."""
     dropping: dict[str, str] = {}
@@ -141,15 +141,18 @@ def _find_strict_interfaces(host: HostDocument) -> list[str]:
         if interface.up and interface.name != "lo" and not _CONTAINER_INTERFACE.match(interface.name)
     ]
     everywhere = host.sysctl("all", "rp_filter")
-    return [name for name in names if len(names) > 1 and max(everywhere, host.sysctl(name, "rp_filter")) == 1]
+    # The kernel uses the larger of both values.  1 is the strict mode of RFC 3704.
+    strict = [name for name in names if max(everywhere, host.sysctl(name, "rp_filter")) == 1]
+    return strict if len(names) > 1 else []
 
 
-@check("clock", f"all clocks agree within {CLOCK_WARNING:g} s", "hosts")
+@check("clock", ok=f"all clocks agree within {CLOCK_WARNING:g} s", needs=["hosts"])
 def clocks(survey: Survey) -> Iterator[Finding]:
     skews = {each.node: each.skew for each in survey.cluster.speakers if each.skew is not None}
     wrong = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_WARNING}
     set_ntp = shell("timedatectl", "set-ntp", "true")
-    if len(wrong) == len(skews) > 1 and max(wrong.values()) - min(wrong.values()) <= CLOCK_WARNING:
+    all_differ = len(wrong) == len(skews) > 1
+    if all_differ and max(wrong.values()) - min(wrong.values()) <= CLOCK_WARNING:
         text = f"the nodes' clocks agree, but differ from this machine's by {min(wrong.values()):+.1f} s"
         yield Finding("note", text, grade="seen")
         return
@@ -160,7 +163,7 @@ def clocks(survey: Survey) -> Iterator[Finding]:
         yield Finding(severity, text, remedy, named("Node", node), grade="seen")
 
 
-@check("interfaces", "each node announces only on its own networks", "hosts")
+@check("interfaces", ok="each node announces only on its own networks", needs=["hosts"])
 def interfaces(survey: Survey) -> Iterator[Finding]:
     remedy = Remedy("correct its ConfigMap", edit("configmap", survey.namespace, "metallb-excludel2"))
     found = []
@@ -203,7 +206,7 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
     return {network: routes for network, routes in networks.items() if network.num_addresses > 1}
 
 
-@check("routes", "every VIP is in a subnet of the nodes that may announce it", "hosts")
+@check("routes", ok="every VIP is in a subnet of the nodes that may announce it", needs=["hosts"])
 def routes_back(survey: Survey) -> Iterator[Finding]:
     """Find VIPs outside the subnets of the nodes that may announce them in layer 2."""
     subnets = survey.cluster.gateway_subnets
@@ -285,7 +288,7 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
     )
 
 
-@check("routed-subnet", "", "hosts")
+@check("routed-subnet", needs=["hosts"])
 def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
     """Find addresses that only BGP announces, although they are in a subnet of the nodes."""
     if _find_answering_for_all(survey):
@@ -311,7 +314,7 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
             )
 
 
-@check("subnets", "no VIP has a special meaning in its subnet", "hosts")
+@check("subnets", ok="no VIP has a special meaning in its subnet", needs=["hosts"])
 def subnet_edges(survey: Survey) -> Iterator[Finding]:
     """Find VIPs and pool addresses that are the network, broadcast or anycast address of a node's subnet."""
     vips = survey.cluster.vips
@@ -337,7 +340,7 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
 
 
-@check("realtime", "no speaker was refused real-time priority", "hosts")
+@check("realtime", ok="no speaker was refused real-time priority", needs=["hosts"])
 def realtime(survey: Survey) -> Iterator[Finding]:
     remedy = Remedy(
         "give the speaker CAP_SYS_NICE; if it has it, the kernel gives pods none (CONFIG_RT_GROUP_SCHED), "

@@ -23,7 +23,7 @@ def _set(settings: dict[str, int]) -> Remedy:
     return Remedy("add this to sysctl.conf, and run it, on each of these nodes", command)
 
 
-@check("forwarding", "every node forwards packets to its pods", "hosts")
+@check("forwarding", ok="every node forwards packets to its pods", needs=["hosts"])
 def forwarding(survey: Survey) -> Iterator[Finding]:
     for name, is_ipv6 in (("net.ipv4.ip_forward", False), ("net.ipv6.conf.all.forwarding", True)):
         if scope := frozenset(vip.address for vip in survey.vips if (":" in vip.address) == is_ipv6):
@@ -43,7 +43,7 @@ def _is_off(host: HostDocument, name: str, is_ipv6: bool) -> bool:
     return all(host.sysctls.get(each, {}).get("forwarding") == 0 for each in names)
 
 
-@check("kernel-limits", "neighbor tables and socket buffers are large enough", "hosts")
+@check("kernel-limits", ok="neighbor tables and socket buffers are large enough", needs=["hosts"])
 def limits(survey: Survey) -> Iterator[Finding]:
     """Compare the limits with the number of nodes.  A message to all needs N MAC addresses at once."""
     nodes = len(survey.cluster.speakers)

@@ -19,7 +19,7 @@ MIN_LOST: Final = 2
 """Number of pings that one node must lose on the way to another.  Every network loses single packets."""
 
 
-@check("loss", "no packet loss between the nodes", "hosts")
+@check("loss", ok="no packet loss between the nodes", needs=["hosts"])
 def loss(survey: Survey) -> Iterator[Finding]:
     """Name a node if packets get lost between it and all others, but not among these; else the pairs."""
     worst = _find_worst_tests(survey)
@@ -52,9 +52,13 @@ def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
 
 
 def _find_losing(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Link]]) -> list[str]:
-    """Return the nodes that lose packets on all links, also on those to two nodes that do not."""
+    """Return the nodes that lose packets on all their links, at least two of which lead to healthy nodes."""
     losing = {node for node, links in links_of.items() if all(worst[link].lost_pings for link in links)}
-    return sorted(node for node in losing if sum(not link <= losing for link in links_of[node]) > 1)
+
+    def count_healthy_peers(node: str) -> int:
+        return sum(not link.issubset(losing) for link in links_of[node])
+
+    return sorted(node for node in losing if count_healthy_peers(node) > 1)
 
 
 def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Finding:
@@ -71,7 +75,7 @@ def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Find
     )
 
 
-@check("mac-addresses", "each node has its own MAC address", "hosts")
+@check("mac-addresses", ok="each node has its own MAC address", needs=["hosts"])
 def same_mac(survey: Survey) -> Iterator[Finding]:
     for mac, nodes in _find_shared_macs(survey):
         interfaces = some(sorted(filter(None, nodes.values())))

@@ -7,23 +7,22 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Symptom, named
-from crier.diagnosis.health import DOCTOR
 from crier.diagnosis.obstacles import find_pressures
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.cluster import ClusterState
-from crier.ops.remedies import Remedy, shell
+from crier.ops.remedies import DOCTOR, Remedy, shell
 from crier.ops.text import some
 
 POD_FAILOVER_SPEAKERS: Final = 3
 """Smallest number of speakers with which `--pod-failover` can act."""
 
 
-@check("pressure", "every node has free disk space and memory", "nodes")
+@check("pressure", ok="every node has free disk space and memory", needs=["nodes"])
 def pressure(survey: Survey) -> Iterator[Finding]:
     return (fault for _, node in sorted(survey.cluster.nodes.items()) for fault in find_pressures(node))
 
 
-@check("node-names", "", "nodes")
+@check("node-names", needs=["nodes"])
 def renamed(survey: Survey) -> Iterator[Finding]:
     """Find Nodes that remain after their machine was renamed."""
     nodes = survey.cluster.nodes.values()

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
-from crier.diagnosis.health import kube_proxy_fault, kube_proxy_problem
-from crier.diagnosis.keeping import REFUSAL, explain_keeping
+from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
+from crier.diagnosis.persistence import REFUSAL, explain_keeping
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
 from crier.election.cluster_state import group_by_service
@@ -30,7 +30,7 @@ LATE: Final = 0.5
 """Longest delay of a speaker's event loop, in seconds, that is no hint.  It also delays a failover."""
 
 
-@check("controller", "one controller is the leader", "pods")
+@check("controller", ok="one controller is the leader", needs=["pods"])
 def controller(survey: Survey) -> Iterator[Finding]:
     controllers = survey.cluster.controllers
     documents = [each.document for each in controllers if each.document]
@@ -75,7 +75,7 @@ def _describe_closed_port(pod: ProgramPod) -> str:
     return f"a network policy or firewall blocks the API server's access to port {port_of(pod)}"
 
 
-@check("speakers", "all speakers are ready and answer", "pods")
+@check("speakers", ok="all speakers are ready and answer", needs=["pods"])
 def speakers(survey: Survey) -> Iterator[Finding]:
     if not survey.cluster.speakers:
         text = f"there is no speaker pod in namespace {survey.namespace}"

@@ -13,7 +13,7 @@ from crier.ops.remedies import Remedy, edit, shell
 from crier.ops.text import some
 
 
-@check("serving", "", "speakers")
+@check("serving", needs=["speakers"])
 def cannot_serve(survey: Survey) -> Iterator[Finding]:
     """Report what the speakers have found out about their own nodes.
 
@@ -69,7 +69,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
     return None
 
 
-@check("other-hosts", "", "ipaddresspools")
+@check("other-hosts", needs=["ipaddresspools"])
 def other_hosts(survey: Survey) -> Iterator[Finding]:
     """Find pools that are larger than the free addresses.  A Service that has such an address is an error."""
     cluster = survey.cluster

@@ -7,9 +7,9 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from crier.diagnosis.keeping import explain_keeping
+from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overview import overview
-from crier.diagnosis.sentences import read_remedy
+from crier.diagnosis.persistence import explain_keeping
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject

@@ -7,7 +7,10 @@ from typing import Any
 import pytest
 
 from crier.diagnosis.finding import Finding
-from crier.diagnosis.health import FRESH, KUBE_PROXY_FRESH, Observations, RouteFault, Verdict, judge
+from crier.diagnosis.health import judge
+from crier.diagnosis.kube_proxy import KUBE_PROXY_FRESH
+from crier.diagnosis.observations import FRESH, Observations, RouteFault
+from crier.diagnosis.verdict import Verdict
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.speaker_documents import (
     Connection,

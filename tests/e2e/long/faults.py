@@ -26,7 +26,7 @@ from typing import Final
 
 import trio
 
-from crier.diagnosis.sentences import read_remedy
+from crier.diagnosis.legacy_messages import read_remedy
 from lab.cluster import Cluster, ClusterSettings, check_machine
 from lab.errors import LabError
 from lab.faults import configuration, network, nodes, routes

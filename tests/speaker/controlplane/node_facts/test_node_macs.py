@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from crier.diagnosis.health import other_host
+from crier.diagnosis.conflicts import other_host
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import ASK_INTERVAL, MAX_ASKED, NodeMacs
