@@ -75,7 +75,10 @@ async def show(command: Command) -> Exit:
 
 
 def _list_taken(cluster: ClusterState) -> Iterator[TakenLine]:
-    taken, pools = find_taken((lease.taken for lease in cluster.leases), cluster.at), Survey(cluster).index
+    taken, pools = (
+        find_taken((lease.taken for lease in cluster.leases), cluster.at),
+        Survey(cluster).pool_index,
+    )
     for address in sorted(taken, key=lambda address: (address.version, int(address))):
         if (pool := pools.containing(address)) is not None:
             yield TakenLine(str(address), pool.name, taken[address].mac, taken[address].until)

@@ -1,4 +1,8 @@
-"""Groups addresses that must be on the same node, because Services share them."""
+"""Groups the VIPs (addresses of LoadBalancer Services) that must be on the same node.
+
+One node has all addresses of a Service, and Services can share an address.  So `crier drain`, `undrain` and
+`rebalance` move a whole group at a time.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +15,7 @@ from crier.inspect.cluster import ClusterState
 
 @dataclass(frozen=True, slots=True)
 class AddressGroup:
-    """Addresses that must move together: those of one Service, and of all Services that share an address with
-    it."""
+    """VIPs that move together: all addresses of one Service, and of each Service that shares one of them."""
 
     addresses: tuple[str, ...]
     services: tuple[str, ...]

@@ -1,6 +1,8 @@
-"""Says which hosts the configuration admits to a Service: loadBalancerSourceRanges and NetworkPolicies.
+"""Finds out which source addresses may connect to a Service, by its loadBalancerSourceRanges and
+NetworkPolicies.
 
-A test that fails proves nothing if its sender is not admitted.  Policies of network plugins are not read.
+The checks and `crier why` need this to judge a failed test connection: it proves no fault if the
+configuration blocks its source.  The policy CRDs of network plugins are not read.
 """
 
 from __future__ import annotations
@@ -18,27 +20,32 @@ from crier.ops.text import some
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The limits for the clients of one Service."""
+    """The source ranges and NetworkPolicies that limit the clients of one Service."""
 
     service: Service
     policies: tuple[NetworkPolicy, ...] = ()
-    """The policies that select all its pods."""
-    other_policies: tuple[NetworkPolicy, ...] = ()
-    """Those that select by labels which the Service does not name.  They may apply, too."""
+    """The NetworkPolicies that certainly select all pods of the Service."""
+    possible_policies: tuple[NetworkPolicy, ...] = ()
+    """The NetworkPolicies that may select its pods, too.  They use labels that the Service's selector lacks.
+    """
     ports: tuple[EndpointPort, ...] = ()
-    """The ports of its pods; empty if they are unknown."""
+    """The ports of the Service's pods; empty if they are unknown."""
 
     @property
-    def is_closed(self) -> bool:
-        """True if its pods accept no address outside the cluster."""
-        every = (*self.policies, *self.other_policies)
-        return bool(self.policies) and not any(policy.find_networks(self.ports) for policy in every)
+    def blocks_all_clients(self) -> bool:
+        """True if the policies admit no address outside the cluster."""
+        all_policies = (*self.policies, *self.possible_policies)
+        return bool(self.policies) and not any(policy.find_networks(self.ports) for policy in all_policies)
 
     @property
-    def is_selective(self) -> bool:
-        """True if its pods may accept some addresses outside the cluster, but not all."""
-        every = (*self.policies, *self.other_policies)
-        return bool(every) and not self.is_closed and not any(each.admits_all(self.ports) for each in every)
+    def blocks_some_clients(self) -> bool:
+        """True if the policies may admit some addresses outside the cluster, but not all."""
+        all_policies = (*self.policies, *self.possible_policies)
+        return (
+            bool(all_policies)
+            and not self.blocks_all_clients
+            and not any(each.admits_all(self.ports) for each in all_policies)
+        )
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -46,28 +53,29 @@ class Admission:
         return tuple(network for policy in self.policies for network in policy.find_networks(self.ports))
 
     def may_admit(self, address: str) -> bool:
-        """Return False if the policies certainly keep packets from this address away from the pods."""
-        every = (*self.policies, *self.other_policies)
-        return not self.policies or any(policy.admits(address, self.ports) for policy in every)
+        """Return False if the policies certainly block packets from this address to the pods."""
+        all_policies = (*self.policies, *self.possible_policies)
+        return not self.policies or any(policy.admits(address, self.ports) for policy in all_policies)
 
     def find_blocking_policy(self, sources: Sequence[str], target: str) -> str:
-        """Return the setting that may keep a host away from the address `target`; "" if there is none.
+        """Return the name of the setting that may block a host's connections to the VIP `target`, or "".
 
-        `sources`: the addresses of the host.  They matter with the policy Cluster, too: Calico filters
-        the packets for a node's own pods before SNAT.
+        `sources` are the host's addresses.  They matter with externalTrafficPolicy Cluster, too: Calico
+        filters the packets for a node's own pods before SNAT.  Policies that block all clients are not named,
+        because then the failed test shows a real fault.
         """
         sources = [source for source in sources if (":" in source) == (":" in target)]
-        if self.service.has_source_ranges and not _all_within(sources, self.service.source_ranges):
+        if self.service.has_source_ranges and not _are_all_within(sources, self.service.source_ranges):
             return "loadBalancerSourceRanges"
-        if self.is_closed:
+        if self.blocks_all_clients:
             return ""
-        applying = self.policies or self.other_policies
-        for policy in applying:
+        relevant_policies = self.policies or self.possible_policies
+        for policy in relevant_policies:
             if sources and all(policy.admits(source, self.ports) for source in sources):
                 return ""
             if policy.admits_all(self.ports):
                 return ""
-        return f"NetworkPolicy {name_policies(applying)}" if applying else ""
+        return f"NetworkPolicy {name_policies(relevant_policies)}" if relevant_policies else ""
 
 
 class Admissions:
@@ -85,6 +93,9 @@ class Admissions:
                 self._slices.setdefault(each.service_key, []).append(each)
 
     def of(self, service: Service) -> Admission:
+        """Return the limits for the clients of a Service.  Pods are not read, so its selector stands for
+        their labels.
+        """
         if not service.selector:  # its endpoints need not be pods
             return Admission(service)
         certain: list[NetworkPolicy] = []
@@ -98,14 +109,15 @@ class Admissions:
         return Admission(service, tuple(certain), tuple(uncertain), tuple(ports))
 
     def find_pod_addresses(self, service: Service) -> list[str]:
-        """Return the addresses of the pods of a Service to which policies apply."""
+        """Return the addresses of a Service's pods; none if its namespace has no restricting policy."""
         endpoints = (endpoint for each in self._slices.get(service.key, ()) for endpoint in each.endpoints)
         return [address for endpoint in endpoints for address in endpoint.addresses]
 
 
 def name_policies(policies: Iterable[NetworkPolicy]) -> str:
+    """Return the first few policies as `namespace/name`, for a message."""
     return some(f"{policy.metadata.namespace}/{policy.metadata.name}" for policy in policies)
 
 
-def _all_within(addresses: Sequence[str], networks: Sequence[str]) -> bool:
+def _are_all_within(addresses: Sequence[str], networks: Sequence[str]) -> bool:
     return bool(addresses) and all(is_within(address, networks) for address in addresses)

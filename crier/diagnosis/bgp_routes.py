@@ -1,7 +1,7 @@
-"""Finds out which BGP peers have received the routes of a Service.
+"""Finds out which BGP peers have been sent the routes of a Service, for `crier status` and `crier why`.
 
-A ServiceBGPStatus only says to which peers a node should announce the Service.  A peer gets the route only if
-its session carries it.  The node's speaker reports the sessions.
+A ServiceBGPStatus object only says to which peers a node should announce the Service.  Whether the route was
+sent depends on the BGP session, which the node's speaker (Crier's pod there) reports in its `/status`.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from crier.ops.text import some
 
 ESTABLISHED: Final = "Established"
 
-Peers = Mapping[str, tuple[str, ...]]
-"""The BGPPeers to which each node should announce a Service."""
+PeersByNode = Mapping[str, tuple[str, ...]]
+"""For each node, the names of the BGPPeers to which the node should announce a Service."""
 
 
 def planned_peers(statuses: Iterable[ServiceBgpStatus]) -> dict[str, dict[str, tuple[str, ...]]]:
-    """Return the peers to which each node should announce each Service, by `namespace/name`."""
+    """Return the `PeersByNode` of each Service, by `namespace/name`."""
     planned: dict[str, dict[str, tuple[str, ...]]] = {}
     for status in statuses:
         if status.node and status.peers:
@@ -32,8 +32,8 @@ def planned_peers(statuses: Iterable[ServiceBgpStatus]) -> dict[str, dict[str, t
     return planned
 
 
-def merge_peers(planned: Iterable[Peers]) -> dict[str, tuple[str, ...]]:
-    """Return the peers of Services that share an address."""
+def merge_peers(planned: Iterable[PeersByNode]) -> dict[str, tuple[str, ...]]:
+    """Return the union of the peers of several Services, which share an address."""
     merged: dict[str, tuple[str, ...]] = {}
     for peers in planned:
         for node, names in peers.items():
@@ -42,7 +42,7 @@ def merge_peers(planned: Iterable[Peers]) -> dict[str, tuple[str, ...]]:
 
 
 def session_problem(session: SpeakerBgpSession) -> str:
-    """Return what is wrong if a peer gets no routes, or not all; "" if it gets all."""
+    """Return why a session does not carry all its routes; "" if it does."""
     if session.state != ESTABLISHED:
         return f"the session with {session.peer} is {session.state}"
     if session.withheld or session.sent < session.wanted:
@@ -50,13 +50,19 @@ def session_problem(session: SpeakerBgpSession) -> str:
     return ""
 
 
-def describe(problem: str, error: Explanation, *addresses: str) -> str:
-    """Add the speaker's reason to a session's problem.  `addresses`: those of all nodes that have it."""
+def describe_session_problem(problem: str, error: Explanation, *addresses: str) -> str:
+    """Join a session's problem and the speaker's explanation into one text.
+
+    The explanation can have the placeholder `{local}`.  It is replaced by `addresses`, the local addresses of
+    all nodes with this problem.
+    """
     return ": ".join(filter(None, (problem, error.problem))).replace("{local}", some(addresses))
 
 
 class RouteReceivers:
-    """The BGP sessions of all speakers."""
+    """Says whether a node has sent the route for an address to a peer, from the BGP sessions of all
+    speakers.
+    """
 
     def __init__(self, speakers: Iterable[Speaker]) -> None:
         self._sessions: dict[str, dict[str, SpeakerBgpSession]] = {
@@ -65,7 +71,7 @@ class RouteReceivers:
             if speaker.document is not None
         }
 
-    def problems(self, peers: Peers, address: str) -> dict[str, RouteFault]:
+    def problems(self, peers: PeersByNode, address: str) -> dict[str, RouteFault]:
         """Return the nodes whose route to this address has reached no peer, each with the first reason."""
         problems: dict[str, RouteFault] = {}
         for node, names in peers.items():
@@ -75,9 +81,9 @@ class RouteReceivers:
         return problems
 
     def problem(self, node: str, peer: str, address: str) -> str:
-        """Return why a peer has no route to this address from a node; "" if it has one.
+        """Return why a node has not sent the route for this address to a peer; "" if it has.
 
-        If the node's speaker did not answer, its sessions are unknown.  They then count as good.
+        If the node's speaker did not respond, its sessions are unknown, and count as working.
         """
         sessions = self._sessions.get(node)
         if sessions is None:
@@ -89,4 +95,4 @@ class RouteReceivers:
         if session.state == ESTABLISHED and version not in session.withheld:
             return ""
         error = session.error or read_session_error(session.last_error)
-        return describe(session_problem(session), error, error.local)
+        return describe_session_problem(session_problem(session), error, error.local)

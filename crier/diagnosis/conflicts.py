@@ -1,4 +1,8 @@
-"""X."""
+"""Explains address conflicts: a node or another host on the LAN also uses a VIP (an address of a Service).
+
+The speakers, Crier's pods on the nodes, report the MAC address of a host that sends ARP or NDP messages for a
+VIP.  This module finds out which kind of host that is, and words the remedy.
+"""
 
 from __future__ import annotations
 
@@ -11,34 +15,50 @@ from crier.diagnosis.verdict import Verdict, unhealthy
 from crier.kube.model.node_addresses import NodeAddress
 from crier.ops.remedies import Remedy, edit, shell
 
-DUPLICATES: Final = "duplicates"
+DUPLICATES_CHECK: Final = "duplicates"
+"""The name under which `crier doctor` lists address conflicts."""
 
 
-def find_conflict(seen: Observations) -> Verdict | None:
-    if seen.holder:
-        text = f"it is also an address of {seen.holder}"
-        remedy = free_address(seen.address, seen.holder, seen.namespace)
-        return unhealthy("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES))
-    for node, report in seen.reports.items():
-        if report.claimed_by and not seen.is_proxy(report.claimed_by):
-            cause = other_host(
-                report.claimed_by, seen.address, seen.routers, seen.nodes_without_speaker, seen.namespace
+def find_conflict(observed: Observations) -> Verdict | None:
+    """Return the verdict if a node has the VIP as its own address, or another host has claimed it;
+    else None.
+    """
+    if observed.node_with_address:
+        text = f"it is also an address of {observed.node_with_address}"
+        remedy = advise_freeing_address(observed.address, observed.node_with_address, observed.namespace)
+        return unhealthy("conflict", Finding("error", text, remedy, grade="seen", check=DUPLICATES_CHECK))
+    for node, report in observed.reports.items():
+        if report.claimed_by and not observed.is_proxy(report.claimed_by):
+            cause = explain_other_host(
+                report.claimed_by,
+                observed.address,
+                observed.routers,
+                observed.nodes_without_speaker,
+                observed.namespace,
             )
             return unhealthy("conflict", cause, f"{cause.about} uses it, too, as {node} reports")
     return None
 
 
-def other_host(
-    mac: str, address: str, routers: Mapping[str, str], nodes: Mapping[str, str], namespace: str
+def explain_other_host(
+    mac: str,
+    address: str,
+    routers: Mapping[str, str],
+    nodes_without_speaker: Mapping[str, str],
+    namespace: str,
 ) -> Finding:
-    """Return the finding for a host without a speaker that answers for a VIP.  The mappings are by MAC."""
+    """Return the finding for a host without a speaker that sends ARP or NDP replies for a VIP.
+
+    `routers` has the addresses of the nodes' gateways, and `nodes_without_speaker` node names, both by MAC
+    address.
+    """
     about, text = f"host {mac}", "it uses addresses of Services"
     remedy = Remedy(
         "find it in the MAC table of the switch and change its address, or remove the address from the pool; "
         "if it is a router, turn off proxy ARP; if it is another load balancer or cluster, give it other "
         "addresses"
     )
-    if node := nodes.get(mac):
+    if node := nodes_without_speaker.get(mac):
         about, text = f"node {node} ({mac})", "it has no speaker, but answers for addresses of Services"
         remedy = Remedy(
             "if kube-proxy runs in IPVS mode, set ipvs.strictARP: true in its ConfigMap and restart it; "
@@ -54,13 +74,19 @@ def other_host(
             "interface to the nodes (Linux: net.ipv4.conf.INTERFACE.proxy_arp=0; Cisco: no ip proxy-arp)"
         )
     return Finding(
-        "error", text, remedy, grade="seen", about=about, check=DUPLICATES, symptom=Symptom.OTHER_HOST
+        "error",
+        text,
+        remedy,
+        grade="seen",
+        about=about,
+        check=DUPLICATES_CHECK,
+        symptom=Symptom.ADDRESS_CONFLICT,
     )
 
 
-def free_address(address: str, holder: NodeAddress, namespace: str) -> Remedy:
-    """Return the remedy for an address that a pool and a node have."""
-    if holder.is_main or not holder.interface:
+def advise_freeing_address(address: str, node_address: NodeAddress, namespace: str) -> Remedy:
+    """Return the remedy for an address that is in a pool and on an interface of a node."""
+    if node_address.is_main or not node_address.interface:
         return Remedy("remove it from the pool", edit("ipaddresspools", namespace))
-    words = f"remove it from the pool or, if {holder.node} does not need it, on {holder.node}"
-    return Remedy(words, shell("ip", "address", "del", address, "dev", holder.interface))
+    words = f"remove it from the pool or, if {node_address.node} does not need it, on {node_address.node}"
+    return Remedy(words, shell("ip", "address", "del", address, "dev", node_address.interface))

@@ -1,4 +1,9 @@
-"""Runs all checks, and finds out which findings are only effects of others."""
+"""Runs all checks of a cluster, and links each finding that is only an effect to the finding of its cause.
+
+For example, "no ARP reply for this address" is an effect of "this node is down" if both concern the same
+node.  A finding names what it concerns in `subjects`, its own `symptom`, and the symptoms that it `explains`.
+The subcommands of `crier` and the status page all call `diagnose`, and select from its result.
+"""
 
 from __future__ import annotations
 
@@ -22,11 +27,11 @@ from crier.diagnosis.checks import (
     serving,
 )
 from crier.diagnosis.finding import Finding, Severity, Subject
-from crier.diagnosis.survey import Rule, Survey
+from crier.diagnosis.survey import DeclaredCheck, Survey
 from crier.inspect.cluster import ClusterState
 
-RULES: Final = tuple(
-    rule
+ALL_CHECKS: Final = tuple(
+    declared
     for module in (
         addresses,
         bgp,
@@ -42,57 +47,68 @@ RULES: Final = tuple(
         egress,
         return_path,
     )
-    for rule in vars(module).values()
-    if isinstance(rule, Rule)
+    for declared in vars(module).values()
+    if isinstance(declared, DeclaredCheck)
 )
+"""Each function that these modules declare with the decorator `check`."""
 
 
 def diagnose(cluster: ClusterState | Survey) -> tuple[Finding, ...]:
     """Return the results of all checks: the worst first, then those that affect the most addresses."""
     survey = cluster if isinstance(cluster, Survey) else Survey(cluster)
-    findings = _link([finding for rule in RULES for finding in rule.run(survey)])
+    findings = _link_effects_to_causes(
+        [finding for declared in ALL_CHECKS for finding in declared.run(survey)]
+    )
     order = get_args(Severity).index
     return tuple(sorted(findings, key=lambda f: (order(f.severity), f.is_effect, -len(f.names("Address")))))
 
 
-def _link(findings: Sequence[Finding]) -> list[Finding]:
-    """Give effects the remedy of their cause.  It gets their addresses and Services, and their errors."""
-    explaining = _index_causes(findings)
+def _link_effects_to_causes(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the findings, with each effect linked to its cause.
+
+    The effect gets the remedy of the cause.  The cause gets the addresses and Services of the effect, and
+    becomes an error if the effect is one.
+    """
+    causes_by_subject = _index_causes(findings)
     linked = list(findings)
-    # a cause can be an effect, too: it first collects its own effects, and then passes them on
-    for place, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
+    # A cause can be an effect, too.  It comes last, so that it has collected its own effects before it passes
+    # their subjects on.
+    for index, effect in sorted(enumerate(findings), key=lambda pair: bool(pair[1].explains)):
         causes = {
             subject: cause
             for subject in (*effect.suspects, *effect.subjects)
-            for cause in reversed(explaining.get(subject, ()))  # so the first one stays
+            for cause in reversed(causes_by_subject.get(subject, ()))  # the best cause overwrites the rest
             if _can_cause(findings[cause], effect)
         }
         if _is_explained(effect, causes):
             first = next(iter(causes.values()))
             cause = linked[first]
-            linked[first] = _add_effect(cause, linked[place])
-            linked[place] = _make_effect(linked[place], cause.narrow(causes))
+            linked[first] = _add_effect(cause, linked[index])
+            linked[index] = _make_effect(linked[index], cause.with_remedy_for(causes))
     return linked
 
 
 def _index_causes(findings: Sequence[Finding]) -> dict[Subject, list[int]]:
-    """Return for each subject the places of the findings that can explain a symptom there, facts first."""
-    explaining: dict[Subject, list[int]] = {}
-    for place, finding in sorted(enumerate(findings), key=lambda pair: pair[1].grade == "possible"):
+    """Return for each subject the indexes of the findings that can explain a symptom there, proven causes
+    first.
+    """
+    causes_by_subject: dict[Subject, list[int]] = {}
+    for index, finding in sorted(enumerate(findings), key=lambda pair: pair[1].grade == "possible"):
         if finding.explains and not finding.is_effect:
             for subject in finding.subjects:
-                explaining.setdefault(subject, []).append(place)
-    return explaining
+                causes_by_subject.setdefault(subject, []).append(index)
+    return causes_by_subject
 
 
 def _can_cause(cause: Finding, effect: Finding) -> bool:
+    """Return whether `cause` explains the symptom of `effect`, unless each explains the other."""
     return bool(cause.explains & effect.symptom) and not cause.symptom & effect.explains
 
 
 def _is_explained(effect: Finding, causes: Mapping[Subject, int]) -> bool:
-    """Return whether there is a cause for all its subjects of one kind, or for all its suspects.
+    """Return whether causes were found for all the effect's subjects of one kind, or for all its suspects.
 
-    The cause for one of its addresses must not hide the others.
+    A cause for only one of its addresses is not enough: it would hide the fault of the remaining addresses.
     """
     unexplained = {subject.kind for subject in effect.subjects if subject not in causes}
     fully_explained_kinds = {subject.kind for subject in causes} - unexplained
@@ -101,6 +117,7 @@ def _is_explained(effect: Finding, causes: Mapping[Subject, int]) -> bool:
 
 
 def _add_effect(cause: Finding, effect: Finding) -> Finding:
+    """Return the cause, extended by the subjects of its effect except nodes."""
     affected = (subject for subject in effect.subjects if subject.kind != "Node")
     return replace(
         cause,
@@ -110,7 +127,7 @@ def _add_effect(cause: Finding, effect: Finding) -> Finding:
 
 
 def _make_effect(effect: Finding, cause: Finding) -> Finding:
-    """Return the effect with the remedy of its cause.  It is as well known as this cause."""
+    """Return the finding marked as an effect, with the remedy and the grade of its cause."""
     link = "see also" if cause.grade == "possible" else "the cause"
     return replace(
         effect,

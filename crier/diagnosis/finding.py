@@ -1,4 +1,9 @@
-"""The one type for all that a check finds."""
+"""Defines `Finding`, the result of every check: what is wrong, what it concerns, how sure that is, and the
+remedy.
+
+The checks in `checks/` yield findings, and `diagnose.py` links effects to causes.  The subcommands of `crier`
+and the status page print them.  A speaker is Crier's pod on a node, and a VIP an address of a Service.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from crier.ops.text import some
 Severity: TypeAlias = Literal["error", "warning", "hint", "note", "skipped", "ok"]
 """Errors and warnings are problems.  A hint says what could be better, and a note needs no action."""
 State: TypeAlias = Literal["ok", "warn", "fail", "skipped"]
-"""The severity in `crier doctor`, `why` and `verify`."""
+"""The coarser form of `Severity` that `crier doctor`, `why` and `verify` print."""
 Grade: TypeAlias = Literal["seen", "follows", "possible"]
 """How well the cause is known.  This decides what a finding may say.
 
@@ -26,39 +31,47 @@ Kind: TypeAlias = Literal["Service", "Address", "Node", "BGPPeer", "Program"]
 
 
 class Subject(NamedTuple):
+    """Something that a finding concerns, such as `Subject("Node", "node-1")`."""
+
     kind: Kind
     name: str
 
 
 def named(kind: Kind, *names: str) -> tuple[Subject, ...]:
+    """Return a subject of this kind for each name."""
     return tuple(Subject(kind, name) for name in names)
 
 
 class Symptom(Flag):
-    """The visible effect of a fault.  Another check can know the cause."""
+    """The visible effect of a fault.
+
+    One check observes the symptom, and another check may know its cause.
+    """
 
     NONE = 0
     NO_ADDRESS = auto()
-    SPLIT = auto()
-    """Speakers do not agree who is there, or who has an address."""
-    SILENCE = auto()
-    """A node does not answer other nodes, the API server or a router."""
-    DOWN = auto()
-    """A node answers nobody at all."""
-    SECOND_NODE = auto()
-    """A node answers for an address although its speaker does not."""
-    OTHER_HOST = auto()
-    """A host that is no node answers for an address."""
-    NO_ANSWER = auto()
-    """ARP or NDP queries get no answer."""
+    """A Service has got no VIP."""
+    SPLIT_BRAIN = auto()
+    """Speakers disagree about which speakers run, or about which node owns a VIP."""
+    NODE_SILENT = auto()
+    """A node does not reply to other nodes, the API server or a router."""
+    NODE_DOWN = auto()
+    """A node replies to no host at all."""
+    SECOND_RESPONDER = auto()
+    """A node sends ARP or NDP replies for a VIP, although its speaker does not."""
+    ADDRESS_CONFLICT = auto()
+    """A host outside the cluster sends ARP or NDP replies for a VIP."""
+    NO_ARP_REPLY = auto()
+    """ARP requests or neighbor solicitations for a VIP get no reply."""
     NO_ROUTE = auto()
-    NO_PORT = auto()
-    """The address reaches its node, which does not accept the connection."""
-    NO_POD = auto()
-    """Pods do not answer the node."""
-    CLIENTS = auto()
+    """No BGP peer has been sent the route to a VIP."""
+    PORT_FAILS = auto()
+    """Packets for a VIP reach its node, but the node does not accept the connection."""
+    PODS_FAIL = auto()
+    """The node with a VIP cannot connect to the Service's pods."""
+    CLIENTS_FAIL = auto()
     """Clients fail although the nodes' own tests succeed."""
-    UNREACHABLE = NO_ANSWER | NO_PORT | NO_POD | CLIENTS
+    VIP_UNREACHABLE = NO_ARP_REPLY | PORT_FAILS | PODS_FAIL | CLIENTS_FAIL
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,32 +82,33 @@ class Finding:
     text: str
     remedy: Remedy = Remedy()
     subjects: tuple[Subject, ...] = ()
-    """All that it concerns, however many the text names."""
+    """Everything that the finding concerns, even if the text names only the first few."""
     _: KW_ONLY
     grade: Grade = "possible"
-    """Each finding names it, unless it is `ok` or `skipped`."""
+    """Every check sets the grade explicitly, unless the severity is `ok` or `skipped`."""
     about: str = ""
-    """The words before the text, such as `node-1, node-2`."""
+    """The heading that is printed before the text, such as `node-1, node-2`."""
     evidence: str = ""
     """Further observations."""
     tested_from: tuple[str, ...] = ()
     """The hosts that have observed the symptom, unless the text names them."""
     ruled_out: tuple[str, ...] = ()
+    """The usual causes of the symptom that an observation excludes."""
     causes: tuple[str, ...] = ()
     """The usual causes of the symptom that are not ruled out.  Only for the grade `possible`."""
     check: str = ""
-    """The name in `crier doctor`.  Scripts use it, so it does not change between versions."""
+    """The name of the check, as `crier doctor` prints it.  Scripts use it, so it never changes."""
     symptom: Symptom = Symptom.NONE
     suspects: tuple[Subject, ...] = ()
     """Where the cause of the symptom can be, besides the subjects."""
     explains: Symptom = Symptom.NONE
     """The symptoms that this fault causes at its subjects."""
     scope: frozenset[str] | None = None
-    """The only addresses that a fault of nodes concerns, such as those of one pool; None for all."""
+    """The only VIPs that a fault of nodes affects, such as those of one pool; None for all VIPs."""
     is_effect: bool = False
     """True if another finding has the cause."""
     remedies: Mapping[Subject, Remedy] = field(default_factory=dict, compare=False)
-    """The remedy for each subject, if `remedy` is only that for the first one."""
+    """The remedy for each subject of a merged finding.  `remedy` is that of the first subject."""
 
     def __str__(self) -> str:
         return f"{self.about}: {self.details}" if self.about else self.details
@@ -105,7 +119,7 @@ class Finding:
 
     @property
     def background(self) -> str:
-        """All that is known besides the text."""
+        """The evidence, the testing hosts and the possible causes, as one text."""
         parts = [self.evidence] if self.evidence else []
         if self.tested_from:
             parts.append(f"tested from {some(self.tested_from)}")
@@ -134,40 +148,42 @@ class Finding:
         }
         return states.get(self.severity, "ok")
 
-    def narrow(self, subjects: Container[Subject]) -> Finding:
-        """Return the finding with the remedy for one of these subjects."""
-        own = (remedy for subject, remedy in self.remedies.items() if subject in subjects)
-        return replace(self, remedy=next(own, self.remedy))
+    def with_remedy_for(self, subjects: Container[Subject]) -> Finding:
+        """Return a merged finding with the remedy for the first of its subjects that is in `subjects`."""
+        matching = (remedy for subject, remedy in self.remedies.items() if subject in subjects)
+        return replace(self, remedy=next(matching, self.remedy))
 
-    def focus(self, subjects: Container[Subject]) -> Finding:
-        """Return the finding as if `join` had got only these subjects."""
-        own = some(subject.name for subject in self.remedies if subject in subjects)
-        return replace(self.narrow(subjects), about=own or self.about)
+    def restricted_to(self, subjects: Container[Subject]) -> Finding:
+        """Return a merged finding whose heading and remedy name only these subjects."""
+        matching = some(subject.name for subject in self.remedies if subject in subjects)
+        return replace(self.with_remedy_for(subjects), about=matching or self.about)
 
     def names(self, kind: Kind) -> tuple[str, ...]:
+        """Return the names of the subjects of one kind."""
         return tuple(subject.name for subject in self.subjects if subject.kind == kind)
 
 
 def step(
     check: str, severity: Severity, text: str, remedy: Remedy = Remedy(), *, grade: Grade = "possible"
 ) -> Finding:
-    """Return a result without subjects."""
+    """Return a finding without subjects, such as one step of `crier why`."""
     return Finding(severity, text, remedy, check=check, grade=grade)
 
 
-def join(kind: Kind, findings: Iterable[tuple[str, Finding]]) -> Iterator[Finding]:
-    """Make one finding of those that are equal but for their remedies.
+def merge_findings(kind: Kind, findings: Iterable[tuple[str, Finding]]) -> Iterator[Finding]:
+    """Merge findings that differ only in their remedies, so that a fault of ten nodes is printed once.
 
-    Each comes with the name of its subject.  If the grade or the evidence differs, they stay apart, so that
-    nothing is said about one subject that was only observed at another.
+    `findings` are pairs of a subject's name and its finding; all subjects are of the same `kind`.  Findings
+    with different grades or evidence stay apart, so nothing is claimed for one subject that was observed at
+    another.
     """
     groups: dict[Finding, dict[Subject, Remedy]] = {}
     for name, finding in findings:
         remedies = groups.setdefault(replace(finding, remedy=Remedy()), {})
         remedies[Subject(kind, name)] = finding.remedy
-    for common, remedies in groups.items():
+    for finding_without_remedy, remedies in groups.items():
         yield replace(
-            common,
+            finding_without_remedy,
             about=some(subject.name for subject in remedies),
             subjects=tuple(remedies),
             remedy=next(iter(remedies.values())),

@@ -1,7 +1,14 @@
-"""Judges whether clients reach an address, from what speakers have observed.
+"""Judges whether clients reach a VIP (an address of a LoadBalancer Service), from what speakers have
+observed.
 
-`judge` is the only function that decides about the health of an address.  `crier status`, `why`, `doctor`
-and `verify`, and the status page use it.  A plan is no observation, and an old observation counts no more.
+`judge` alone decides about the health of a VIP, for `crier status`, `why`, `doctor`, `verify` and the status
+page.  Only recent observations count, not what should happen.  This module judges whether packets reach a
+node; `serving_nodes.py` judges whether that node forwards them.
+
+Speakers are Crier's pods on the nodes.  In layer 2, one of the VIP's candidate nodes is its owner, and gets
+the packets.  The responder sends the ARP and NDP replies: normally the owner's own speaker, but a stand-in on
+another node (proxy ARP) while that speaker is down.  The other speakers regularly send an ARP request or
+neighbor solicitation for the VIP (a self-check), and report who replied.
 """
 
 from __future__ import annotations
@@ -11,7 +18,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
-from crier.diagnosis.conflicts import find_conflict, other_host
+from crier.diagnosis.conflicts import explain_other_host, find_conflict
 from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.observations import Observations
 from crier.diagnosis.serving_nodes import (
@@ -19,208 +26,247 @@ from crier.diagnosis.serving_nodes import (
 )
 from crier.diagnosis.verdict import Verdict, symptom_finding, unhealthy
 from crier.inspect.speaker_documents import HostDocument, SpeakerVip
-from crier.ops.remedies import DOCTOR, Remedy, edit, shell, watch_packets
-from crier.ops.text import since, some
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, edit, shell, watch_packets
+from crier.ops.text import format_age, some
 
 
-def judge(seen: Observations) -> Verdict:
-    """Return the health of an address."""
-    verdict = _judge_path(seen)
-    return judge_serving_nodes(seen, verdict) if verdict.health == "ok" else verdict
+def judge(observed: Observations) -> Verdict:
+    """Return the health of a VIP, with its evidence or its cause."""
+    verdict = _judge_path(observed)
+    return judge_serving_nodes(observed, verdict) if verdict.health == "ok" else verdict
 
 
-def _judge_path(seen: Observations) -> Verdict:
-    """Judge whether packets for the address reach exactly one node, or a node with a route."""
-    if conflict := find_conflict(seen):
+def _judge_path(observed: Observations) -> Verdict:
+    """Judge whether packets for the VIP reach exactly one node in layer 2, or a node that announces it by
+    BGP.
+    """
+    if conflict := find_conflict(observed):
         return conflict
-    answering = seen.answering
-    if len(answering) > 1:
-        look = Remedy("test the gossip between them", DOCTOR)
+    responders = observed.responders
+    if len(responders) > 1:
+        next_step = Remedy("test the gossip between them", DOCTOR_COMMAND)
         return unhealthy(
-            "several", symptom_finding(f"{some(answering)} answer", look, Symptom.SPLIT, *answering)
+            "several",
+            symptom_finding(f"{some(responders)} answer", next_step, Symptom.SPLIT_BRAIN, *responders),
         )
-    if answering:
-        return _judge_owner(seen, answering[0])
-    has_candidates = any(report.candidates for report in seen.reports.values())
-    if not has_candidates and (seen.announced_by or seen.unreceived):
-        return _judge_routes(seen)
-    return _judge_silence(seen)
+    if responders:
+        return _judge_owner(observed, responders[0])
+    has_candidates = any(report.candidates for report in observed.reports.values())
+    if not has_candidates and (observed.announced_by or observed.route_faults):
+        return _judge_routes(observed)
+    return _judge_without_responder(observed)
 
 
-def _judge_owner(seen: Observations, answering: str) -> Verdict:
-    """Judge an address for which one speaker answers."""
-    away = seen.reports[answering].stand_in_for
-    owners = {report.owner for report in seen.reports.values() if report.owner}
-    if away or owners == {answering}:
-        return _judge_answers(seen, answering, away or answering)
-    others = " or ".join(sorted(owners)) or "unknown"
+def _judge_owner(observed: Observations, responder: str) -> Verdict:
+    """Judge a VIP with exactly one responder.  The VIP is still moving if speakers name another owner."""
+    away_owner = observed.reports[responder].stand_in_for
+    owners = {report.owner for report in observed.reports.values() if report.owner}
+    if away_owner or owners == {responder}:
+        return _judge_replies(observed, responder, away_owner or responder)
+    owner_names = " or ".join(sorted(owners)) or "unknown"
     cause = symptom_finding(
-        "it should take over and has not", seen.read_events, Symptom.SPLIT, answering, *owners
+        "it should take over and has not", observed.read_events, Symptom.SPLIT_BRAIN, responder, *owners
     )
     return unhealthy(
-        "moving", replace(cause, about=others), f"{answering} answers, but the owner is {others}"
+        "moving", replace(cause, about=owner_names), f"{responder} answers, but the owner is {owner_names}"
     )
 
 
-def _judge_routes(seen: Observations) -> Verdict:
-    """Judge an address that is announced by BGP only.  BGP does not say whether a router accepts a route."""
-    if seen.announced_by:
-        return Verdict("ok", seen=f"its route was sent by {some(seen.announced_by)}")
-    peers = named("BGPPeer", seen.unreceived[min(seen.unreceived)].peer)
-    cause = symptom_finding(seen.no_route, Remedy("check the sessions", DOCTOR), Symptom.NO_ROUTE)
+def _judge_routes(observed: Observations) -> Verdict:
+    """Judge a VIP that only BGP announces.  BGP does not say whether a router accepts a route."""
+    if observed.announced_by:
+        return Verdict("ok", evidence=f"its route was sent by {some(observed.announced_by)}")
+    peers = named("BGPPeer", observed.route_faults[min(observed.route_faults)].peer)
+    cause = symptom_finding(
+        observed.route_problem, Remedy("check the sessions", DOCTOR_COMMAND), Symptom.NO_ROUTE
+    )
     return unhealthy("unanswered", replace(cause, suspects=peers))
 
 
-def _judge_answers(seen: Observations, answering: str, owner: str) -> Verdict:
-    """Judge an address for which one speaker answers, by what the other speakers' queries found on the LAN.
+def _judge_replies(observed: Observations, responder: str, owner: str) -> Verdict:
+    """Judge a VIP with one responder, by the replies that the other speakers' self-checks have got.
 
-    `owner`: the node that gets the packets.  It is not `answering` while its own speaker does not run.
+    `owner` is the node that gets the packets.  It differs from `responder` if that is a stand-in.
     """
-    note = f"it stays on {owner}, whose speaker is away; {answering} answers for it"
-    if owner == answering:
-        note = "" if owner in seen.responding else f"{owner} answers, although its speaker did not respond"
-    expected = {answering, owner}
-    strangers = {host for report in seen.reports.values() for host in report.answered_by} - expected
-    if strangers and all(map(seen.is_proxy, strangers)):
-        why = "a router does local proxy ARP (a private VLAN?)"
-        return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
-    ages = _find_confirmations(seen, expected)
-    if seen.complaining:
-        return _explain_faults(seen, owner, expected, sorted(ages))
-    if ages:
-        return Verdict("ok", note, seen=f"{some(sorted(ages))} got its reply {since(min(ages.values()))}")
-    if answering not in seen.responding:
-        return unhealthy(
-            "unknown", symptom_finding(f"its owner is {owner}, whose speaker did not respond", seen.ask_lan)
+    note = f"it stays on {owner}, whose speaker is away; {responder} answers for it"
+    if owner == responder:
+        note = (
+            ""
+            if owner in observed.reporting_nodes
+            else f"{owner} answers, although its speaker did not respond"
         )
-    if isolated := sorted(node for node, report in seen.reports.items() if report.is_isolated):
+    expected = {responder, owner}
+    unexpected_hosts = {
+        host for report in observed.reports.values() for host in report.answered_by
+    } - expected
+    if unexpected_hosts and all(map(observed.is_proxy, unexpected_hosts)):
+        why = "a router does local proxy ARP (a private VLAN?)"
+        return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+    ages = _find_confirmations(observed, expected)
+    if observed.nodes_with_anomaly:
+        return _explain_anomaly(observed, owner, expected, sorted(ages))
+    if ages:
+        return Verdict(
+            "ok", note, evidence=f"{some(sorted(ages))} got its reply {format_age(min(ages.values()))}"
+        )
+    if responder not in observed.reporting_nodes:
+        return unhealthy(
+            "unknown",
+            symptom_finding(f"its owner is {owner}, whose speaker did not respond", observed.test_from_lan),
+        )
+    if isolated := sorted(node for node, report in observed.reports.items() if report.is_isolated):
         why = f"on its LAN, no other node answers {some(isolated)} (isolated ports?)"
-        return Verdict("ok", note, seen=f"{answering} answers; the nodes cannot test that: {why}")
-    off_lan = {node for node, report in seen.reports.items() if not report.has_interface}
-    others = (node for node in seen.responding if node not in expected and node not in off_lan)
-    if not any(node in seen.reports[answering].candidates for node in others):
-        return Verdict("ok", note, seen=f"{answering} answers; no other node can probe it on the LAN")
-    text = f"{answering} should answer, but no other node has seen a recent reply"
-    return unhealthy("unknown", symptom_finding(text, seen.ask_lan))
+        return Verdict("ok", note, evidence=f"{responder} answers; the nodes cannot test that: {why}")
+    off_lan = {node for node, report in observed.reports.items() if not report.has_interface}
+    other_nodes = (node for node in observed.reporting_nodes if node not in expected and node not in off_lan)
+    if not any(node in observed.reports[responder].candidates for node in other_nodes):
+        return Verdict("ok", note, evidence=f"{responder} answers; no other node can probe it on the LAN")
+    text = f"{responder} should answer, but no other node has seen a recent reply"
+    return unhealthy("unknown", symptom_finding(text, observed.test_from_lan))
 
 
-def _find_confirmations(seen: Observations, expected: AbstractSet[str]) -> dict[str, float]:
-    """Return the other nodes that got the right answer lately, each with its age in seconds."""
+def _find_confirmations(observed: Observations, expected: AbstractSet[str]) -> dict[str, float]:
+    """Return the other nodes that recently got a reply from the expected node, each with its age in
+    seconds.
+    """
     return {
         node: age
-        for node, report in seen.reports.items()
-        if node not in expected and _is_from(expected, report) and (age := seen.age(report)) is not None
+        for node, report in observed.reports.items()
+        if node not in expected
+        and _has_only_reply_from(expected, report)
+        and (age := observed.reply_age(report)) is not None
     }
 
 
-def _is_from(expected: AbstractSet[str], report: SpeakerVip) -> bool:
-    """Return whether the expected node alone answered a query.  Speakers without gossip know no names."""
+def _has_only_reply_from(expected: AbstractSet[str], report: SpeakerVip) -> bool:
+    """Return whether a self-check got exactly one reply, and from an expected node.
+
+    A speaker without gossip does not know the names of nodes.  It reports a MAC address, which counts, too.
+    """
     hosts = report.answered_by
     return not report.anomaly and len(hosts) == 1 and (hosts[0] in expected or ":" in hosts[0])
 
 
-def _explain_faults(seen: Observations, owner: str, expected: set[str], confirming: Sequence[str]) -> Verdict:
-    """Return the verdict if the right speaker answers, but other nodes get something else from the LAN.
+def _explain_anomaly(
+    observed: Observations, owner: str, expected: set[str], confirming: Sequence[str]
+) -> Verdict:
+    """Return the verdict if self-checks get a reply from a wrong host, or no reply.
 
-    `confirming`: the nodes that get the right answer.
+    `confirming` are the nodes whose self-checks get the right reply.
     """
-    askers = seen.complaining
-    if hosts := {host for node in askers for host in seen.reports[node].answered_by} - expected:
-        cause = _explain_second_answer(seen, owner, min(hosts))
-        return unhealthy("anomaly", cause, f"{cause.about} answers, too, as {some(askers)} reports")
-    note = f"{some(askers)} {'gets' if len(askers) == 1 else 'get'} no answer from {owner}"
+    testers = observed.nodes_with_anomaly
+    if hosts := {host for node in testers for host in observed.reports[node].answered_by} - expected:
+        cause = _explain_second_responder(observed, owner, min(hosts))
+        return unhealthy("anomaly", cause, f"{cause.about} answers, too, as {some(testers)} reports")
+    note = f"{some(testers)} {'gets' if len(testers) == 1 else 'get'} no answer from {owner}"
     if not confirming:
-        return unhealthy("unanswered", _explain_no_answer(seen, owner, askers), note)
+        return unhealthy("unanswered", _explain_no_reply(observed, owner, testers), note)
     note += f", but {some(confirming)} {'does' if len(confirming) == 1 else 'do'}"
-    look = _watch_queries(seen, f"see whether the requests of {some(askers)} arrive", owner)
-    cause = symptom_finding(note, look, Symptom.NO_ANSWER, owner, *askers)
-    causes = f"a switch port or VLAN between {owner} and {some(askers)}", "a filter there"
+    next_step = _capture_arp(observed, f"see whether the requests of {some(testers)} arrive", owner)
+    cause = symptom_finding(note, next_step, Symptom.NO_ARP_REPLY, owner, *testers)
+    causes = f"a switch port or VLAN between {owner} and {some(testers)}", "a filter there"
     return unhealthy("anomaly", replace(cause, causes=causes))
 
 
-def _explain_second_answer(seen: Observations, owner: str, host: str) -> Finding:
-    """`host`: the name of a node, or the MAC address of another host."""
+def _explain_second_responder(observed: Observations, owner: str, host: str) -> Finding:
+    """Return the finding for a second host that replies.  `host` is a node's name, or else a MAC address."""
     if ":" in host:
-        return other_host(host, seen.address, seen.routers, seen.nodes_without_speaker, seen.namespace)
-    look = Remedy(
-        f"see whether an interface has it; on {host}", shell("ip", "address", "show", "to", seen.address)
+        return explain_other_host(
+            host, observed.address, observed.routers, observed.nodes_without_speaker, observed.namespace
+        )
+    next_step = Remedy(
+        f"see whether an interface has it; on {host}", shell("ip", "address", "show", "to", observed.address)
     )
     cause = symptom_finding(
-        f"it also answers for addresses of {owner}", look, Symptom.SECOND_NODE | Symptom.SPLIT, host
+        f"it also answers for addresses of {owner}",
+        next_step,
+        Symptom.SECOND_RESPONDER | Symptom.SPLIT_BRAIN,
+        host,
     )
     causes = "one of its interfaces has the address", "it does proxy ARP", "it has the MAC address of another"
     return replace(cause, about=host, causes=causes)
 
 
-def _explain_no_answer(seen: Observations, owner: str, askers: Sequence[str]) -> Finding:
-    """Return the finding for an owner whose answers reach no other node."""
+def _explain_no_reply(observed: Observations, owner: str, testers: Sequence[str]) -> Finding:
+    """Return the finding for an owner whose ARP or NDP replies reach no other node."""
     cut_off = "a port that is cut off or in another VLAN"
     causes = [
         "the switch or hypervisor drops replies for addresses other than the node's own (port security)",
         "Wi-Fi without promiscuous mode",
     ]
-    if ":" in seen.address:
+    if ":" in observed.address:
         causes.insert(0, "MLD snooping without a querier")
-    is_connected = owner in seen.connected
+    is_connected = owner in observed.nodes_on_lan
     return Finding(
         "error",
         "its ARP or NDP replies reach no other node",
-        _watch_queries(seen, "see whether requests arrive and replies leave", owner),
+        _capture_arp(observed, "see whether requests arrive and replies leave", owner),
         grade="possible",
         about=owner,
-        tested_from=tuple(askers),
+        tested_from=tuple(testers),
         ruled_out=(cut_off,) if is_connected else (),
         causes=tuple(causes) if is_connected else (cut_off, *causes),
-        symptom=Symptom.NO_ANSWER,
+        symptom=Symptom.NO_ARP_REPLY,
         suspects=named("Node", owner),
     )
 
 
-def _watch_queries(seen: Observations, words: str, node: str) -> Remedy:
-    condition = ("icmp6",) if ":" in seen.address else ("arp", "host", seen.address)
+def _capture_arp(observed: Observations, words: str, node: str) -> Remedy:
+    """Return the tcpdump command that shows the VIP's ARP or NDP packets on a node."""
+    condition = ("icmp6",) if ":" in observed.address else ("arp", "host", observed.address)
     return watch_packets(words, node, *condition)
 
 
-def _judge_silence(seen: Observations) -> Verdict:
-    """Judge an address for which no speaker answers."""
-    if not seen.responding:
-        return unhealthy("unknown", symptom_finding("no speaker responded", Remedy("find out why", DOCTOR)))
-    if seen.obstacle is not None:
-        return Verdict("unanswered", seen.obstacle.text, seen.obstacle, is_obstacle=True)
-    for node, report in sorted(seen.reports.items()):
+def _judge_without_responder(observed: Observations) -> Verdict:
+    """Judge a VIP for which no speaker says that it responds."""
+    if not observed.reporting_nodes:
+        return unhealthy(
+            "unknown", symptom_finding("no speaker responded", Remedy("find out why", DOCTOR_COMMAND))
+        )
+    if observed.obstacle is not None:
+        return Verdict("unanswered", observed.obstacle.text, observed.obstacle, is_obstacle=True)
+    for node, report in sorted(observed.reports.items()):
         if report.missing_interfaces:
-            return _explain_missing_interface(seen, node)
-    if owners := {report.owner for report in seen.reports.values() if report.owner}:
-        return _judge_silent_owner(seen, min(owners))
-    look = Remedy("read the reason for each node", shell("crier", "why", seen.service, "-o", "wide"))
-    if any(report.candidates for report in seen.reports.values()):
-        cause = symptom_finding("no candidate for it works", look, Symptom.NO_ANSWER, *seen.reports)
+            return _explain_missing_interface(observed, node)
+    if owners := {report.owner for report in observed.reports.values() if report.owner}:
+        return _judge_silent_owner(observed, min(owners))
+    next_step = Remedy("read the reason for each node", shell("crier", "why", observed.service, "-o", "wide"))
+    if any(report.candidates for report in observed.reports.values()):
+        cause = symptom_finding(
+            "no candidate for it works", next_step, Symptom.NO_ARP_REPLY, *observed.reports
+        )
         return unhealthy("unanswered", cause)
-    return unhealthy("unanswered", symptom_finding("no node may announce it", look))
+    return unhealthy("unanswered", symptom_finding("no node may announce it", next_step))
 
 
-def _judge_silent_owner(seen: Observations, owner: str) -> Verdict:
-    if seen.complaining:
-        return _explain_faults(seen, owner, {owner}, ())
-    if owner not in seen.responding:
-        return _judge_answers(seen, owner, owner)
+def _judge_silent_owner(observed: Observations, owner: str) -> Verdict:
+    """Judge a VIP that has an owner, although the owner's speaker does not say that it responds."""
+    if observed.nodes_with_anomaly:
+        return _explain_anomaly(observed, owner, {owner}, ())
+    if owner not in observed.reporting_nodes:
+        return _judge_replies(observed, owner, owner)
     text = f"{owner} should answer and does not"
-    return unhealthy("unanswered", symptom_finding(text, seen.read_events, Symptom.SPLIT, owner))
+    return unhealthy("unanswered", symptom_finding(text, observed.read_events, Symptom.SPLIT_BRAIN, owner))
 
 
-def _has_any(host: HostDocument, patterns: Sequence[str]) -> bool:
+def _has_interface(host: HostDocument, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(each.name, pattern) for each in host.interfaces for pattern in patterns)
 
 
-def _explain_missing_interface(seen: Observations, owner: str) -> Verdict:
-    """Blame the L2Advertisement only if no other node has the interface that it names."""
-    wanted = seen.reports[owner].wanted_interfaces
+def _explain_missing_interface(observed: Observations, owner: str) -> Verdict:
+    """Return the verdict for an owner that lacks the interfaces which the L2Advertisement names.
+
+    The remedy concerns the owner if other nodes have such an interface, and otherwise the L2Advertisement.
+    """
+    wanted = observed.reports[owner].wanted_interfaces
     names = ", ".join(wanted) or "that the L2Advertisement names"
-    others = sorted(node for node, host in seen.hosts.items() if node != owner and _has_any(host, wanted))
+    nodes_with_it = sorted(
+        node for node, host in observed.hosts.items() if node != owner and _has_interface(host, wanted)
+    )
     text, words = f"the nodes have no interface {names}", "correct or remove its spec.interfaces"
-    if others:
-        text = f"{owner} has no interface {names}, unlike {some(others)}"
+    if nodes_with_it:
+        text = f"{owner} has no interface {names}, unlike {some(nodes_with_it)}"
         words = f"give {owner} this interface, or leave it out with spec.nodeSelectors"
-    remedy = Remedy(words, edit("l2advertisements", seen.namespace))
+    remedy = Remedy(words, edit("l2advertisements", observed.namespace))
     cause = Finding("error", text, remedy, grade="seen", about="L2Advertisement")
     return unhealthy("unanswered", cause, f"{owner} has no interface {names}; no host answers")

@@ -1,4 +1,9 @@
-"""Derives from the speakers' Events which node took over which Service, and when."""
+"""Reconstructs from Kubernetes Events when a Service moved to another node, and when no node served it.
+
+A speaker (Crier's pod on a node) writes an Event when it starts or stops announcing a Service.  `crier
+status`, `crier why` and the status page show the resulting history.  In layer 2, the one node that announces
+a Service is its owner.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +16,15 @@ from crier.diagnosis.legacy_messages import read_announcement
 from crier.inspect.objects import Event
 from crier.kube.model.announcement import BEGAN, ENDED, WHY
 
-UNANSWERED: Final = frozenset({ENDED, "addressUnanswered"})
+OUTAGE_START_REASONS: Final = frozenset({ENDED, "addressUnanswered"})
 """Reasons of Events after which no node serves a Service."""
-ANSWERED: Final = frozenset({BEGAN, "addressAnsweredWell"})
-"""Reasons of Events after which a node serves it again."""
+OUTAGE_END_REASONS: Final = frozenset({BEGAN, "addressAnsweredWell"})
+"""Reasons of Events after which a node serves the Service again."""
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """Reports that a node has started to announce a Service."""
+    """The moment at which a node started to announce a Service."""
 
     at: str
     """Time of the event, as text (RFC 3339)."""
@@ -31,30 +36,31 @@ class Move:
     why: str = ""
     """The reason that the speaker gives; "" for BGP and for MetalLB's speakers."""
     second: str = ""
-    """A node that answered, too, while `node` kept the Service."""
+    """A second owner (split brain): a node that announced the Service, too, while `node` kept it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """Reports that no node served a Service."""
+    """A period in which no node served a Service.  The times are text (RFC 3339)."""
 
     service: str
     begin: str
     end: str
-    """"" while it lasts."""
+    """Empty while the outage lasts."""
     why: str
 
 
 def moves(events: Iterable[Event], owners: Mapping[str, str] = MappingProxyType({})) -> tuple[Move, ...]:
     """Return the moves, the newest first.
 
-    The API server keeps Events for an hour.  Of a repeated Event, it keeps only the first and the last time.
+    The API server keeps Events for an hour, and of a repeated Event only the first and the last time.
 
-    Args:
-        owners: the current owner of each Service.  The time of an Event has a resolution of one second.  If
-            several nodes started in the same last second, the current owner was the last.  In other cases,
-            the Events of the same second are sorted by resource version.  If other nodes started after the
-            owner, the owner has never stopped.  They were cut off, and only second owners.
+    `owners` has the current owner of each Service, which resolves two ambiguities:
+
+    - Event times have a resolution of one second.  In a Service's last second, the current owner comes last.
+      In other seconds, the resource version decides.
+    - If another node started after the current owner, the owner has never stopped.  That node was cut off,
+      and was a second owner.
     """
     history = _add_predecessors(_read_starts(events, owners))
     history.reverse()
@@ -97,45 +103,47 @@ def _add_predecessors(starts: Iterable[Move]) -> list[Move]:
 
 
 def _mark_second_owners(history: Sequence[Move], owners: Mapping[str, str]) -> list[Move]:
-    """Return the history, the newest first, in which starts after that of the owner are no moves."""
-    places: dict[str, list[int]] = {}
-    for place, move in enumerate(history):
+    """Return the history, the newest first, with each start after the current owner's marked as a split
+    brain.
+    """
+    indexes_by_service: dict[str, list[int]] = {}
+    for index, move in enumerate(history):
         if move.protocol == "layer2" and owners.get(move.service):
-            places.setdefault(move.service, []).append(place)
+            indexes_by_service.setdefault(move.service, []).append(index)
     marked = list(history)
-    for service, newest in places.items():
+    for service, indexes in indexes_by_service.items():
         owner = owners[service]
-        count = _count_second_owners([history[place].node for place in newest], owner)
-        for place in newest[:count]:
-            move = history[place]
+        count = _count_second_owners([history[index].node for index in indexes], owner)
+        for index in indexes[:count]:
+            move = history[index]
             why = f"{move.node} was a second owner"
             if move.why:
                 why += f": {move.why}"
-            marked[place] = replace(move, node=owner, before=owner, why=why, second=move.node)
+            marked[index] = replace(move, node=owner, before=owner, why=why, second=move.node)
     return marked
 
 
 def _count_second_owners(nodes: Sequence[str], owner: str) -> int:
-    """Return how many of the nodes that have announced a Service, the newest first, were second owners."""
+    """Return how many nodes started after the owner.  `nodes` have announced a Service, the newest first."""
     if owner in nodes:
         return nodes.index(owner)
-    # without an Event of the owner, several moves are more likely true, and its Event is on the way
+    # The owner has no Event.  After several moves, its Event is probably only late, and the moves are real.
     return 1 if len(nodes) == 1 else 0
 
 
 def outages(events: Iterable[Event]) -> tuple[Outage, ...]:
-    """Return the times in which no node served a Service, in the order of their begin."""
-    signals = sorted(
-        (at, event.revision, event.about, event.reason in ANSWERED, event.facts.get(WHY, ""))
+    """Return the periods in which no node served a Service, sorted by their start."""
+    changes = sorted(
+        (at, event.revision, event.about, event.reason in OUTAGE_END_REASONS, event.facts.get(WHY, ""))
         for event in events
-        if event.reason in UNANSWERED | ANSWERED
+        if event.reason in OUTAGE_START_REASONS | OUTAGE_END_REASONS
         for at in {event.first, event.last} - {""}
     )
-    lasting: dict[str, Outage] = {}
+    ongoing: dict[str, Outage] = {}
     found = []
-    for at, _, service, is_end, why in signals:
+    for at, _, service, is_end, why in changes:
         if not is_end:
-            lasting.setdefault(service, Outage(service, at, "", why))
-        elif service in lasting:
-            found.append(replace(lasting.pop(service), end=at))
-    return tuple(sorted([*found, *lasting.values()], key=lambda outage: (outage.begin, outage.service)))
+            ongoing.setdefault(service, Outage(service, at, "", why))
+        elif service in ongoing:
+            found.append(replace(ongoing.pop(service), end=at))
+    return tuple(sorted([*found, *ongoing.values()], key=lambda outage: (outage.begin, outage.service)))

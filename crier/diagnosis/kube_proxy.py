@@ -1,4 +1,8 @@
-"""X."""
+"""Judges the state of a node's kube-proxy, and words the finding if it does not work.
+
+Crier only attracts a Service's packets to a node; kube-proxy forwards them to the pods.  So each speaker
+(Crier's pod on a node) polls kube-proxy's health port, and reports the result as a `KubeProxyStatus`.
+"""
 
 from __future__ import annotations
 
@@ -8,17 +12,18 @@ from crier.diagnosis.finding import Finding, Symptom
 from crier.inspect.speaker_documents import KubeProxyStatus
 from crier.ops.remedies import Remedy, kubectl, shell
 
-PROXY_HEALTH: Final = "http://localhost:10256/healthz"
-KUBE_PROXY_FRESH: Final = 60.0
-"""Seconds for which the state of a kube-proxy counts.  Speakers ask every few seconds."""
+HEALTH_URL: Final = "http://localhost:10256/healthz"
+MAX_STATUS_AGE: Final = 60.0
+"""Seconds for which a reported state counts.  Speakers poll every few seconds."""
 
 
 def kube_proxy_problem(status: KubeProxyStatus | None, now: float) -> str:
     """Return why a node's kube-proxy does not work; "" if it works, or if nothing is known.
 
-    Some clusters have no kube-proxy.  So it is only missing if it has worked.
+    Some clusters have no kube-proxy.  So a closed health port is a problem only if kube-proxy has worked
+    before.
     """
-    if status is None or abs(now - status.at) > KUBE_PROXY_FRESH:
+    if status is None or abs(now - status.at) > MAX_STATUS_AGE:
         return ""
     if status.state == "absent":
         return "does not run" if status.has_worked else ""
@@ -26,7 +31,7 @@ def kube_proxy_problem(status: KubeProxyStatus | None, now: float) -> str:
 
 
 def name_proxy(*, has_kube_proxy: bool) -> str:
-    """Return the name of the program on kube-proxy's health port."""
+    """Return what to call the program on kube-proxy's health port, which a replacement may use, too."""
     return "kube-proxy" if has_kube_proxy else "service proxy (kube-proxy or its replacement)"
 
 
@@ -34,10 +39,12 @@ def kube_proxy_fault(node: str, problem: str, *, has_kube_proxy: bool) -> Findin
     """Return the finding for a node on which kube-proxy's health port shows a problem."""
     text = f"its {name_proxy(has_kube_proxy=has_kube_proxy)} {problem}"
     if not has_kube_proxy:
-        look = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", PROXY_HEALTH))
+        next_step = Remedy(f"ask it for its state; on {node}", shell("curl", "-m", "5", HEALTH_URL))
         causes = "it has exited or hangs", "its health port 10256 is turned off"
-        return Finding("warning", text, look, grade="possible", causes=causes, explains=Symptom.NO_PORT)
-    which = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
-    remedy = Remedy("restart it", kubectl("kube-system", "delete", "pod", *which))
+        return Finding(
+            "warning", text, next_step, grade="possible", causes=causes, explains=Symptom.PORT_FAILS
+        )
+    selectors = "-l", "k8s-app=kube-proxy", "--field-selector", f"spec.nodeName={node}"
+    remedy = Remedy("restart it", kubectl("kube-system", "delete", "pod", *selectors))
     text += ", so new and changed Services do not work there"
-    return Finding("error", text, remedy, grade="seen", explains=Symptom.NO_PORT)
+    return Finding("error", text, remedy, grade="seen", explains=Symptom.PORT_FAILS)

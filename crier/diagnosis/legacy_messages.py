@@ -1,6 +1,8 @@
-"""Finds facts in the sentences of MetalLB and of older pods.  Today's pods pass them in fields.
+"""Extracts facts from the message texts of MetalLB's pods and of older pods of Crier.
 
-If a check needs a new fact, add a field.
+Current pods report the same facts in fields of their JSON documents and Events, and most functions here use
+the field if it is set.  The command `crier` needs both forms during a migration or a rolling update.  If a
+check needs a new fact, add a field; do not parse another text.
 """
 
 from __future__ import annotations
@@ -20,24 +22,33 @@ from crier.kube.model.states import ERROR
 from crier.ops.remedies import Remedy
 
 _COMMAND: Final = re.compile(r"(?:^|: )((?:crictl|crier|echo|ip|kubectl|sysctl|timedatectl) .+)$")
+"""Finds the shell command at the end of a remedy."""
 _ANNOUNCING: Final = re.compile(r'announcing from node "([^"]{1,253})" with protocol "([a-z0-9]{1,16})"')
+"""Finds the node and the protocol in the Event that a speaker writes when it starts to announce a Service."""
 _PEER: Final = re.compile(r'for peer config "[^"]*"/"([^"]*)"')
 """Finds the BGPPeer in MetalLB's message about its Secret."""
 
 
 def read_remedy(remedy: str, command: str | None = None) -> Remedy:
-    """Return the remedy of a document.  Older ones do not have its command in a field."""
+    """Split a reported remedy into its words and its shell command.  Older pods report no `command`."""
     if command is None:
         command = found[1] if (found := _COMMAND.search(remedy)) else ""
     return Remedy.read(remedy, command)
 
 
 def read_fix(group: HinderedServices) -> Fix | None:
+    """Return the `Fix` that a speaker advises for Services which no node may announce.  Older speakers report
+    only its text.
+    """
     return next((fix for fix in Fix if group.fix == fix.name or group.remedy == fix.value), None)
 
 
 def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation:
-    """Divide a text of `bgp_lite` into its parts.  `addresses`: those of the speaker's node."""
+    """Split the error text of a BGP session into problem and remedy.
+
+    `addresses` are those of the speaker's node.  The one in the text becomes the placeholder `{local}`, so
+    that the same error on several nodes gives equal results.
+    """
     local = ""
     for address in filter(None, addresses):
         error, count = re.subn(rf"(?<![\w.:]){re.escape(address)}(?![\w:]|\.\d)", "{local}", error)
@@ -45,13 +56,16 @@ def read_session_error(error: str, addresses: Iterable[str] = ()) -> Explanation
             local = address
             break
     problem, _, remedy = error.partition(". Remedy: ")
-    is_here = bool(re.search(r"\b(here|address)\b", remedy))
+    concerns_local_settings = bool(re.search(r"\b(here|address)\b", remedy))
     is_guess = ". Likely cause: " in problem and not problem.startswith("the router sent")
-    return Explanation(problem, remedy, is_here, local, is_guess)
+    return Explanation(problem, remedy, concerns_local_settings, local, is_guess)
 
 
 def read_mistake(message: str, cluster: ClusterState) -> Mistake:
-    """Read the message of a ConfigurationState.  It names the object, but not its kind."""
+    """Parse the error message of a ConfigurationState object.
+
+    It names the invalid object, but not its kind.
+    """
     text = message.removeprefix(ERROR)
     if peer := _PEER.search(text):
         return Mistake(text, "BGPPeer", peer[1])
@@ -62,7 +76,7 @@ def read_mistake(message: str, cluster: ClusterState) -> Mistake:
 
 
 def read_announcement(event: Event) -> Announcement | None:
-    """Return None if the Event does not name a node."""
+    """Return which node started to announce a Service, and why; None if the Event names no node."""
     facts, text = event.facts, event.message
     if facts.get(NODE):
         return Announcement(facts[NODE], facts.get(PROTOCOL, "layer2"), facts.get(WHY, ""))
@@ -71,4 +85,5 @@ def read_announcement(event: Event) -> Announcement | None:
 
 
 def read_summary(event: Event) -> str:
+    """Return the reason that an Event gives, or else the first sentence of its message."""
     return event.facts.get(WHY) or event.message.partition(".  ")[0]

@@ -1,4 +1,8 @@
-"""Makes the lines of the tables of nodes, pools and controllers.
+"""Builds the rows of the tables of nodes, pools, controllers and versions, for `crier status` and the status
+page.
+
+A speaker is Crier's pod on a node.  The speakers detect each other's failures by gossip (SWIM), and each
+reports the state in which it sees the others.  A VIP is an address of a LoadBalancer Service.
 
 `--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
 removed or get another meaning.
@@ -28,12 +32,14 @@ TONES: Final[Mapping[str, str]] = {
     **dict.fromkeys(("left", "skipped", "no"), "plain"),
     "info": "info",
 }
-"""How good or bad a state is, so that it gets a colour."""
+"""How good or bad each state in a table is.  The terminal and the status page choose its colour by that."""
 MAX_INT64: Final = 2**63 - 1
 
 
 @dataclass(frozen=True, slots=True)
 class SessionLine:
+    """One BGP session of a node."""
+
     peer: str
     state: str
     """State of the session as in RFC 4271, such as `Established`."""
@@ -52,21 +58,21 @@ class NodeLine:
     """Name of the speaker's pod; "" if the node has none."""
     version: str
     responding: bool
-    """True if the speaker answered `crier`."""
+    """True if the speaker responded to the request of `crier`."""
     error: str
-    """The reason if the speaker did not answer."""
+    """The reason if the speaker did not respond."""
     state: str
     """Gossip state, as most other speakers report it: alive, suspect, dead or left; "" if unknown."""
     reachable_for: int
     """Number of other speakers that reach the node by gossip."""
     asked: int
-    """Number of other speakers that answered `crier`.  Speakers without gossip do not count."""
+    """Number of other speakers that responded to `crier`.  Speakers without gossip do not count."""
     excluded: bool
     """True if the node has the label that excludes it from load balancers."""
     draining: tuple[str, ...]
     """Addresses that `crier drain` moved off the node, or `*` for all."""
     vips: int
-    """Number of VIPs that the node answers for."""
+    """Number of VIPs for which the node responds to ARP or NDP."""
     bgp: tuple[SessionLine, ...]
     loop_late_ms: float
     """The longest delay of the speaker's event loop since its start, in milliseconds."""
@@ -78,10 +84,10 @@ class NodeLine:
 
     @property
     def is_unusual(self) -> bool:
-        """True if there is something to say about the node."""
-        sessions = all(session.state == ESTABLISHED for session in self.bgp)
-        is_well = self.responding and self.reachable_for == self.asked and sessions
-        return not is_well or bool(self.draining or self.excluded or self.error)
+        """True if the node has a fault, or is drained or excluded.  Of many nodes, only these are shown."""
+        all_established = all(session.state == ESTABLISHED for session in self.bgp)
+        is_healthy = self.responding and self.reachable_for == self.asked and all_established
+        return not is_healthy or bool(self.draining or self.excluded or self.error)
 
     @property
     def note(self) -> str:
@@ -113,6 +119,8 @@ class FamilyLine:
 
 @dataclass(frozen=True, slots=True)
 class PoolLine:
+    """One IPAddressPool, and how full it is."""
+
     name: str
     addresses: tuple[str, ...]
     assigned: int
@@ -124,6 +132,8 @@ class PoolLine:
 
 @dataclass(frozen=True, slots=True)
 class ControllerLine:
+    """One pod of the controller, which allocates the VIPs."""
+
     pod: str
     node: str
     ready: bool
@@ -134,8 +144,10 @@ class ControllerLine:
 
 @dataclass(frozen=True, slots=True)
 class VersionLine:
+    """One version of Crier, and how many pods run it."""
+
     version: str
-    """ "" for pods that did not answer, or that are MetalLB's."""
+    """Empty for pods that did not respond, or that are MetalLB's."""
     speakers: int
     controllers: int
 
@@ -149,8 +161,8 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
     in_order = sorted(cluster.speakers, key=lambda speaker: speaker.document is not None)
     speakers = {speaker.node: speaker for speaker in in_order if speaker.node}
     gossiping = {node for node, each in cluster.documents.items() if each.members and not each.lacks_members}
-    reports = {name: seen for name, seen in cluster.opinions.items() if seen}
-    answered = Counter(node for vip in vips for node in vip.answering)
+    reports = {name: states for name, states in cluster.opinions.items() if states}
+    vip_counts = Counter(node for vip in vips for node in vip.answering)
     timeouts: dict[str, float] = {}
     for document in cluster.documents.values():
         for name, seconds in document.dataplane.failure_timeouts.items():
@@ -162,7 +174,7 @@ def node_lines(cluster: ClusterState, vips: Iterable[VipLine]) -> tuple[NodeLine
             speakers.get(name),
             reports.get(name, Counter()),
             asked=len(gossiping) - (name in gossiping),
-            vips=answered[name],
+            vips=vip_counts[name],
             failure_timeout=timeouts.get(name, 0.0),
         )
         for name in sorted({*cluster.nodes, *speakers, *reports})
@@ -179,7 +191,7 @@ def _node_line(
     vips: int,
     failure_timeout: float,
 ) -> NodeLine:
-    """Summarise a node.  `reports`: see `ClusterState.opinions`."""
+    """Summarise a node.  `reports` counts the other speakers by the state in which they see this node."""
     document = speaker.document if speaker else None
     line = NodeLine(
         name=name,
@@ -203,12 +215,12 @@ def _node_line(
 
 def _add_own_report(line: NodeLine, document: SpeakerDocument) -> NodeLine:
     """Return a node's line with what its own speaker reports."""
-    itself = Counter(member for member in document.members if member.name == line.name)
+    own_view = Counter(member for member in document.members if member.name == line.name)
     return replace(
         line,
         version=document.version,
         responding=True,
-        state=line.state or _find_gossip_state(itself),
+        state=line.state or _find_gossip_state(own_view),
         bgp=tuple(_session_line(session) for session in document.bgp),
         loop_late_ms=round(document.dataplane.loop_late_max * 1000, 1),
         away=False,
@@ -285,9 +297,9 @@ def count_versions(
 ) -> tuple[VersionLine, ...]:
     """Return a line for each version, the newest first, which shows how far an update is."""
     speakers = Counter(node.version for node in nodes if node.speaker)
-    others = Counter(controller.version for controller in controllers)
-    versions = sorted(speakers.keys() | others.keys(), key=sort_key, reverse=True)
-    return tuple(VersionLine(each, speakers[each], others[each]) for each in versions)
+    controller_counts = Counter(controller.version for controller in controllers)
+    versions = sorted(speakers.keys() | controller_counts.keys(), key=sort_key, reverse=True)
+    return tuple(VersionLine(each, speakers[each], controller_counts[each]) for each in versions)
 
 
 def controller_line(controller: Controller) -> ControllerLine:

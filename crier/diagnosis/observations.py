@@ -1,4 +1,9 @@
-"""X."""
+"""Defines `Observations`: everything that is known about one VIP (an address of a LoadBalancer Service).
+
+`vips.py` collects the observations, and `health.py` judges them.  Most come from the speakers, Crier's pods
+on the nodes.  One speaker responds to ARP and NDP for the VIP.  The other speakers regularly send an ARP
+request or neighbor solicitation for it (a self-check), and report which hosts replied.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +17,14 @@ from crier.inspect.speaker_documents import Connection, HostDocument, KubeProxyS
 from crier.kube.model.node_addresses import NodeAddress
 from crier.ops.remedies import Remedy, shell
 
-FRESH: Final = 180.0
-"""Seconds for which the answer to a query counts.  Speakers ask once a minute for each VIP."""
-QUERIES: Final = 5.0
-"""Number of VIPs for which a speaker asks in a second, if there are many."""
+MAX_REPLY_AGE: Final = 180.0
+"""Seconds for which the result of a self-check counts.  Speakers check each VIP once a minute."""
+SELF_CHECKS_PER_SECOND: Final = 5.0
+"""Number of VIPs that a speaker checks in a second.  With many VIPs, a round takes longer than a minute."""
 
 
 class RouteFault(NamedTuple):
-    """Why a BGP peer has no route to an address."""
+    """Why a node has not sent the route for a VIP to a BGP peer."""
 
     peer: str
     text: str
@@ -27,7 +32,7 @@ class RouteFault(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Observations:
-    """The observations of one address."""
+    """What the speakers and the Kubernetes API say about one VIP."""
 
     address: str
     services: Sequence[str] = ()
@@ -37,41 +42,45 @@ class Observations:
     now: float
     """Unix time of the judgement."""
     reports: Mapping[str, SpeakerVip] = field(default_factory=dict)
-    """The report of each node's speaker about the address."""
-    responding: AbstractSet[str] = frozenset()
-    """The nodes whose speakers have sent a report, also without this address."""
-    holder: NodeAddress | None = None
-    """The node that has the address itself."""
+    """Each speaker's report about the VIP, by node."""
+    reporting_nodes: AbstractSet[str] = frozenset()
+    """The nodes whose speakers have returned their `/status`, even if it does not list this VIP."""
+    node_with_address: NodeAddress | None = None
+    """The node that has the VIP as one of its own addresses, which is a conflict."""
     routers: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the nodes' routers, by MAC address."""
     nodes_without_speaker: Mapping[str, str] = field(default_factory=dict)
+    """The nodes that have no speaker but have replied for a VIP, by MAC address."""
     arp_proxies: AbstractSet[str] = frozenset()
-    """See `ClusterState.arp_proxies`."""
+    """The MAC addresses of routers that do local proxy ARP, as in a private VLAN."""
     announced_by: Sequence[str] = ()
     """Nodes that have sent a route to the address to a BGP peer."""
-    unreceived: Mapping[str, RouteFault] = field(default_factory=dict)
-    """Nodes whose route to the address has reached no BGP peer although it should, each with the reason."""
+    route_faults: Mapping[str, RouteFault] = field(default_factory=dict)
+    """The nodes that should announce the VIP but have sent its route to no BGP peer, with the reason."""
     obstacle: Finding | None = None
-    """Why no node may announce the address; None if one may."""
+    """Why the configuration or the endpoints let no node announce the VIP; None if a node may."""
     kube_proxies: Mapping[str, KubeProxyStatus] = field(default_factory=dict)
     """The state of each node's kube-proxy."""
     has_kube_proxy: bool = False
-    """See `ClusterState.has_kube_proxy`."""
+    """False if a network plugin replaces kube-proxy, or if no speaker has found kube-proxy."""
     connections: Mapping[str, Sequence[Connection]] = field(default_factory=dict)
-    """The connections that speakers have just tried: to the address, and to the pods behind it.  Those that
-    have failed without proving anything are left out."""
-    connected: AbstractSet[str] = frozenset()
-    """The nodes that reach other speakers in the subnet of the address."""
+    """Each speaker's test connections for `crier why`, to the VIP and to the pods behind it.  Failures that
+    prove nothing, for example because of a NetworkPolicy, are left out.
+    """
+    nodes_on_lan: AbstractSet[str] = frozenset()
+    """The owners of the VIP that reach other speakers in its subnet, so their switch port works."""
     cut_off: AbstractSet[str] = frozenset()
-    """The nodes that have found themselves cut off from a LAN.  If they get no answer, it proves nothing."""
+    """The nodes that have found themselves cut off from a LAN.  That they get no reply proves nothing."""
     hosts: Mapping[str, HostDocument] = field(default_factory=dict)
-    vips: int = 1
-    """Number of VIPs of the cluster.  If there are many, speakers ask less often."""
+    """Each node's interfaces, routes and kernel settings."""
+    vip_count: int = 1
+    """Number of VIPs in the cluster.  The more there are, the less often a speaker checks each."""
     namespace: str = "metallb-system"
     """Crier's namespace, for commands."""
 
     @property
     def service(self) -> str:
+        """The first Service with the VIP, for the commands in remedies."""
         return self.services[0] if self.services else "SERVICE"
 
     @property
@@ -79,26 +88,30 @@ class Observations:
         return Remedy("read why in its events", shell("crier", "events", self.service))
 
     @property
-    def ask_lan(self) -> Remedy:
+    def test_from_lan(self) -> Remedy:
         return Remedy("test from a host on its network", shell("crier", "why", self.service, "--lan", "eth0"))
 
     @property
-    def answering(self) -> tuple[str, ...]:
-        """The nodes whose speakers answer for the address on at least one interface."""
-        found = (node for node, r in self.reports.items() if r.answering and not r.missing_interfaces)
+    def responders(self) -> tuple[str, ...]:
+        """The nodes whose speakers respond to ARP or NDP for the VIP, on at least one interface."""
+        found = (
+            node for node, each in self.reports.items() if each.answering and not each.missing_interfaces
+        )
         return tuple(sorted(found))
 
     @property
-    def no_route(self) -> str:
-        """Why no BGP peer has a route to the address; "" if one has it, or needs none."""
-        if self.announced_by or not self.unreceived:
+    def route_problem(self) -> str:
+        """Why no BGP peer has a route to the VIP; "" if a peer has one, or BGP does not announce the VIP."""
+        if self.announced_by or not self.route_faults:
             return ""
-        node, fault = min(self.unreceived.items())
+        node, fault = min(self.route_faults.items())
         return f"no router has its route; {node}: {fault.text}"
 
     @property
-    def complaining(self) -> list[str]:
-        """The nodes that get a wrong answer from the LAN, or none although they are not cut off."""
+    def nodes_with_anomaly(self) -> list[str]:
+        """The nodes whose self-checks get a reply from a wrong host, or no reply although they are not cut
+        off.
+        """
         return sorted(
             node
             for node, report in self.reports.items()
@@ -106,15 +119,19 @@ class Observations:
         )
 
     def is_proxy(self, mac: str) -> bool:
-        """Return True for a router that answers for the address only to forward its packets."""
+        """Return True for a router that replies for the VIP only to forward its packets (proxy ARP)."""
         return mac in self.arp_proxies and self.address not in self.routers.values()
 
-    def age(self, report: SpeakerVip) -> float | None:
-        """Return the seconds since a speaker's last query; None if there was none, or if it is too old.
+    def reply_age(self, report: SpeakerVip) -> float | None:
+        """Return the seconds since a speaker's last self-check; None if there was none, or if it is too old.
 
-        Older speakers do not report the time.  They ask once a minute.
+        Older speakers do not report the time.  They check once a minute.
         """
         if report.answered_at is None:
             return 60.0 if report.answered_by else None
         age = max(0.0, self.now - report.answered_at)
-        return age if report.answered_at and age <= max(FRESH, 3 * self.vips / QUERIES) else None
+        return (
+            age
+            if report.answered_at and age <= max(MAX_REPLY_AGE, 3 * self.vip_count / SELF_CHECKS_PER_SECOND)
+            else None
+        )

@@ -1,4 +1,10 @@
-"""Says why no node may announce a Service, and what ends that.  Speakers know the reason, and report it."""
+"""Explains why no node may announce a Service (an obstacle), and chooses the remedy.
+
+Typical obstacles are a missing advertisement, no ready pod, or node selectors that exclude every node.  The
+election (`crier.election`) finds the reason while it selects a Service's candidate nodes.  Each speaker,
+Crier's pod on a node, words that reason with this module and reports it in `/status`.  The command `crier`
+then adds a shell command for the Service in question.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +30,10 @@ from crier.ops.text import some
 
 
 class Fix(Enum):
-    """The remedies whose command depends on the Service.  Speakers report the names."""
+    """A remedy whose shell command depends on the Service, so that only the reader of a report can add it.
+
+    Speakers report the member's name, and older speakers its value, so neither may change.
+    """
 
     ADVERTISE = "create an L2Advertisement"
     ROUTE = "create a BGPAdvertisement"
@@ -54,8 +63,9 @@ BGP_FIXES: Final = frozenset(
         Fix.DEFINE_COMMUNITIES,
     }
 )
+"""The fixes for a Service that BGP should announce, but does not."""
 
-OWN_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
+USE_NODE_SUBNET: Final = "use addresses of the nodes' subnet, or give a node an address in that of the VIP"
 _ANOTHER_ADDRESS: Final = "remove it from the IPAddressPool, and give the Service another address"
 _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
     NotAnnounceable.OTHER_CLASS: Remedy("set its loadBalancerClass to that of the speakers' --lb-class"),
@@ -68,17 +78,18 @@ _REMEDIES: Final[Mapping[object, Fix | Remedy]] = {
     L2Objection.NO_ENDPOINT: Fix.START_PODS,
     NodeExclusion.NOT_SELECTED: Fix.SELECT_NODES,
     NodeExclusion.NO_LOCAL_ENDPOINT: Fix.MOVE_PODS,
-    OutsideSubnet: Remedy(OWN_SUBNET),
+    OutsideSubnet: Remedy(USE_NODE_SUBNET),
 }
+"""The remedy for each reason of the election, by the reason's value or its class."""
 
 
 def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
-    """Return the remedy for a reason of the election.  `node`: a node that it excludes."""
+    """Return the remedy for a reason why the election refuses a Service, or excludes the node `node`."""
     match reason:
         case Fix():
             return reason
-        case UsedByNode(user=NodeAddress(node=holder, is_main=False)):
-            return Remedy(f"{_ANOTHER_ADDRESS}; or, if {holder} does not need it, remove it there")
+        case UsedByNode(user=NodeAddress(node=user_node, is_main=False)):
+            return Remedy(f"{_ANOTHER_ADDRESS}; or, if {user_node} does not need it, remove it there")
         case NodeExclusion.NETWORK_UNAVAILABLE:
             return Remedy(f"repair the pod network (CNI) on {node}")
         case NodeExclusion.EXCLUDED:
@@ -91,44 +102,51 @@ def find_remedy(reason: object, node: str = "") -> Fix | Remedy:
     return _REMEDIES.get(reason) or _REMEDIES.get(type(reason), Remedy())
 
 
-def hindered(why: str, remedy: Fix | Remedy) -> HinderedServices:
+def describe_obstacle(why: str, remedy: Fix | Remedy) -> HinderedServices:
+    """Return an obstacle in the form in which a speaker reports it.  The caller adds the Services."""
     if isinstance(remedy, Fix):
         return HinderedServices(why, remedy.value, command="", fix=remedy.name)
     return HinderedServices(why, str(remedy), command=remedy.command)
 
 
 def find_obstacle(decision: ServiceDecision, *, has_bgp: bool = False) -> HinderedServices | None:
-    """Return why a Service has no candidate in layer 2; None if it has one.
+    """Return why a Service has no candidate node in layer 2; None if it has one.
 
-    `has_bgp`: True if the cluster has BGP peers.  Then a BGPAdvertisement is probably missing.
+    If the cluster has BGP peers (`has_bgp`), a missing advertisement is probably a BGPAdvertisement.
     """
     objection = decision.objection
     if objection is L2Objection.NO_CANDIDATE and decision.excluded:
         return _explain_nodes(decision.excluded)
     if objection is L2Objection.NO_ADVERTISEMENT and has_bgp:
-        return hindered("no BGPAdvertisement or L2Advertisement selects its pool and its labels", Fix.ROUTE)
-    return hindered(objection.text, find_remedy(objection)) if objection else None
+        return describe_obstacle(
+            "no BGPAdvertisement or L2Advertisement selects its pool and its labels", Fix.ROUTE
+        )
+    return describe_obstacle(objection.text, find_remedy(objection)) if objection else None
 
 
 def _explain_nodes(excluded: Mapping[str, Exclusion]) -> HinderedServices:
-    """Return why none of the nodes is a candidate.  The reason of most nodes decides about the remedy.
+    """Return why no node is a candidate.  The most frequent reason decides about the remedy.
 
-    With externalTrafficPolicy Local, nodes without an endpoint do not count: another reason excludes those
-    that have one.
+    With externalTrafficPolicy Local, nodes without an endpoint are not counted: what matters is the reason
+    that excludes the nodes with an endpoint.
     """
     nodes: dict[str, list[str]] = {}
     for node, exclusion in sorted(excluded.items()):
         nodes.setdefault(exclusion.text, []).append(node)
-    able = [names for names in nodes.values() if excluded[names[0]] is not NodeExclusion.NO_LOCAL_ENDPOINT]
-    first = max(able or nodes.values(), key=len)[0]
+    with_endpoint = [
+        names for names in nodes.values() if excluded[names[0]] is not NodeExclusion.NO_LOCAL_ENDPOINT
+    ]
+    first = max(with_endpoint or nodes.values(), key=len)[0]
     reasons = "; ".join(f"{some(names)}: {text}" for text, names in nodes.items())
-    return hindered(f"no node may announce it ({reasons})", find_remedy(excluded[first], first))
+    return describe_obstacle(f"no node may announce it ({reasons})", find_remedy(excluded[first], first))
 
 
-def complete(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
-    """Return the remedy for a Service, with its command.  `pool`: "" if it has none."""
+def add_command(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
+    """Return a fix with the shell command for this Service.  `pool` is the Service's pool, or ""."""
     if fix in (Fix.ADVERTISE, Fix.ROUTE):
-        return Remedy(fix.value, _advertise("BGP" if fix is Fix.ROUTE else "L2", pool, namespace))
+        return Remedy(
+            fix.value, _create_advertisement_command("BGP" if fix is Fix.ROUTE else "L2", pool, namespace)
+        )
     if fix in (Fix.START_PODS, Fix.MOVE_PODS):
         return Remedy(fix.value, edit_service(service) if fix is Fix.MOVE_PODS else "")
     if fix is Fix.ASK:
@@ -142,7 +160,7 @@ def complete(fix: Fix, service: str, pool: str, namespace: str) -> Remedy:
     return Remedy(fix.value, edit(kinds.get(fix, "bgpadvertisements"), namespace))
 
 
-def _advertise(protocol: str, pool: str, namespace: str) -> str:
+def _create_advertisement_command(protocol: str, pool: str, namespace: str) -> str:
     item = {
         "apiVersion": "metallb.io/v1beta1",
         "kind": f"{protocol}Advertisement",
@@ -153,7 +171,9 @@ def _advertise(protocol: str, pool: str, namespace: str) -> str:
 
 
 def count_pods(endpoints: Iterable[Endpoint]) -> int:
-    """Return the number of pods.  One with IPv4 and IPv6 is an endpoint in two slices."""
+    """Return the number of pods behind these endpoints.  A dual-stack pod is an endpoint in two
+    EndpointSlices.
+    """
     addresses = {each.addresses: ":" in "".join(each.addresses) for each in endpoints}
     return max(Counter(addresses.values()).values(), default=0)
 
@@ -161,7 +181,7 @@ def count_pods(endpoints: Iterable[Endpoint]) -> int:
 def explain_endpoints(
     service: Service, slices: Iterable[EndpointSlice], nodes: Mapping[str, Node]
 ) -> Finding:
-    """Return why no pod of a Service serves it.  `nodes`: all nodes by name."""
+    """Return why a Service has no ready endpoint.  `nodes` has all nodes by name."""
     endpoints = [each for part in slices for each in part.endpoints]
     selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
     if not endpoints:
@@ -172,8 +192,10 @@ def explain_endpoints(
         for fault in find_pressures(nodes[name]):
             return replace(fault, text=f"{text}, because {fault.text}")
         if not nodes[name].ready:
-            look = Remedy("check its power, network and kubelet", shell("kubectl", "describe", "node", name))
-            return Finding("error", f"{text}, because {name} is not ready", look, grade="seen")
+            next_step = Remedy(
+                "check its power, network and kubelet", shell("kubectl", "describe", "node", name)
+            )
+            return Finding("error", f"{text}, because {name} is not ready", next_step, grade="seen")
     command = kubectl(service.namespace, "describe", "pods", "-l", selector)
     if not selector:
         command = kubectl(
@@ -183,6 +205,7 @@ def explain_endpoints(
 
 
 def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> Finding:
+    """Return why a Service has no endpoint at all, not even an unready one."""
     if not selector:
         remedy = Remedy("set its spec.selector, or create an EndpointSlice for it", edit_service(service.key))
         return Finding("error", "it has no selector and no endpoint", remedy, grade="follows")
@@ -197,7 +220,9 @@ def _explain_no_pod(service: Service, selector: str, nodes: Iterable[Node]) -> F
 
 
 def find_pressures(node: Node) -> Iterator[Finding]:
-    """Yield what the node lacks, so that its kubelet evicts pods."""
+    """Yield a finding for each pressure condition of a node (disk, memory, PIDs), under which pods are
+    evicted.
+    """
     name, prune = node.name, shell("crictl", "rmi", "--prune")
     for kind in node.pressures:
         what, remedy = {

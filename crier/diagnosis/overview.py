@@ -1,4 +1,7 @@
-"""Summarises a cluster for `crier status` and the status page.
+"""Summarises a cluster for `crier status` and the status page: its problems, nodes, pools and VIPs.
+
+`overview` runs all checks on the state that was read, and keeps the findings that are causes, not effects. A
+VIP is an address of a LoadBalancer Service.
 
 `--json` prints these dataclasses, and scripts read them.  New fields may be added, but no field may be
 removed or get another meaning.
@@ -28,11 +31,12 @@ from crier.ops.remedies import Remedy
 from crier.ops.text import some
 
 MAX_MOVES: Final = 200
+"""Largest number of moves, and of outages, in an overview."""
 
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A `Finding` in the JSON of `crier status`."""
+    """The result of a check (a `Finding`), in the form that the JSON of `crier status` has."""
 
     severity: Literal["error", "warning", "info"]
     about: str
@@ -45,10 +49,14 @@ class Problem:
 
     @classmethod
     def of(cls, finding: Finding) -> Problem:
+        """Convert a finding.
+
+        The text of a cause also says how many addresses or which Services it affects.
+        """
         addresses, remedy = finding.names("Address"), finding.remedy
         effect = f"; it affects {len(addresses)} addresses" if finding.explains and addresses[1:] else ""
-        if finding.names("Program") and (waiting := some(finding.names("Service"))):
-            effect = f"; no address for {waiting}"
+        if finding.names("Program") and (waiting_services := some(finding.names("Service"))):
+            effect = f"; no address for {waiting_services}"
         return cls(
             severity="error" if finding.severity == "error" else "warning" if finding.is_problem else "info",
             about=finding.about or finding.check,
@@ -61,7 +69,7 @@ class Problem:
         )
 
     def __str__(self) -> str:
-        """Return the problem for people.  The name of a check says nothing to them."""
+        """Return the problem for people.  A heading that is only the check's name is left out."""
         return self.text if self.about == self.check else f"{self.about}: {self.text}"
 
     @property
@@ -96,12 +104,13 @@ class Overview:
 
     @property
     def limit(self) -> str:
-        """The limit of the checks if addresses are only routed; otherwise ""."""
+        """A sentence about what no check can show if only BGP announces a VIP; otherwise ""."""
         is_routed = any(vip.is_only_routed for vip in self.vips)
         return "Not tested: whether the routers accept the routes." if is_routed else ""
 
 
 def overview(cluster: ClusterState) -> Overview:
+    """Run all checks, and return the summary of the cluster."""
     survey = Survey(cluster)
     findings = [finding for finding in diagnose(survey) if finding.severity != "ok" and not finding.is_effect]
     owners = {service: vip.owner for vip in survey.vips for service in vip.services}

@@ -1,4 +1,8 @@
-"""Finds the Services whose status another load balancer writes, too."""
+"""Finds the Services whose status another load balancer writes, too, such as K3s's ServiceLB.
+
+Crier's controller, which allocates the addresses, writes an Event when another program changes
+`status.loadBalancer`.  Events outlive the fault, so this module decides which of them still count.
+"""
 
 from __future__ import annotations
 
@@ -10,25 +14,29 @@ from crier.inspect.cluster import ClusterState
 from crier.kube.model.pool import PoolIndex, read_pools
 from crier.kube.model.timestamps import format_time
 
-REASONS: Final = ("StatusOverwritten", "StatusShared")
+EVENT_REASONS: Final = ("StatusOverwritten", "StatusShared")
 """Reasons of the controller's Events about another program that writes into the status of a Service."""
-RECENT: Final = 600.0
-"""Seconds for which such an Event counts, while the status has something else than Crier's addresses."""
-FIGHT: Final = 15.0
-"""Seconds for which it counts in any case.  Both programs write in turn, so the status can be right now."""
+MAX_EVENT_AGE: Final = 600.0
+"""Seconds for which such an Event counts, if the status now has addresses that are not Crier's."""
+FRESH_EVENT_AGE: Final = 15.0
+"""Seconds for which such an Event counts in any case.  Both programs write in turn, so the status can be
+correct at the moment.
+"""
 
 
 def find_overwritten(cluster: ClusterState, pools: PoolIndex) -> dict[str, str]:
-    """Return these Services, by `namespace/name`, with what the controller says about it."""
-    since, just = (format_time(cluster.at - seconds) for seconds in (RECENT, FIGHT))
+    """Return the affected Services by `namespace/name`, each with a text from the controller's Event."""
+    oldest_valid, oldest_fresh = (
+        format_time(cluster.at - seconds) for seconds in (MAX_EVENT_AGE, FRESH_EVENT_AGE)
+    )
     _, pool_errors = read_pools(cluster.pools.values())
     if pool_errors:  # the controller uses an earlier version of that pool, whose addresses are unknown here
-        since = just
+        oldest_valid = oldest_fresh
     found: dict[str, str] = {}
     for event in cluster.events:
         service = cluster.services.get(event.about)
-        if service is None or event.reason not in REASONS or event.last < since:
+        if service is None or event.reason not in EVENT_REASONS or event.last < oldest_valid:
             continue
-        if event.last >= just or find_own_addresses(service, pools) != service.ingress_ips:
+        if event.last >= oldest_fresh or find_own_addresses(service, pools) != service.ingress_ips:
             found[event.about] = f"another load balancer writes its status: {read_summary(event)}"
     return found

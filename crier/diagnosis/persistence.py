@@ -1,4 +1,9 @@
-"""Has the remedies for the reasons why a node keeps no connections, or takes no part in balancing."""
+"""Chooses the remedy if connection persistence or balancing does not work on a node.
+
+Both features use a BPF program that passes packets between nodes: persistence keeps connections open when a
+Service's address moves, and balancing spreads new connections over all nodes.  A speaker (Crier's pod on a
+node) reports its problem only as text, so this module recognizes the problem by some of its words.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +12,15 @@ from typing import Final
 from crier.diagnosis.finding import Grade
 from crier.ops.remedies import Remedy, shell, watch_packets
 
-_LIST_PROGRAMS: Final = shell("bpftool", "net", "show")
-REFUSAL: Final = "refuses the BPF program"
-"""These words are in each reason that comes from the node's kernel."""
+_LIST_BPF_PROGRAMS: Final = shell("bpftool", "net", "show")
+KERNEL_REFUSAL: Final = "refuses the BPF program"
+"""These words are in each problem that comes from the node's kernel."""
 _FIXES: Final = {
     "lacks the capabilit": "add BPF, NET_ADMIN and PERFMON to the capabilities of the speakers' DaemonSet",
     "libbpf.so.1 is missing": "use Crier's image, or install libbpf 1 in yours",
     "it needs Linux": "update the node's kernel",
     "(verifier: ": "report this message as a bug in Crier; docs/keeping.md lists the tested kernels",
-    REFUSAL: (
+    KERNEL_REFUSAL: (
         "use Linux 5.12 or newer, a seccomp profile that allows bpf(), and with SELinux the type spc_t "
         "(docs/networks.md)"
     ),
@@ -23,13 +28,15 @@ _FIXES: Final = {
     "gossip is turned off": "turn gossip on: the speakers find each other with it",
     "table of connections is full": "look for a flood of new connections (docs/connections.md, Limits)",
 }
-"""The fix for each reason that a speaker has observed itself, by some of its words."""
+"""The fix for each problem whose cause the speaker has observed, by some words of the problem's text."""
 
 
-def explain_keeping(problem: str, node: str, section: str, *, is_silent: bool) -> tuple[Grade, Remedy]:
-    """Return the grade and the remedy for a speaker's reason.  Speakers report only the text.
+def advise_on_bpf_problem(problem: str, node: str, section: str, *, is_silent: bool) -> tuple[Grade, Remedy]:
+    """Return how sure the cause of a speaker's problem is, and the remedy.
 
-    `section`: that of docs/operating.md.  `is_silent`: other nodes do not answer the speaker's tests.
+    Args:
+        section: the section of docs/operating.md to refer to.
+        is_silent: True if other nodes do not return the speaker's test frames.
     """
     for words, fix in _FIXES.items():
         if words in problem:
@@ -38,9 +45,11 @@ def explain_keeping(problem: str, node: str, section: str, *, is_silent: bool) -
         words = (
             f"find the programs at the interface, and let Crier's be the first (docs/keeping.md); on {node}"
         )
-        return "seen", Remedy(words, _LIST_PROGRAMS)
+        return "seen", Remedy(words, _LIST_BPF_PROGRAMS)
     if "does not reach the BPF program" in problem:
-        return "possible", Remedy(f"look for a program that takes the frame first; on {node}", _LIST_PROGRAMS)
+        return "possible", Remedy(
+            f"look for a program that takes the frame first; on {node}", _LIST_BPF_PROGRAMS
+        )
     if "not been tested yet" in problem:
         return "seen", Remedy("retry in a few seconds")
     if is_silent or "no test frame returns" in problem:

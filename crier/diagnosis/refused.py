@@ -1,4 +1,8 @@
-"""Finds the objects of the configuration that Crier refuses, and the faults that follow from them."""
+"""Finds the configuration objects that Crier refuses as invalid, and the faults that follow from them.
+
+To a speaker (Crier's pod on a node), a refused object looks like a missing one.  So it may advise to create
+an L2Advertisement, although the user only has to correct one.  `find_refused_cause` replaces such advice.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ from crier.kube.model.pool import read_pools
 from crier.ops.remedies import Remedy, edit
 
 POOL, LAYER2, BGP, PEER = "IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer"
-_LACKS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
+_MISSING_KINDS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
     Fix.ADD_TO_POOL: (POOL,),
     Fix.ADVERTISE: (LAYER2, BGP),
     Fix.SELECT_NODES: (LAYER2,),
@@ -28,8 +32,8 @@ _LACKS: Final[Mapping[Fix | None, tuple[str, ...]]] = {
     Fix.PEER_WITH_FAMILY: (PEER,),
     Fix.DEFINE_COMMUNITIES: ("Community",),
 }
-"""For each fix, the kinds of which an object seems to be missing.  To a speaker, a refused one is missing."""
-_UNTIL: Final = "until then, Crier uses its last valid version, if it has had one"
+"""For each fix that a speaker advises, the kinds of which a refused object can be the real cause."""
+_UNTIL_CORRECTED: Final = "until then, Crier uses its last valid version, if it has had one"
 
 
 def find_refused(cluster: ClusterState) -> list[Mistake]:
@@ -58,14 +62,20 @@ def _find_mistakes(cluster: ClusterState) -> list[Mistake]:
 
 
 def explain_refused(mistake: Mistake, namespace: str) -> Finding:
-    remedy = Remedy(f"correct the object that the message names; {_UNTIL}")
+    """Return the finding for an invalid object, with the command that edits it."""
+    remedy = Remedy(f"correct the object that the message names; {_UNTIL_CORRECTED}")
     if mistake.kind:
-        remedy = Remedy(f"correct it; {_UNTIL}", edit(mistake.kind.lower(), namespace, mistake.name))
+        remedy = Remedy(
+            f"correct it; {_UNTIL_CORRECTED}", edit(mistake.kind.lower(), namespace, mistake.name)
+        )
     return Finding("error", mistake.text, remedy, grade="follows")
 
 
 def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str]) -> bool:
-    """Return whether an object may concern a Service in these pools.  Without one, only pools do."""
+    """Return whether an invalid object can affect a Service whose addresses are in these pools.
+
+    A Service that is in no pool can be affected only by an invalid pool, or by a mistake of unknown kind.
+    """
     if mistake.kind in (POOL, ""):
         return True
     if not any(pools):
@@ -83,12 +93,12 @@ def may_concern(cluster: ClusterState, mistake: Mistake, pools: Collection[str])
 def find_refused_cause(
     cluster: ClusterState, refused: Collection[Mistake], fix: Fix | None, pool: str
 ) -> Finding | None:
-    """Return the refused object because of which a Service of this pool seems to need a fix, or None.
+    """Return the finding for a refused object that explains why a speaker advises `fix`, or None.
 
-    `refused`: the result of `find_refused`.
+    `refused` is the result of `find_refused`, and `pool` the pool of the affected Service.
     """
     undecoded = [Mistake(f"{each.name}: {why}", each.kind, each.name) for each, why in cluster.faults.items()]
-    for kind in _LACKS.get(fix, ()):
+    for kind in _MISSING_KINDS.get(fix, ()):
         for mistake in (*refused, *undecoded):
             if mistake.kind == kind and may_concern(cluster, mistake, (pool,)):
                 command = edit(kind.lower(), cluster.namespace, mistake.name)

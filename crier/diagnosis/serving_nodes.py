@@ -1,4 +1,9 @@
-"""X."""
+"""Judges the second half of a client's path: whether the nodes that get a VIP's packets forward them to pods.
+
+`health.judge` calls this module after it has found that packets for the VIP (an address of a Service) reach a
+node.  The evidence is the state of that node's kube-proxy and, for `crier why`, the test connections that the
+node's speaker (Crier's pod there) has opened to the VIP and directly to the pods.
+"""
 
 from __future__ import annotations
 
@@ -16,34 +21,37 @@ from crier.inspect.speaker_documents import Connection
 from crier.ops.remedies import Remedy, kubectl, watch_packets
 from crier.ops.text import some
 
-REFUSED: Final = os.strerror(errno.ECONNREFUSED)
+CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 
 
-def judge_serving_nodes(seen: Observations, verdict: Verdict) -> Verdict:
-    """Judge whether the nodes that get the packets serve them.  `verdict`: that for the way to the nodes."""
-    answering = {seen.reports[node].stand_in_for or node for node in seen.answering}
-    for node in sorted({*answering, *seen.announced_by}):
-        if fault := _find_node_fault(seen, node):
+def judge_serving_nodes(observed: Observations, verdict: Verdict) -> Verdict:
+    """Return the verdict for the first faulty node that gets the VIP's packets, or else `verdict`
+    unchanged.
+    """
+    owners = {observed.reports[node].stand_in_for or node for node in observed.responders}
+    for node in sorted({*owners, *observed.announced_by}):
+        if fault := _find_node_fault(observed, node):
             return fault
     return verdict
 
 
-def _find_node_fault(seen: Observations, node: str) -> Verdict | None:
-    problem = kube_proxy_problem(seen.kube_proxies.get(node), seen.now)
-    tried = [each for each in seen.connections.get(node, ()) if each.address == seen.address]
-    pods = [each for each in seen.connections.get(node, ()) if each.node]
-    failed = [each for each in tried if each.error]
+def _find_node_fault(observed: Observations, node: str) -> Verdict | None:
+    """Return the verdict if a node's test connections fail, or its kube-proxy does not work; else None."""
+    problem = kube_proxy_problem(observed.kube_proxies.get(node), observed.now)
+    to_vip = [each for each in observed.connections.get(node, ()) if each.address == observed.address]
+    pods = [each for each in observed.connections.get(node, ()) if each.node]
+    failed = [each for each in to_vip if each.error]
     if failed and problem:
         return unhealthy(
-            "unserved", _blame_proxy(seen, node, problem, f"does not serve {_name_ports(failed)}")
+            "unserved", _blame_proxy(observed, node, problem, f"does not serve {_name_ports(failed)}")
         )
     if any(pod.error for pod in pods):
-        return unhealthy("unserved", _explain_pods(seen, node, pods))
+        return unhealthy("unserved", _explain_pods(observed, node, pods))
     if failed:
-        return unhealthy("unserved", _explain_port(seen, node, failed, pods))
-    if problem and not tried:
-        effect = f"{problem}; `crier why {seen.service}` tests its ports"
-        return unhealthy("unknown", _blame_proxy(seen, node, problem, effect))
+        return unhealthy("unserved", _explain_port(observed, node, failed, pods))
+    if problem and not to_vip:
+        effect = f"{problem}; `crier why {observed.service}` tests its ports"
+        return unhealthy("unknown", _blame_proxy(observed, node, problem, effect))
     return None
 
 
@@ -51,20 +59,23 @@ def _name_ports(connections: Sequence[Connection]) -> str:
     return f"port {', '.join(map(str, sorted({each.port for each in connections})))}"
 
 
-def _blame_proxy(seen: Observations, node: str, problem: str, effect: str) -> Finding:
-    text = f"the address reaches {node}, whose {name_proxy(has_kube_proxy=seen.has_kube_proxy)} {effect}"
-    fault = kube_proxy_fault(node, problem, has_kube_proxy=seen.has_kube_proxy)
+def _blame_proxy(observed: Observations, node: str, problem: str, effect: str) -> Finding:
+    """Return the finding for a VIP on a node whose kube-proxy has a problem.  `effect` ends the sentence."""
+    text = f"the address reaches {node}, whose {name_proxy(has_kube_proxy=observed.has_kube_proxy)} {effect}"
+    fault = kube_proxy_fault(node, problem, has_kube_proxy=observed.has_kube_proxy)
     return replace(
-        fault, text=text, explains=Symptom.NONE, symptom=Symptom.NO_PORT, suspects=named("Node", node)
+        fault, text=text, explains=Symptom.NONE, symptom=Symptom.PORT_FAILS, suspects=named("Node", node)
     )
 
 
 def _explain_port(
-    seen: Observations, node: str, failed: Sequence[Connection], pods: Sequence[Connection]
+    observed: Observations, node: str, failed: Sequence[Connection], pods: Sequence[Connection]
 ) -> Finding:
-    """Return the finding for a node with kube-proxy that cannot connect to the address, but to its pods."""
+    """Return the finding for a node that cannot connect to the VIP, although kube-proxy and pods show no
+    fault.
+    """
     port = str(failed[0].port)
-    condition = "host", seen.address, "or", "port", str(pods[0].port) if pods else port
+    condition = "host", observed.address, "or", "port", str(pods[0].port) if pods else port
     return Finding(
         "error",
         f"the address reaches {node}, but {_name_ports(failed)} does not answer there: {failed[0].error}",
@@ -77,28 +88,30 @@ def _explain_port(
             "a firewall",
             "no pod listens at the targetPort of this port",
         ),
-        symptom=Symptom.NO_PORT,
+        symptom=Symptom.PORT_FAILS,
         suspects=named("Node", node),
     )
 
 
-def _explain_pods(seen: Observations, node: str, pods: Sequence[Connection]) -> Finding:
-    """Return the finding for pods that do not answer the node which gets the packets."""
-    silent = [pod for pod in pods if pod.error]
-    where = some(sorted(pod.node for pod in silent))
-    text = f"the address reaches {node}, but pods on {where} do not answer there: {silent[0].error}"
+def _explain_pods(observed: Observations, node: str, pods: Sequence[Connection]) -> Finding:
+    """Return the finding for a node that cannot connect to some or all pods of the Service."""
+    failed_pods = [pod for pod in pods if pod.error]
+    where = some(sorted(pod.node for pod in failed_pods))
+    text = f"the address reaches {node}, but pods on {where} do not answer there: {failed_pods[0].error}"
     network = f"the network or a network policy between {node} and {where}"
-    look = watch_packets("see whether the packets arrive", silent[0].node, "host", silent[0].address)
-    # A refusal has crossed the network, and a pod on the node itself needs none.
-    has_arrived = any(pod.node == node or pod.error == REFUSED for pod in silent)
-    if len(silent) < len(pods):
+    next_step = watch_packets(
+        "see whether the packets arrive", failed_pods[0].node, "host", failed_pods[0].address
+    )
+    # The network is not the cause if a TCP reset has come back, or if the pod is on the same node.
+    network_works = any(pod.node == node or pod.error == CONNECTION_REFUSED for pod in failed_pods)
+    if len(failed_pods) < len(pods):
         causes = network, "the pods there"
-    elif has_arrived:
-        namespace, _, name = seen.service.rpartition("/")
+    elif network_works:
+        namespace, _, name = observed.service.rpartition("/")
         words = "compare its targetPort with the port of its pods"
-        look = Remedy(words, kubectl(namespace, "describe", "service", name))
+        next_step = Remedy(words, kubectl(namespace, "describe", "service", name))
         causes = "a wrong targetPort", "a network policy"
     else:
         causes = network, "a wrong targetPort"
-    cause = symptom_finding(text, look, Symptom.NO_POD, node, *(pod.node for pod in silent))
+    cause = symptom_finding(text, next_step, Symptom.PODS_FAIL, node, *(pod.node for pod in failed_pods))
     return replace(cause, causes=causes)

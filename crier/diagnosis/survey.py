@@ -1,4 +1,9 @@
-"""Declares checks, and gives them their input."""
+"""Defines the input of all checks (`Survey`), and the decorator `check` that declares one.
+
+A check is a function in `checks/` that takes a `Survey` and yields a `Finding` for each fault.  The input
+comes from the Kubernetes API and from the speakers, Crier's pods on the nodes.  A VIP is an address of a
+Service.
+"""
 
 from __future__ import annotations
 
@@ -12,33 +17,36 @@ from crier.inspect.cluster import ClusterState
 
 
 class Survey:
-    """A cluster, and what several checks derive from it."""
+    """The state of a cluster, and what several checks derive from it, computed once."""
 
     def __init__(self, cluster: ClusterState) -> None:
         self.cluster = cluster
         self.namespace = cluster.namespace
         self.documents = cluster.documents
+        """Each speaker's `/status` document (its VIPs, gossip members and BGP sessions), by node."""
         self.hosts = cluster.hosts
+        """Each speaker's `/host` document (its node's interfaces, routes and sysctls), by node."""
         existing = {*cluster.nodes, *(speaker.node for speaker in cluster.speakers)}
-        self.ports = {
+        self.gossip_tests = {
             (node, port.name): port
             for node, host in self.hosts.items()
             for port in host.gossip
-            if port.name in existing  # gossip remembers a deleted node, whose address another one may have
+            if port.name in existing  # gossip remembers a deleted node, whose address may be in use again
         }
-        """The tests of gossip ports, by the node that asked and the one that should answer."""
-        self.index = pool_index(cluster)
+        """Each speaker's test of another speaker's gossip port, by the testing node and the tested node."""
+        self.pool_index = pool_index(cluster)
         self.verdicts = tuple(judge_vips(cluster))
-        """The line of each address and the verdict about it."""
+        """For each VIP, its table row and the verdict about its health."""
         self.vips = tuple(line for line, _ in self.verdicts)
         self.nodes = node_lines(cluster, self.vips)
         self.pools = pool_lines(cluster)
 
-    def pod_of(self, node: str) -> str:
+    def speaker_pod(self, node: str) -> str:
+        """Return the name of the speaker's pod on a node; "" if it has none."""
         return next(line.speaker for line in self.nodes if line.name == node)
 
-    def lacks(self, need: str) -> str:
-        """Return why an input is missing; "" if it is there.  `need`: see `check`."""
+    def why_missing(self, need: str) -> str:
+        """Return why an input of a check is missing; "" if it was read.  `check` lists the inputs."""
         if why := self.cluster.unread.get(need) or self.cluster.gaps.get(need):
             return f"{need} were not read: {why}"
         if need == "hosts" and not self.hosts:
@@ -47,27 +55,28 @@ class Survey:
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
-    """One check of `crier doctor`: its name, the data that it needs, and its function."""
+class DeclaredCheck:
+    """One check of `crier doctor`.  The decorator `check` makes it, and describes its fields."""
 
     name: str
-    well: str
+    ok_text: str
     needs: tuple[str, ...]
     find: Callable[[Survey], Iterable[Finding]]
 
     def run(self, survey: Survey) -> Iterator[Finding]:
-        if why := next(filter(None, map(survey.lacks, self.needs)), ""):
+        """Return the check's findings, or one finding that says that it passed or was skipped."""
+        if why := next(filter(None, map(survey.why_missing, self.needs)), ""):
             found = [Finding("skipped", why)]
         else:
             found = list(self.find(survey))
-        if self.well and not found:
-            found = [Finding("ok", self.well)]
+        if self.ok_text and not found:
+            found = [Finding("ok", self.ok_text)]
         return (replace(finding, check=finding.check or self.name) for finding in found)
 
 
 def check(
     name: str, *, ok: str = "", needs: Sequence[str] = ()
-) -> Callable[[Callable[[Survey], Iterable[Finding]]], Rule]:
+) -> Callable[[Callable[[Survey], Iterable[Finding]]], DeclaredCheck]:
     """Declare a function of a module in `checks` as a check.
 
     Args:
@@ -76,4 +85,4 @@ def check(
         needs: the inputs without which the check is skipped: plural names of API resources, `speakers` for
             the speakers' `/status` documents, and `hosts` for their `/host` documents.
     """
-    return lambda find: Rule(name, ok, tuple(needs), find)
+    return lambda find: DeclaredCheck(name, ok, tuple(needs), find)

@@ -1,4 +1,8 @@
-"""X."""
+"""Defines `Verdict`, the result of judging one VIP (an address of a LoadBalancer Service).
+
+`health.py` and its helpers return a verdict for each VIP.  `crier status` and the status page print its
+health, and the check `answers` reports its cause.  Speakers are Crier's pods on the nodes.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from crier.ops.remedies import Remedy
 Health: TypeAlias = Literal[
     "ok", "moving", "unanswered", "several", "conflict", "anomaly", "unserved", "unknown"
 ]
+"""The values are in the JSON of `crier status`, so they never change."""
 EXPLANATIONS: Final[Mapping[Health, str]] = {
     "ok": "only the owner answers",
     "moving": "it is moving to another node",
@@ -22,30 +27,40 @@ EXPLANATIONS: Final[Mapping[Health, str]] = {
     "unserved": "it reaches its node, but the node does not serve it",
     "unknown": "nothing shows whether it works",
 }
+"""Each health in words, for the status page.  "Answer" means an ARP or NDP reply."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The health of an address, and how it is known."""
+    """The health of a VIP, with its evidence or its cause."""
 
     health: Health
     note: str = ""
-    """A short text about this address; "" if there is nothing to say."""
+    """A short text about this VIP for the table of VIPs; "" if there is nothing to say."""
     cause: Finding | None = None
-    """None if the address works.  Addresses with the same `about` and text are one problem.  If the health
-    is unknown, the remedy says how to find out."""
-    seen: str = ""
-    """The observation that shows the health, with its age."""
+    """Why the VIP does not work; None if it works.  Causes with the same heading and text are printed as one
+    problem.  If the health is unknown, the remedy says how to find out.
+    """
+    evidence: str = ""
+    """The observation which shows that the VIP works, with its age."""
     is_obstacle: bool = False
-    """True if the cause is the speakers' reason why no node may announce it."""
+    """True if the cause is that the speakers may not announce the VIP, for example without a ready pod."""
 
 
 def unhealthy(health: Health, cause: Finding, note: str = "") -> Verdict:
-    """Return a verdict with its cause.  `note`: for this address, if the text of the cause is for many."""
+    """Return the verdict for a VIP that is not known to work.  The health sets the severity of the cause.
+
+    `note` describes this VIP, if the text of the cause is worded for many VIPs.
+    """
     severities: dict[Health, Severity] = {"unknown": "skipped", "moving": "warning"}
     return Verdict(health, note or cause.text, replace(cause, severity=severities.get(health, "error")))
 
 
-def symptom_finding(text: str, look: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:
-    """Return the finding for a fault whose cause was not observed.  `suspects`: names of nodes."""
-    return Finding("error", text, look, grade="possible", symptom=symptom, suspects=named("Node", *suspects))
+def symptom_finding(text: str, next_step: Remedy, symptom: Symptom = Symptom.NONE, *suspects: str) -> Finding:
+    """Return the finding for a symptom whose cause was not observed.
+
+    `next_step` helps to find the cause, and `suspects` are the nodes on which the cause can be.
+    """
+    return Finding(
+        "error", text, next_step, grade="possible", symptom=symptom, suspects=named("Node", *suspects)
+    )

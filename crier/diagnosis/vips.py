@@ -1,4 +1,10 @@
-"""Collects what was observed of each VIP, and judges its health."""
+"""Collects the observations of each VIP (an address of a LoadBalancer Service), and builds its table row.
+
+`ClusterState` has the reports sorted by speaker, Crier's pod on a node.  This module sorts them by VIP, lets
+`health.judge` decide, and returns a `VipLine` for `crier status`, `crier why` and the status page.  In layer
+2, a VIP's owner is the one of its candidate nodes that gets the packets.  A speaker checks a VIP by sending
+an ARP request or neighbor solicitation for it (a self-check).
+"""
 
 from __future__ import annotations
 
@@ -16,7 +22,7 @@ from crier.diagnosis.health import judge
 from crier.diagnosis.kube_proxy import kube_proxy_problem
 from crier.diagnosis.legacy_messages import read_fix, read_remedy
 from crier.diagnosis.observations import Observations
-from crier.diagnosis.obstacles import BGP_FIXES, Fix, complete, explain_endpoints
+from crier.diagnosis.obstacles import BGP_FIXES, Fix, add_command, explain_endpoints
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.refused import find_refused, find_refused_cause
 from crier.diagnosis.verdict import Health, Verdict
@@ -41,12 +47,12 @@ from crier.kube.model.states import ServiceStatus
 from crier.ops.text import some
 
 TOLERATED_SKEW: Final = 10.0
-"""Difference between two clocks, in seconds, that does not matter for the age of an answer."""
+"""Seconds by which a node's clock may differ from this machine's before its timestamps are corrected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cause:
-    """A `Finding` in the JSON of an address."""
+    """Why a VIP does not work: a `Finding` in the form that the JSON of `crier status` has."""
 
     about: str
     text: str
@@ -71,15 +77,15 @@ class VipLine:
     protocols: tuple[str, ...]
     """The protocols that announce the VIP now: `layer2`, `bgp` or both."""
     owner: str
-    """The node that should answer in layer 2; "" if there is none."""
+    """The node that should get the packets in layer 2; "" if there is none."""
     answering: tuple[str, ...]
-    """Nodes whose speakers report that they answer ARP or NDP queries for the VIP."""
+    """Nodes whose speakers report that they respond to ARP or NDP for the VIP."""
     interfaces: tuple[str, ...]
-    """Interfaces on which the nodes in `answering` answer."""
+    """Interfaces on which the nodes in `answering` respond."""
     answered_by: tuple[str, ...]
-    """Hosts that answered the speakers' last queries: names of nodes, or MAC addresses."""
+    """Hosts that replied to the speakers' last ARP or NDP requests: names of nodes, or MAC addresses."""
     candidates: Sequence[str]
-    """Names of the nodes that may answer for the VIP, best first."""
+    """Names of the nodes that may own the VIP, best first."""
     bgp_nodes: tuple[str, ...]
     """Nodes that have sent its route to a BGP peer.  BGP does not say whether the peer accepts it."""
     health: Health
@@ -93,6 +99,7 @@ class VipLine:
 
     @property
     def is_only_routed(self) -> bool:
+        """True if BGP announces the VIP, and no node responds to ARP or NDP for it."""
         return bool(self.bgp_nodes) and not self.answering
 
     @property
@@ -108,14 +115,15 @@ def vip_lines(cluster: ClusterState) -> tuple[VipLine, ...]:
 
 
 def judge_vips(cluster: ClusterState) -> Iterator[tuple[VipLine, Verdict]]:
+    """Yield the table row and the verdict of each VIP, sorted by address."""
     announcing = _announcing_nodes(cluster.l2_statuses)
-    for seen in observe(cluster):
-        layer2 = {node for service in seen.services for node in announcing.get(service, ())}
-        verdict = judge(seen)
-        yield _vip_line(seen, sorted(layer2), verdict), verdict
+    for observed in observe_vips(cluster):
+        layer2 = {node for service in observed.services for node in announcing.get(service, ())}
+        verdict = judge(observed)
+        yield _vip_line(observed, sorted(layer2), verdict), verdict
 
 
-def observe(cluster: ClusterState) -> Iterable[Observations]:
+def observe_vips(cluster: ClusterState) -> Iterable[Observations]:
     """Yield the observations of each address of a Service, sorted by address."""
     observer = _Observer(cluster)
     for address, services in sorted(observer.vips.items(), key=lambda item: _sort_key(item[0])):
@@ -124,7 +132,7 @@ def observe(cluster: ClusterState) -> Iterable[Observations]:
 
 
 class _Observer:
-    """Sorts what was read of a cluster by address."""
+    """Indexes the state of a cluster once, and then returns the `Observations` of any VIP."""
 
     def __init__(self, cluster: ClusterState) -> None:
         self.vips = cluster.vips
@@ -152,53 +160,54 @@ class _Observer:
         self._tested = {each.address for tried in self._connections.values() for each in tried}
 
     def is_foreign(self, text: str, services: Sequence[str]) -> bool:
-        """Return whether an address is that of another load balancer."""
+        """Return whether another load balancer has written this address into the status of the Services."""
         if not self._overwritten.keys() >= {*services}:
             return False
         address = try_parse(text)
         return address is None or self._index.containing(address) is None
 
-    def observe(self, text: str, services: Sequence[str]) -> Observations:
-        cluster, address = self._cluster, try_parse(text)
+    def observe(self, vip: str, services: Sequence[str]) -> Observations:
+        cluster, address = self._cluster, try_parse(vip)
         peers = merge_peers(self._planned[service] for service in services if service in self._planned)
-        unreceived = self._receivers.problems(peers, text) if peers else {}
+        route_faults = self._receivers.problems(peers, vip) if peers else {}
         pool = _find_pool(cluster, self._index, address, services)
-        reports = self._reports.get(text, {})
+        reports = self._reports.get(vip, {})
         return Observations(
-            address=text,
+            address=vip,
             services=tuple(services),
             pool=pool,
             now=cluster.at,
             reports=reports,
-            responding=self._kube_proxies.keys(),
-            holder=self._holders.get(address) if address else None,
+            reporting_nodes=self._kube_proxies.keys(),
+            node_with_address=self._holders.get(address) if address else None,
             routers=self._routers,
             nodes_without_speaker=self._nodes_without_speaker,
             arp_proxies=self._arp_proxies,
-            announced_by=tuple(sorted(peers.keys() - unreceived.keys())),
-            unreceived=unreceived,
+            announced_by=tuple(sorted(peers.keys() - route_faults.keys())),
+            route_faults=route_faults,
             obstacle=self._find_obstacle(services, pool),
             kube_proxies=self._kube_proxies,
             has_kube_proxy=self._has_kube_proxy,
-            connections=self._find_connections(text, services),
-            connected=self._find_connected(text, reports),
+            connections=self._find_connections(vip, services),
+            nodes_on_lan=self._find_connected(vip, reports),
             cut_off=self._cut_off,
             hosts=self._hosts,
-            vips=len(self.vips),
+            vip_count=len(self.vips),
             namespace=cluster.namespace,
         )
 
     def _find_obstacle(self, services: Sequence[str], pool: str) -> Finding | None:
+        """Return why no node may announce one of these Services; None if nodes may announce them all."""
         cluster = self._cluster
         has_slices = "endpointslices" not in cluster.gaps and bool(cluster.slices)
         for key in services:
             if key in self._obstacles:
-                ends = self._slices.get(key, ()) if has_slices else None
-                return explain_obstacle(cluster, self._obstacles[key], key, pool, ends, self._refused)
+                slices = self._slices.get(key, ()) if has_slices else None
+                return explain_obstacle(cluster, self._obstacles[key], key, pool, slices, self._refused)
         return None
 
     def _find_connections(self, address: str, services: Sequence[str]) -> dict[str, list[Connection]]:
-        """Return the connections of each node that prove something."""
+        """Return each node's test connections, without the failures that prove no fault."""
         if address not in self._tested:
             return {}
         admissions = Admissions(self._cluster)
@@ -209,44 +218,53 @@ class _Observer:
         }
 
     def _find_connected(self, address: str, reports: Mapping[str, SpeakerVip]) -> set[str]:
+        """Return the VIP's owners that reach another speaker in its subnet."""
         if not any(report.anomaly for report in reports.values()):
-            return set()  # nothing needs them
+            return set()  # they are only needed to explain a failed self-check
         owners = {report.owner for report in reports.values()}
-        return {node for node in self._hosts.keys() & owners if _gossips_beside(self._hosts[node], address)}
+        return {
+            node
+            for node in self._hosts.keys() & owners
+            if _reaches_speaker_in_subnet(self._hosts[node], address)
+        }
 
 
-def find_skip_reason(cluster: ClusterState, limits: Sequence[Admission], node: str, tried: Connection) -> str:
-    """Return why a node's own connection may fail although those of clients do not; "" if it proves a fault.
+def find_skip_reason(
+    cluster: ClusterState, admissions: Sequence[Admission], node: str, connection: Connection
+) -> str:
+    """Return why a node's failed test connection proves no fault; "" if it does, or if it has not failed.
 
-    kube-proxy treats both alike.  A plugin may serve only the packets that arrive at an interface, and may
+    A policy may block nodes, but admit clients.  And while kube-proxy treats a node's own connections like
+    those of clients, a plugin that replaces it may serve only packets that arrive at an interface, and may
     keep the client's address on the way to a pod.
     """
-    if not tried.error:
+    if not connection.error:
         return ""
-    if tried.node:  # to a pod
-        may_differ = not cluster.has_kube_proxy and any(each.is_selective for each in limits)
-        return "a NetworkPolicy may block the nodes" if may_differ and tried.node != node else ""
-    for each in limits:
-        if bar := each.find_blocking_policy(find_addresses(cluster, node), tried.address):
-            return f"{bar} may block the nodes"
+    if connection.node:  # to a pod
+        may_differ = not cluster.has_kube_proxy and any(each.blocks_some_clients for each in admissions)
+        return "a NetworkPolicy may block the nodes" if may_differ and connection.node != node else ""
+    for each in admissions:
+        if blocker := each.find_blocking_policy(find_addresses(cluster, node), connection.address):
+            return f"{blocker} may block the nodes"
     if cluster.has_kube_proxy or kube_proxy_problem(read_kube_proxies(cluster).get(node), cluster.at):
         return ""
     return "without kube-proxy, a node may serve only other hosts"
 
 
 def find_addresses(cluster: ClusterState, node: str) -> Sequence[str]:
+    """Return the internal IP addresses of a node; none if the node is unknown."""
     return cluster.nodes[node].internal_ips if node in cluster.nodes else ()
 
 
 def is_off_subnet(cluster: ClusterState, address: str) -> bool:
-    """Return whether a node answers for an address in layer 2, although it is in no subnet of any node."""
+    """Return whether a node responds to ARP or NDP for a VIP that is in no subnet of any node."""
     direct = {each.network for host in cluster.hosts.values() for each in host.routes if not each.gateway}
     subnets = {each for each in direct if not each.endswith(("/0", "/32", "/128"))}
     vips = {vip.address for each in cluster.documents.values() for vip in each.vips if vip.answering}
     return address in vips and bool(subnets) and not is_within(address, subnets | cluster.gateway_subnets)
 
 
-def _gossips_beside(host: HostDocument, address: str) -> bool:
+def _reaches_speaker_in_subnet(host: HostDocument, address: str) -> bool:
     """Return whether a node reaches another speaker in the subnet of an address."""
     direct = (route.network for route in host.routes if not route.gateway)
     subnets = [network for network in direct if is_within(address, [network])]
@@ -261,16 +279,19 @@ def _read_reports(cluster: ClusterState) -> dict[str, dict[str, SpeakerVip]]:
         if speaker.document is None:
             continue
         document, why = speaker.document, speaker.why or WhyDocument(speaker.node)
-        found = [*_set_clock(document.vips, document.time, cluster.at)]
-        for report in (*found, *_set_clock(why.vips, why.time, cluster.at)):
-            # without gossip, a speaker does not know the MAC addresses of the others
+        found = [*_correct_clock_skew(document.vips, document.time, cluster.at)]
+        for report in (*found, *_correct_clock_skew(why.vips, why.time, cluster.at)):
+            # Without gossip, a speaker mistakes another node's MAC address for a conflicting host.
             known = msgspec.structs.replace(report, claimed_by="") if report.claimed_by in macs else report
             reports.setdefault(report.address, {})[speaker.node] = known
     return reports
 
 
 def _read_obstacles(cluster: ClusterState) -> dict[str, HinderedServices]:
-    """Return the speakers' reason why no node announces each Service.  It counts only if none does."""
+    """Return for each Service without a layer 2 candidate why that is so, or why BGP does not announce it.
+
+    The reason is shown only if no node announces the Service by either protocol.
+    """
     documents = cluster.documents
     # all speakers have the same plan for layer 2
     groups = next(filter(None, (each.unannounced for each in documents.values())), ())
@@ -294,14 +315,14 @@ def _may_be_routed(cluster: ClusterState, fix: Fix | None) -> bool:
 
 
 def _explain_unrouted(reasons: Mapping[str, HinderedServices]) -> HinderedServices:
-    """Return why no node announces a Service by BGP.  `reasons`: that of each node."""
+    """Return why no node announces a Service by BGP.  `reasons` has each speaker's own reason, by node."""
     if not reasons:
         why = "no node says that it announces it, by BGP or in layer 2, and no speaker names the cause"
         return HinderedServices(why, fix=Fix.ASK.name)
-    # a node that is selected knows more than the others
+    # A node that the BGPAdvertisement selects has a more specific reason than "not selected".
     best = min(reasons.values(), key=lambda group: group.fix == Fix.ROUTE_FROM_NODES.name)
-    same = some(node for node, group in reasons.items() if group.why == best.why)
-    why = f"no L2Advertisement selects it, and no node announces it by BGP ({same}: {best.why})"
+    nodes = some(node for node, group in reasons.items() if group.why == best.why)
+    why = f"no L2Advertisement selects it, and no node announces it by BGP ({nodes}: {best.why})"
     return msgspec.structs.replace(best, why=why)
 
 
@@ -310,20 +331,28 @@ def explain_obstacle(
     group: HinderedServices,
     key: str,
     pool: str,
-    ends: Iterable[EndpointSlice] | None,
+    slices: Iterable[EndpointSlice] | None,
     refused: Sequence[Mistake] = (),
 ) -> Finding:
-    """Add to a speaker's reason what it does not know.
+    """Return the finding for a Service that no node may announce: the speakers' reason, with a remedy.
 
-    `ends`: the Service's slices, if they were read.  `refused`: the result of `find_refused`.
+    Args:
+        group: the reason as a speaker reports it.
+        key: the Service, as `namespace/name`.
+        slices: the Service's EndpointSlices; None if they were not read.
+        refused: the invalid configuration objects, one of which may be the real cause.
     """
     fix, service = read_fix(group), cluster.services[key]
     if cause := find_refused_cause(cluster, refused, fix, pool):
         return replace(cause, symptom=Symptom.NO_ROUTE) if fix in BGP_FIXES else cause
-    is_bare = not ends and "annotations" not in cluster.unread  # the summary of a Service has no selector
-    if fix is Fix.START_PODS and ends is not None and (service.selector or is_bare):
-        return explain_endpoints(service, ends, cluster.nodes)
-    remedy = complete(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
+    # The status page reads Services without annotations and selectors, so there an empty selector proves
+    # nothing.
+    is_without_selector = not slices and "annotations" not in cluster.unread
+    if fix is Fix.START_PODS and slices is not None and (service.selector or is_without_selector):
+        return explain_endpoints(service, slices, cluster.nodes)
+    remedy = (
+        add_command(fix, key, pool, cluster.namespace) if fix else read_remedy(group.remedy, group.command)
+    )
     wanted = {Fix.ADVERTISE: "L2Advertisement", Fix.ROUTE: "BGPAdvertisement"}.get(fix) if fix else None
     ignored = some(str(each) for each in cluster.surroundings.misplaced if each.kind == wanted)
     finding = Finding(
@@ -337,9 +366,10 @@ def explain_obstacle(
 
 
 def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
-    """Return the state of each node's kube-proxy, with its time by the reader's clock.
+    """Return the state of each node's kube-proxy, with its time converted to this machine's clock.
 
-    If one works, each node should have one.  If none does, a network plugin may have replaced them all.
+    If kube-proxy works on one node, it is expected on all.  If it works on none, a network plugin may have
+    replaced it.
     """
     documents = cluster.documents
     is_used = any(each.kube_proxy.state == "works" for each in documents.values())
@@ -354,13 +384,13 @@ def read_kube_proxies(cluster: ClusterState) -> dict[str, KubeProxyStatus]:
     }
 
 
-def _set_clock(vips: Sequence[SpeakerVip], node_time: float, now: float) -> Iterable[SpeakerVip]:
-    """Return the reports with times by the reader's clock, if the clock of the node differs."""
-    ahead = now - node_time
-    if not node_time or abs(ahead) < TOLERATED_SKEW:
+def _correct_clock_skew(vips: Sequence[SpeakerVip], node_time: float, now: float) -> Iterable[SpeakerVip]:
+    """Return a speaker's reports with their times converted to this machine's clock."""
+    offset = now - node_time
+    if not node_time or abs(offset) < TOLERATED_SKEW:
         return vips
     return (
-        msgspec.structs.replace(vip, answered_at=vip.answered_at + ahead) if vip.answered_at else vip
+        msgspec.structs.replace(vip, answered_at=vip.answered_at + offset) if vip.answered_at else vip
         for vip in vips
     )
 
@@ -374,42 +404,42 @@ def _announcing_nodes(statuses: Iterable[ServiceStatus]) -> dict[str, set[str]]:
     return nodes
 
 
-def _vip_line(seen: Observations, layer2: Sequence[str], verdict: Verdict) -> VipLine:
+def _vip_line(observed: Observations, layer2: Sequence[str], verdict: Verdict) -> VipLine:
     """Summarise a VIP.  `layer2`: the nodes whose ServiceL2Status says that they announce its Services."""
-    reports = seen.reports.values()
-    owner = _find_owner(seen, layer2)
+    reports = observed.reports.values()
+    owner = _find_owner(observed, layer2)
     candidates = next((report.candidates for report in reports), ())
     protocols = []
     if candidates or layer2:
         protocols.append("layer2")
-    if seen.announced_by or seen.unreceived:
+    if observed.announced_by or observed.route_faults:
         protocols.append("bgp")
     return VipLine(
-        address=seen.address,
-        services=tuple(seen.services),
-        pool=seen.pool,
+        address=observed.address,
+        services=tuple(observed.services),
+        pool=observed.pool,
         protocols=tuple(protocols),
         owner=owner,
-        answering=seen.answering,
+        answering=observed.responders,
         interfaces=tuple(
             sorted({name for report in reports if report.answering for name in report.interfaces or ()})
         ),
         answered_by=tuple(sorted({name for report in reports for name in report.answered_by})),
         candidates=candidates,
-        bgp_nodes=tuple(seen.announced_by),
+        bgp_nodes=tuple(observed.announced_by),
         health=verdict.health,
-        note=verdict.note or seen.no_route,
-        shares=seen.reports[owner].shares if owner in seen.reports else {},
-        seen=verdict.seen,
+        note=verdict.note or observed.route_problem,
+        shares=observed.reports[owner].shares if owner in observed.reports else {},
+        seen=verdict.evidence,
         cause=Cause.of(verdict.cause) if verdict.cause else None,
     )
 
 
-def _find_owner(seen: Observations, layer2: Sequence[str]) -> str:
+def _find_owner(observed: Observations, layer2: Sequence[str]) -> str:
     """Return the owner that most speakers name.  A ServiceL2Status counts only if no speaker reports."""
-    if not seen.reports:
+    if not observed.reports:
         return layer2[0] if layer2 else ""
-    owners = Counter(report.owner for report in seen.reports.values() if report.owner)
+    owners = Counter(report.owner for report in observed.reports.values() if report.owner)
     return owners.most_common(1)[0][0] if owners else ""
 
 
@@ -423,8 +453,8 @@ def _find_pool(
 ) -> str:
     """Return the name of the VIP's pool, or "" if it is in none.
 
-    If the newest version of a pool has errors, the programs can still use the previous one.  Then the
-    annotation of the Services names the pool.
+    If the newest version of a pool is invalid, the controller may still use the previous version.  Then the
+    Services' annotation names the pool.
     """
     if address is not None and (pool := index.locate(address)) is not None:
         return pool.name

@@ -49,4 +49,4 @@ def watch_packets(words: str, node: str, *condition: str) -> Remedy:
     return Remedy(f"{words}; on {node}", shell("tcpdump", "-eni", "any", *condition))
 
 
-DOCTOR: Final = shell("crier", "doctor")
+DOCTOR_COMMAND: Final = shell("crier", "doctor")

@@ -51,8 +51,8 @@ def _shown(char: str) -> str:
     return " " if char.isspace() else char.encode("unicode_escape").decode("ascii")
 
 
-def since(seconds: float) -> str:
-    """Format an age."""
+def format_age(seconds: float) -> str:
+    """Format an age in seconds for people, such as "12 s ago" or "3 days ago"."""
     if seconds < 120:
         return f"{seconds:.0f} s ago"
     if seconds < 7200:

@@ -9,7 +9,7 @@ from crier.diagnosis.history import Move
 from crier.diagnosis.lines import TONES, ControllerLine, NodeLine, PoolLine, VersionLine, count_text
 from crier.diagnosis.vips import VipLine
 from crier.kube.model.timestamps import parse_time
-from crier.ops.text import since, some
+from crier.ops.text import format_age, some
 from crier_cli.common.output import Styled, Table
 
 # colour only repeats the meaning of the word, because some readers cannot see it
@@ -127,6 +127,6 @@ def moves_table(moves: Iterable[Move]) -> Table:
 def ago(at: str, now: float) -> str:
     """Format the age of an RFC 3339 time.  Return `at` unchanged if it is not a time."""
     try:
-        return since(max(0.0, now - parse_time(at)))
+        return format_age(max(0.0, now - parse_time(at)))
     except (ValueError, OverflowError):
         return at

@@ -12,7 +12,7 @@ from crier.diagnosis.finding import Finding, step
 from crier.diagnosis.survey import Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import BgpPlacement
-from crier.ops.remedies import DOCTOR, Remedy, shell, watch_packets
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell, watch_packets
 from crier.ops.text import some
 from crier_cli.drain.routes import Announcements
 from crier_cli.verify.objects import BACKEND_PORT, Target
@@ -71,7 +71,7 @@ def check_speakers(cluster: ClusterState) -> Iterator[Finding]:
                 StepName.SPEAKERS,
                 "error",
                 f"the speaker on {some(absent)} has not joined the others",
-                Remedy("look again in a minute", DOCTOR),
+                Remedy("look again in a minute", DOCTOR_COMMAND),
                 grade="possible",
             )
         ]
@@ -86,7 +86,9 @@ def check_allocation(vip: CheckedVip, explanation: Explanation | None) -> Findin
         return step(StepName.ADDRESS, "ok", f"{vip} after {vip.seconds:.1f} s")
     text = f"{vip.target}: no address within {vip.seconds:.0f} s{_reason(explanation)}"
     if explanation is None:
-        return step(StepName.ADDRESS, "error", text, Remedy("run all checks", DOCTOR), grade="possible")
+        return step(
+            StepName.ADDRESS, "error", text, Remedy("run all checks", DOCTOR_COMMAND), grade="possible"
+        )
     return step(StepName.ADDRESS, "error", text, explanation.fix, grade=explanation.grade or "possible")
 
 
@@ -171,7 +173,7 @@ def _judge_lan(
             "ok",
             f"{vip}: {hosts[0]} answers and accepts connections, asked from {some(reports)}",
         )
-    look = Remedy("run all checks", DOCTOR)
+    look = Remedy("run all checks", DOCTOR_COMMAND)
     causes: tuple[str, ...] = ()
     if silent:
         text = (
@@ -232,7 +234,9 @@ def check_bgp(vip: CheckedVip, cluster: ClusterState, routes: Announcements) -> 
     for node, placement in placements.items():
         if node not in routes.errors and (lacking := set(placement.peers) - received[node]):
             text = f"{vip}: {node} should announce it to {some(sorted(lacking))}, and has not"
-            return step(StepName.BGP, "error", text, Remedy("check the sessions", DOCTOR), grade="possible")
+            return step(
+                StepName.BGP, "error", text, Remedy("check the sessions", DOCTOR_COMMAND), grade="possible"
+            )
     if routes.errors:
         return step(StepName.BGP, "skipped", f"{vip}: {next(iter(routes.errors.values()))}")
     if told := [f"{node} to {some(sorted(peers))}" for node, peers in received.items() if peers]:

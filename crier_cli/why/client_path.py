@@ -11,7 +11,7 @@ import msgspec
 
 from crier.diagnosis.admission import Admissions
 from crier.diagnosis.checks.return_path import find_asymmetry, find_interfaces
-from crier.diagnosis.conflicts import other_host
+from crier.diagnosis.conflicts import explain_other_host
 from crier.diagnosis.finding import Finding, Symptom, named, step
 from crier.diagnosis.vips import VipLine, find_addresses
 from crier.inspect.cluster import ClusterState
@@ -19,7 +19,7 @@ from crier.inspect.lan_document import ClientFlows, LanConnection
 from crier.kube.model.network_policy import is_within
 from crier.kube.model.service import Service
 from crier.ops.remedies import Remedy, shell, watch_packets
-from crier.ops.text import since, some
+from crier.ops.text import format_age, some
 from crier_cli.common.address_query import Answer
 from crier_cli.why.client_location import ClientLocation
 from crier_cli.why.steps import StepName
@@ -167,7 +167,9 @@ class ClientPath:
         text = f"{node} {_describe(proofs.values())} that come over the LAN from {some(sorted(proofs))}"
         fault = self._fault(port, [node], proofs.values(), text)
         if fault.severity == "warning":  # some SYNs pass, so nothing keeps nodes out
-            return replace(fault, suspects=named("Node", *proofs), symptom=fault.symptom | Symptom.CLIENTS)
+            return replace(
+                fault, suspects=named("Node", *proofs), symptom=fault.symptom | Symptom.CLIENTS_FAIL
+            )
         if own and port in own.open_ports and not own.location.doubt and self._vip.serving == {node}:
             return step(
                 StepName.CLIENT, "skipped", f"{fault.about}: {text}, but it answers {HERE}, which is a client"
@@ -254,7 +256,9 @@ class ClientPath:
         if doubt := f"{policy} may block it" if policy else location.doubt:
             return _skip(result.address, f"{HERE} gets no connection to port {result.port}; {doubt}")
         is_only_here = nodes_connect and not result.accepted
-        fault = replace(fault, symptom=Symptom.CLIENTS if is_only_here else Symptom.CLIENTS | fault.symptom)
+        fault = replace(
+            fault, symptom=Symptom.CLIENTS_FAIL if is_only_here else Symptom.CLIENTS_FAIL | fault.symptom
+        )
         own_faults = (
             f"an old MAC address, a route or a firewall on {HERE}",
             f"the node's route back to {HERE}",
@@ -286,7 +290,7 @@ class ClientPath:
             evidence=f"the main routing table of {some(nodes)} has no route back to {client}",
             remedy=Remedy(f"ask the kernel for one; on {nodes[0]}", shell("ip", "route", "get", client)),
             check=StepName.LAN,
-            explains=Symptom.CLIENTS,
+            explains=Symptom.CLIENTS_FAIL,
         )
 
     def _judge_answer(self, answer: Answer, others: Sequence[str], location: ClientLocation) -> Finding:
@@ -300,7 +304,7 @@ class ClientPath:
             )
         if nodes and others:
             cluster = self._cluster
-            cause = other_host(
+            cause = explain_other_host(
                 others[0], address, cluster.routers, cluster.nodes_without_speaker, cluster.namespace
             )
             text = f"{some(nodes)} and {cause.about}, which has no speaker, both answer {HERE}"
@@ -311,7 +315,7 @@ class ClientPath:
             look = Remedy("run all checks", shell("crier", "doctor"))
             text = f"{address}: several nodes answer {HERE}: {some(nodes)}"
             return Finding(
-                "error", text, look, grade="possible", check=StepName.LAN, symptom=Symptom.SECOND_NODE
+                "error", text, look, grade="possible", check=StepName.LAN, symptom=Symptom.SECOND_RESPONDER
             )
         return self._judge_other_hosts(others, location) if others else self._judge_silence(location)
 
@@ -328,7 +332,7 @@ class ClientPath:
             grade="possible",
             causes=("this machine is on another LAN", *causes) if location.doubt else tuple(causes),
             check=StepName.LAN,
-            symptom=Symptom.OTHER_HOST,
+            symptom=Symptom.ADDRESS_CONFLICT,
         )
 
     def _judge_silence(self, location: ClientLocation) -> Finding:
@@ -345,7 +349,7 @@ class ClientPath:
             about=self._vip.address,
             causes=causes,
             check=StepName.LAN,
-            symptom=Symptom.NO_ANSWER,
+            symptom=Symptom.NO_ARP_REPLY,
         )
 
     def _watch_queries(self) -> Remedy:
@@ -365,13 +369,13 @@ class ClientPath:
             grade="possible",
             about=f"{address} port {port}",
             check=StepName.CLIENT,
-            symptom=Symptom.NO_PORT,
+            symptom=Symptom.PORT_FAILS,
         )
 
 
 def describe_replies(flows: ClientFlows) -> Finding:
     count = f"{flows.replied} of {flows.replied + flows.unreplied} flows"
-    text = f"{flows.protocol} port {flows.port} replied to clients {since(flows.age)} ({count})"
+    text = f"{flows.protocol} port {flows.port} replied to clients {format_age(flows.age)} ({count})"
     return step(StepName.REPLIES, "ok", f"{flows.address}: {text}")
 
 

@@ -8,14 +8,14 @@ from typing import Final, Literal, NamedTuple
 
 from crier.diagnosis.finding import Finding, Grade, Symptom
 from crier.inspect.lan_document import ClientFlows
-from crier.ops.remedies import DOCTOR, Remedy, shell
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell
 from crier.ops.text import some
 from crier_cli.why.client_path import LocalProbe
 from crier_cli.why.service_path import ServicePath
 from crier_cli.why.steps import StepName
 from crier_cli.why.verdict import RULE, Reach, Verdict, find_cause, is_fault, rank
 
-HIDDEN: Final = Symptom.CLIENTS | Symptom.SPLIT | Symptom.SECOND_NODE
+HIDDEN: Final = Symptom.CLIENTS_FAIL | Symptom.SPLIT_BRAIN | Symptom.SECOND_RESPONDER
 """Symptoms that clients can have although the tests succeed."""
 ROUTED_CLIENTS: Final = "clients behind a router"
 NOT_ABOUT_CLIENTS: Final[dict[str, str]] = {
@@ -60,7 +60,9 @@ def conclude(results: Results) -> Conclusion:
         cause = min((find_cause(each, results.path.findings) for each in faults), key=rank)
         words = NOT_ABOUT_CLIENTS.get(cause.check, words)
         if not cause.remedy.words:
-            return Conclusion(verdict, f"{words}: {cause}", Remedy("run all checks", DOCTOR), "possible")
+            return Conclusion(
+                verdict, f"{words}: {cause}", Remedy("run all checks", DOCTOR_COMMAND), "possible"
+            )
         return Conclusion(verdict, f"{words}: {cause}", cause.remedy, cause.grade)
     doubts = sorted((each for each in results.steps if each.explains & HIDDEN), key=rank)
     return _describe_gap(results, words, gap, doubts) if gap else _describe_success(results, words, doubts)
@@ -69,7 +71,9 @@ def conclude(results: Results) -> Conclusion:
 def _find_gaps(results: Results) -> Iterator[Finding]:
     """Yield what lacks proof, with what would decide it."""
     path, steps, own, replies = results
-    yield from (each for each in steps if each.symptom & Symptom.OTHER_HOST)  # it may be the one that replies
+    yield from (
+        each for each in steps if each.symptom & Symptom.ADDRESS_CONFLICT
+    )  # it may be the one that replies
     yield from (each for each in steps if path.is_idle and each.check == StepName.ENDPOINTS)
     protocols = sorted({port.protocol for port in path.service.ports}) or ["TCP"]
     for protocol, address in product(protocols, path.addresses or ["it"]):
@@ -100,7 +104,7 @@ def _explain_gap(results: Results, address: str, protocol: str) -> Finding:
 def _find_reach(results: Results, *, is_proven: bool) -> Reach:
     """Return what has got through.  Of the tests with a result, those nearest to a client count."""
     path, steps, own, replies = results
-    if any(each.symptom & Symptom.OTHER_HOST for each in steps):
+    if any(each.symptom & Symptom.ADDRESS_CONFLICT for each in steps):
         return Reach.NOTHING
     failed = {each.check for each in steps if is_fault(each)} & {StepName.CLIENT, StepName.PORT}
     if is_proven and not failed:

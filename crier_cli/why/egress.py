@@ -9,19 +9,19 @@ from typing import Final
 
 from msgspec.structs import asdict
 
-from crier.diagnosis.checks.egress import OF_OTHER_PODS, asks_for_egress, find_pod_nodes
+from crier.diagnosis.checks.egress import EXCLUDED_POD_PROBLEMS, find_pod_nodes, requests_egress
 from crier.diagnosis.finding import Finding, Symptom, step
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import EGRESS_DOUBTS, EgressService
 from crier.kube.model.egress import EgressMistake, read_egress
 from crier.kube.model.service import Service
-from crier.ops.text import since, some
+from crier.ops.text import format_age, some
 from crier_cli.common.output import Table
 from crier_cli.why.steps import StepName
 
 MAX_PODS: Final = 3
 """Number of a node's pods in the short form of the table."""
-_STILL_SENDING: Final = OF_OTHER_PODS | EGRESS_DOUBTS
+_STILL_SENDING: Final = EXCLUDED_POD_PROBLEMS | EGRESS_DOUBTS
 """The kinds of problems in spite of which the pods in `Sender.pods` may work."""
 
 
@@ -86,7 +86,7 @@ def describe_senders(
 ) -> Iterator[Finding]:
     """Yield the steps for what works or is unknown.  The check `egress` has `found` the problems."""
     try:
-        request = read_egress(service) if asks_for_egress(cluster, service) else None
+        request = read_egress(service) if requests_egress(cluster, service) else None
     except EgressMistake:
         return
     if request is None:
@@ -136,12 +136,12 @@ def _describe_evidence(senders: Sequence[Sender], destinations: str) -> Iterator
             text = f"not tested: {pods} should send {path}, but {_explain_no_evidence(group.values())}"
         else:
             networks = some(sorted({network for each in group.values() for network in each.replying}))
-            age = since(max(each.reply_age or 0 for each in group.values()))
+            age = format_age(max(each.reply_age or 0 for each in group.values()))
             text = f"{pods} {'sends' if count == 1 else 'send'} {path}; {networks} replied {age}"
         if servers := some(sorted({server for each in group.values() for server in each.unreplied})):
             text += f"; no reply from {servers}"
         found = step(StepName.EGRESS, "skipped" if is_untested else "ok", text, grade="seen")
-        yield replace(found, symptom=Symptom.SILENCE) if is_untested and servers else found
+        yield replace(found, symptom=Symptom.NODE_SILENT) if is_untested and servers else found
 
 
 def _explain_no_evidence(addresses: Iterable[SourcePorts]) -> str:

@@ -12,7 +12,7 @@ from crier.diagnosis.admission import Admissions
 from crier.diagnosis.bgp_routes import RouteReceivers, planned_peers
 from crier.diagnosis.checks.egress import describe_idle_sender, is_idle_sender
 from crier.diagnosis.checks.return_path import Asymmetry, find_asymmetry, find_interfaces
-from crier.diagnosis.conflicts import DUPLICATES
+from crier.diagnosis.conflicts import DUPLICATES_CHECK
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding, Severity, Subject, Symptom, named, step
 from crier.diagnosis.history import moves
@@ -33,7 +33,7 @@ from crier_cli.common.election import elect
 from crier_cli.common.tables import listed
 from crier_cli.why.steps import StepName
 
-TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES})
+TOLD: Final = frozenset({"services", "answers", "endpoints", DUPLICATES_CHECK})
 """The checks whose findings the steps have already, in words about this Service alone."""
 MAX_NAMES: Final = 10
 
@@ -68,9 +68,11 @@ class ServicePath:
     def __init__(self, cluster: ClusterState, service: Service) -> None:
         survey, election, key = Survey(cluster), elect(cluster), service.key
         findings, itself = diagnose(survey), Subject("Service", key)
-        self._own = {each.check: each.narrow({itself}) for each in findings if itself in each.subjects}
+        self._own = {
+            each.check: each.with_remedy_for({itself}) for each in findings if itself in each.subjects
+        }
         if "other-load-balancer" in self._own:  # its addresses say nothing about Crier's
-            service = replace(service, ingress_ips=find_own_addresses(service, survey.index))
+            service = replace(service, ingress_ips=find_own_addresses(service, survey.pool_index))
         self.cluster, self.service, self._election = cluster, service, election
         self._refused = find_refused(cluster)
         self._decision = election.plan.decisions.get(key) or ServiceDecision(key)
@@ -116,10 +118,10 @@ class ServicePath:
         behind = {*near, *named("Node", *(pod.node_name for pod in pods if pod.ready and pod.node_name))}
         found = []
         for each in findings:
-            path = behind if each.explains & Symptom.NO_POD else near
+            path = behind if each.explains & Symptom.PODS_FAIL else near
             is_in_scope = each.scope is None or not each.scope.isdisjoint(self.addresses)
             if is_in_scope and not each.is_effect and not path.isdisjoint(each.subjects):
-                found.append(each.focus(path))
+                found.append(each.restricted_to(path))
         return found
 
     def steps(self) -> Iterator[Finding]:

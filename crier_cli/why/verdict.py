@@ -46,7 +46,7 @@ def rank(finding: Finding) -> tuple[bool, ...]:
     """Return a key that sorts the most basic finding first.  Among equals, the order of the path stays."""
     return (
         finding.check == StepName.EGRESS,  # clients come before egress,
-        not finding.symptom & Symptom.DOWN,  # a dead node before all that fails with it,
+        not finding.symptom & Symptom.NODE_DOWN,  # a dead node before all that fails with it,
         not finding.remedy.words,  # a finding with a remedy before one without,
         finding.grade == "possible",  # a known cause before a symptom or a guess,
         _is_only_about_nodes(finding),  # and its own fault before one of its node
@@ -56,7 +56,7 @@ def rank(finding: Finding) -> tuple[bool, ...]:
 def find_cause(step: Finding, findings: Sequence[Finding]) -> Finding:
     """Return the most basic finding that can explain a step, or else the step."""
     cause = min((each for each in findings if _can_explain(each, step)), key=rank, default=step)
-    if cause is not step and cause.grade == "possible" and not cause.symptom & Symptom.DOWN:
+    if cause is not step and cause.grade == "possible" and not cause.symptom & Symptom.NODE_DOWN:
         text = f"{replace(step, causes=())}; perhaps related: {cause}"
         return Finding(step.severity, text, cause.remedy, grade="possible", check=step.check)
     return cause

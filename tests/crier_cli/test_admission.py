@@ -121,12 +121,12 @@ def test_with_the_policy_cluster_the_pods_see_the_address_of_a_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("ports", "is_closed"),
+    ("ports", "blocks_all_clients"),
     [([{"port": 80}], True), ([{"port": 8080, "protocol": "UDP"}], True), ([{"port": "http"}], False),
      ([{"port": 8000, "endPort": 9000}], False)],
 )  # fmt: skip
-def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], is_closed: bool) -> None:
-    assert bool(problems(limited(admitting("0.0.0.0/0", ports=ports)))) == is_closed
+def test_a_rule_counts_only_for_the_ports_of_the_pods(ports: list[Any], blocks_all_clients: bool) -> None:
+    assert bool(problems(limited(admitting("0.0.0.0/0", ports=ports)))) == blocks_all_clients
 
 
 def test_a_policy_that_lacks_the_address_of_a_tunnel_is_named() -> None:

@@ -1,4 +1,11 @@
-"""Checks that each Service has an address, and that exactly one host uses each address."""
+"""Checks that each LoadBalancer Service has an address (a VIP), that the VIP works, and that no other host
+uses it.
+
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  The
+controller allocates the VIPs.  The speakers, Crier's pods on the nodes, announce them, and report which hosts
+reply to ARP or NDP for them.  `survey.verdicts` has the health of each VIP, as `health.judge` derives it from
+these reports.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.conflicts import DUPLICATES, free_address, other_host
-from crier.diagnosis.finding import Finding, Subject, Symptom, join, named
+from crier.diagnosis.conflicts import DUPLICATES_CHECK, advise_freeing_address, explain_other_host
+from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overwritten import find_overwritten
 from crier.diagnosis.spread import uneven_vips
@@ -23,25 +30,29 @@ from crier.kube.model.node_addresses import find_node_addresses
 from crier.ops.remedies import Remedy, edit, edit_service, kubectl, shell
 from crier.ops.text import some
 
-UNEVEN_SHARE: Final = 10
-"""Uneven VIPs are reported if `crier rebalance` would move at least one of this many."""
+VIPS_PER_REPORTED_MOVE: Final = 10
+"""An uneven spread is reported if `crier rebalance` would move at least one in ten VIPs."""
 
 
 @check("answers", ok="every address is announced as it should be", needs=["services"])
 def answers(survey: Survey) -> Iterator[Finding]:
-    yield from (finding for finding in _by_cause(survey) if finding.check != DUPLICATES)
+    """Report the VIPs that do not work or may not work, except address conflicts, which
+    `duplicates` reports.
+    """
+    yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check != DUPLICATES_CHECK)
 
 
-def _by_cause(survey: Survey) -> Iterator[Finding]:
+def _group_verdicts_by_cause(survey: Survey) -> Iterator[Finding]:
     """Yield one finding for each cause for which addresses do not work, or may not work."""
     groups: dict[tuple[str, ...], list[tuple[VipLine, Finding]]] = {}
     for vip, verdict in survey.verdicts:
         if cause := verdict.cause:
             groups.setdefault((cause.severity, cause.about, cause.text), []).append((vip, cause))
-    return map(_join_addresses, groups.values())
+    return map(_merge_vips, groups.values())
 
 
-def _join_addresses(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
+def _merge_vips(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
+    """Return one finding for all VIPs that have the same cause."""
     first, cause = group[0]
     vips = [vip for vip, _ in group]
     suspects = tuple(dict.fromkeys(suspect for _, each in group for suspect in each.suspects))
@@ -49,10 +60,10 @@ def _join_addresses(group: Sequence[tuple[VipLine, Finding]]) -> Finding:
     if len(vips) == 1:
         return replace(cause, about=f"{first.address} ({some(first.services)})", text=first.note)
     where = f" of pool {first.pool}" if first.pool and all(vip.pool == first.pool for vip in vips) else ""
-    many = f"{len(vips)} addresses{where}"
+    count_text = f"{len(vips)} addresses{where}"
     if cause.about:
-        return replace(cause, text=f"{cause.text}; it affects {many}")
-    return replace(cause, about=many)
+        return replace(cause, text=f"{cause.text}; it affects {count_text}")
+    return replace(cause, about=count_text)
 
 
 def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
@@ -60,15 +71,21 @@ def _subjects(vips: Sequence[VipLine]) -> tuple[Subject, ...]:
     return named("Address", *(vip.address for vip in vips)) + named("Service", *services)
 
 
-@check(DUPLICATES, ok="no address is used twice", needs=["services"])
+@check(DUPLICATES_CHECK, ok="no address is used twice", needs=["services"])
 def duplicates(survey: Survey) -> Iterator[Finding]:
+    """Report VIPs that a node, another host, or a Service without the same sharing key uses, too."""
     cluster, vips = survey.cluster, survey.cluster.vips
-    yield from (finding for finding in _by_cause(survey) if finding.check == DUPLICATES)
-    yield from join("Address", _other_hosts(survey))
-    for address, holder in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
-        if (pool := survey.index.containing(address)) is not None and str(address) not in vips:
-            text = f"{address} of pool {pool.name} is also an address of {holder}"
-            yield Finding("error", text, free_address(str(address), holder, survey.namespace), grade="seen")
+    yield from (finding for finding in _group_verdicts_by_cause(survey) if finding.check == DUPLICATES_CHECK)
+    yield from merge_findings("Address", _find_conflicting_hosts(survey))
+    for address, node_address in find_node_addresses(cluster.nodes.values(), cluster.node_leases).items():
+        if (pool := survey.pool_index.containing(address)) is not None and str(address) not in vips:
+            text = f"{address} of pool {pool.name} is also an address of {node_address}"
+            yield Finding(
+                "error",
+                text,
+                advise_freeing_address(str(address), node_address, survey.namespace),
+                grade="seen",
+            )
     for vip, keys in sorted(vips.items()):
         sharing_keys = {cluster.services[key].annotation(ALLOW_SHARED_IP) for key in keys}
         if len(keys) > 1 and (len(sharing_keys) > 1 or "" in sharing_keys):
@@ -80,10 +97,10 @@ def duplicates(survey: Survey) -> Iterator[Finding]:
         yield Finding("skipped", "no speaker reported other hosts on the LAN")
 
 
-def _other_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield the addresses for which another host answers, if their verdict does not name it.
+def _find_conflicting_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    """Yield each VIP for which a foreign host replies, unless the VIP's verdict names that host already.
 
-    A verdict has only one cause, and it changes only after the second query with a wrong answer.
+    A verdict has only one cause, and it changes only after a speaker has got a wrong reply twice.
     """
     if not survey.hosts:
         return
@@ -92,15 +109,15 @@ def _other_hosts(survey: Survey) -> Iterator[tuple[str, Finding]]:
     for vip, verdict in survey.verdicts:
         for mac in vip.answered_by:
             if ":" in mac and mac not in nodes:
-                host = other_host(mac, vip.address, routers, without_speaker, survey.namespace)
+                host = explain_other_host(mac, vip.address, routers, without_speaker, survey.namespace)
                 if verdict.cause is None or verdict.cause.about != host.about:
                     yield vip.address, replace(host, text=str(host))
 
 
 @check("cluster-networks", needs=["services"])
 def cluster_networks(survey: Survey) -> Iterator[Finding]:
-    """Find pools that overlap the range of the pods, or that of the cluster IPs."""
-    cluster, pools = survey.cluster, survey.index
+    """Report pools that overlap the pod CIDR of a node, or contain a cluster IP."""
+    cluster, pools = survey.cluster, survey.pool_index
     overlaps: dict[str, list[str]] = {}
     for network, node in find_pod_ranges(cluster.nodes.values()).items():
         for pool in pools.pools.values():
@@ -108,8 +125,8 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
                 overlaps.setdefault(pool.name, []).append(f"the pod range {network} of {node}")
     for key, service in sorted(cluster.services.items()):
         for address in valid_addresses(service.cluster_ips):
-            if (around := pools.containing(address)) is not None:
-                overlaps.setdefault(around.name, []).append(f"the cluster IP {address} of {key}")
+            if (containing_pool := pools.containing(address)) is not None:
+                overlaps.setdefault(containing_pool.name, []).append(f"the cluster IP {address} of {key}")
     for name, found in sorted(overlaps.items()):
         words = "give the pool addresses outside the cluster's ranges for pods and Services"
         remedy = Remedy(words, edit("ipaddresspool", survey.namespace, name))
@@ -118,13 +135,14 @@ def cluster_networks(survey: Survey) -> Iterator[Finding]:
 
 @check("services", ok="every Service of type LoadBalancer has an address", needs=["services"])
 def waiting(survey: Survey) -> Iterator[Finding]:
+    """Report the LoadBalancer Services without a VIP, with the controller's reason if it gives one."""
     cluster, refusals, unexplained = survey.cluster, _find_refusals(survey), _explain_waiting(survey)
     keys = sorted(
         key
         for key, service in cluster.services.items()
         if cluster.serves(service) and service.is_load_balancer and not any(service.ingress_ips)
     )
-    return join("Service", ((key, refusals.get(key, unexplained)) for key in keys))
+    return merge_findings("Service", ((key, refusals.get(key, unexplained)) for key in keys))
 
 
 def _find_refusals(survey: Survey) -> dict[str, Finding]:
@@ -144,30 +162,41 @@ def _find_refusals(survey: Survey) -> dict[str, Finding]:
 
 
 def _explain_waiting(survey: Survey) -> Finding:
-    """Return the finding for a Service about which the controller says nothing."""
-    why, look = "the controller has not allocated one", Remedy("read its Events", shell("crier", "events"))
+    """Return the finding for a Service without a VIP for which the controller gives no reason."""
+    why, next_step = (
+        "the controller has not allocated one",
+        Remedy("read its Events", shell("crier", "events")),
+    )
     if reason := survey.cluster.gaps.get("pods"):
         why = f"the controller could not be asked: {reason}"
     for each in survey.cluster.controllers:
         if each.document and each.document.leading:
-            look = Remedy("read its log", kubectl(survey.namespace, "logs", each.pod.name))
+            next_step = Remedy("read its log", kubectl(survey.namespace, "logs", each.pod.name))
     suspects = named("Program", "controller")
     return Finding(
-        "error", f"no address: {why}", look, grade="possible", symptom=Symptom.NO_ADDRESS, suspects=suspects
+        "error",
+        f"no address: {why}",
+        next_step,
+        grade="possible",
+        symptom=Symptom.NO_ADDRESS,
+        suspects=suspects,
     )
 
 
 @check("sharing")
 def sharing(survey: Survey) -> Iterator[Finding]:
+    """Report VIPs that are shared across namespaces, or that are on a node without a pod of one sharing
+    Service.
+    """
     remedy = Remedy(f'if this is not intended, annotate the pool with {SHARE_ACROSS_NAMESPACES}: "false"')
     for address, keys in shared_across_namespaces(survey.cluster.services.values()).items():
         text = f"Services of several namespaces share {address}: {some(keys)}"
         yield Finding("hint", text, remedy, named("Service", *keys), grade="follows")
-    yield from _find_sharers_without_pod(survey)
+    yield from _find_shared_vips_without_local_pod(survey)
 
 
-def _find_sharers_without_pod(survey: Survey) -> Iterator[Finding]:
-    """Find Local Services whose shared address goes to a node that has only the pods of another Service."""
+def _find_shared_vips_without_local_pod(survey: Survey) -> Iterator[Finding]:
+    """Find Services with externalTrafficPolicy Local whose shared VIP is on a node without their pods."""
     shared = [vip for vip in survey.vips if len(vip.services) > 1 and not vip.shares]
     slices: dict[str, list[EndpointSlice]] = {key: [] for vip in shared for key in vip.services}
     for each in survey.cluster.slices:
@@ -180,19 +209,21 @@ def _find_sharers_without_pod(survey: Survey) -> Iterator[Finding]:
                 other_way = "use a pool without BGP" if vip.bgp_nodes else "add the component balance"
                 words = f"run pods of {some(vip.services)} on the same nodes, or {other_way}"
                 remedy, subjects = Remedy(words, edit_service(key)), named("Service", key)
-                yield Finding("error", text, remedy, subjects, grade="follows", explains=Symptom.UNREACHABLE)
+                yield Finding(
+                    "error", text, remedy, subjects, grade="follows", explains=Symptom.VIP_UNREACHABLE
+                )
 
 
 @check("other-load-balancer")
 def other_load_balancers(survey: Survey) -> Iterator[Finding]:
-    """Find Services whose status another program replaces, too, so that kube-proxy loses the addresses."""
+    """Report Services whose status another load balancer overwrites, so that kube-proxy loses their VIPs."""
     remedy = Remedy(
         "stop the other load balancer (K3s: --disable servicelb), or create the Service again with a "
         "loadBalancerClass that only one of them serves"
     )
-    found = sorted(find_overwritten(survey.cluster, survey.index).items())
-    explains = Symptom.UNREACHABLE | Symptom.NO_ADDRESS
-    return join(
+    found = sorted(find_overwritten(survey.cluster, survey.pool_index).items())
+    explains = Symptom.VIP_UNREACHABLE | Symptom.NO_ADDRESS
+    return merge_findings(
         "Service",
         ((key, Finding("error", text, remedy, grade="seen", explains=explains)) for key, text in found),
     )
@@ -200,12 +231,19 @@ def other_load_balancers(survey: Survey) -> Iterator[Finding]:
 
 @check("spread")
 def uneven(survey: Survey) -> Iterator[Finding]:
+    """Report that some nodes have many more VIPs than the rest."""
     moves = uneven_vips(survey.cluster, survey.vips, survey.nodes)
-    if len(moves) * UNEVEN_SHARE >= len(survey.vips) > 0:
+    if len(moves) * VIPS_PER_REPORTED_MOVE >= len(survey.vips) > 0:
         counts = some((f"{node.name} has {node.vips}" for node in survey.nodes if node.responding), 10)
         text = f"are not spread evenly ({counts}); `crier rebalance` moves {len(moves)} of them"
         remedy = Remedy("spread them evenly", shell("crier", "rebalance"))
-        emptier = named("Node", *(move.after for move in moves))
+        target_nodes = named("Node", *(move.after for move in moves))
         yield Finding(
-            "note", text, remedy, grade="seen", about="VIPs", symptom=Symptom.SILENCE, suspects=emptier
+            "note",
+            text,
+            remedy,
+            grade="seen",
+            about="VIPs",
+            symptom=Symptom.NODE_SILENT,
+            suspects=target_nodes,
         )

@@ -1,4 +1,8 @@
-"""Checks the speakers' BGP sessions.  The texts are those of the speakers."""
+"""Checks the BGP and BFD sessions between the nodes and their routers.
+
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Each speaker
+(Crier's pod on a node) reports its sessions with an explanation of the last error, which the findings repeat.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +11,17 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from bgp_lite.errors import Explanation
-from crier.diagnosis.bgp_routes import ESTABLISHED, describe, session_problem
-from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
+from crier.diagnosis.bgp_routes import ESTABLISHED, describe_session_problem, session_problem
+from crier.diagnosis.finding import Finding, Severity, Symptom, merge_findings, named
 from crier.diagnosis.legacy_messages import read_session_error
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import SpeakerBgpSession
 from crier.ops.remedies import Remedy, edit, watch_packets
 from crier.ops.text import some
 
-BGP_PACKETS: Final = ("tcp", "port", "179")
-BFD_PACKETS: Final = ("udp", "port", "3784", "or", "4784")
+BGP_FILTER: Final = ("tcp", "port", "179")
+BFD_FILTER: Final = ("udp", "port", "3784", "or", "4784")
+"""The tcpdump filters for both protocols."""
 
 
 class SessionFault(NamedTuple):
@@ -31,7 +36,8 @@ class SessionFault(NamedTuple):
 
 @check("bgp")
 def sessions(survey: Survey) -> Iterator[Finding]:
-    found = [*_find_failed(survey), *_find_held(survey)]
+    """Report BGP sessions that are down, lack routes, or still run with the old settings of their BGPPeer."""
+    found = [*_find_failed(survey), *_find_delayed_changes(survey)]
     count = sum(1 for _ in _find_sessions(survey))
     if count and not found:
         yield Finding("ok", f"{count} sessions are up, and all routes were sent")
@@ -39,8 +45,11 @@ def sessions(survey: Survey) -> Iterator[Finding]:
 
 
 def _find_failed(survey: Survey) -> Iterator[Finding]:
+    """Yield the failed sessions.  The severity is only a warning if another node's session with the peer
+    works.
+    """
     found = list(_find_sessions(survey))
-    working = {session.peer for _, session, _ in found if not session_problem(session)}
+    reachable_peers = {session.peer for _, session, _ in found if not session_problem(session)}
     failed = [
         SessionFault(
             node, session.peer, problem, session.error or read_session_error(session.last_error, addresses)
@@ -48,12 +57,17 @@ def _find_failed(survey: Survey) -> Iterator[Finding]:
         for node, session, addresses in found
         if (problem := session_problem(session))
     ]
-    for finding in _join(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
-        severity: Severity = "warning" if working >= {*finding.names("BGPPeer")} else "error"
-        yield replace(finding, severity=severity, symptom=Symptom.SILENCE, explains=Symptom.NO_ROUTE)
+    for finding in _merge_faults(survey, sorted(failed, key=lambda fault: not fault.error.remedy)):
+        severity: Severity = "warning" if reachable_peers >= {*finding.names("BGPPeer")} else "error"
+        yield replace(finding, severity=severity, symptom=Symptom.NODE_SILENT, explains=Symptom.NO_ROUTE)
 
 
-def _find_held(survey: Survey) -> Iterator[Finding]:
+def _find_delayed_changes(survey: Survey) -> Iterator[Finding]:
+    """Yield the sessions that wait with a change of their BGPPeer.
+
+    Nodes restart their sessions in turn, so that the router always has a route.  They stop if the first
+    fails.
+    """
     fix = Explanation(remedy="repair the session of the node that got the new settings")
     held = (
         SessionFault(
@@ -62,11 +76,12 @@ def _find_held(survey: Survey) -> Iterator[Finding]:
         for node, each, _ in _find_sessions(survey)
         if each.held
     )
-    return _join(survey, held)
+    return _merge_faults(survey, held)
 
 
 @check("bfd")
 def bfd(survey: Survey) -> Iterator[Finding]:
+    """Report established BGP sessions whose BFD session is not up."""
     failed = (
         SessionFault(
             node,
@@ -77,12 +92,14 @@ def bfd(survey: Survey) -> Iterator[Finding]:
         for node, each, _ in _find_sessions(survey)
         if each.bfd not in ("", "Up") and each.state == ESTABLISHED
     )
-    return (replace(each, symptom=Symptom.SILENCE) for each in _join(survey, failed, BFD_PACKETS))
+    return (replace(each, symptom=Symptom.NODE_SILENT) for each in _merge_faults(survey, failed, BFD_FILTER))
 
 
 @check("affinity")
 def affinity(survey: Survey) -> Iterator[Finding]:
-    """Find Services whose session affinity depends on the router.  Each kube-proxy has its own."""
+    """Report Services with sessionAffinity that several nodes announce.  Each kube-proxy tracks clients
+    alone.
+    """
     services = survey.cluster.services
     routed = {key for vip in survey.vips if len(vip.bgp_nodes) > 1 for key in vip.services}
     text = (
@@ -91,7 +108,7 @@ def affinity(survey: Survey) -> Iterator[Finding]:
     )
     remedy = Remedy("let the router hash only addresses, not ports (Linux: fib_multipath_hash_policy=0)")
     hint = Finding("hint", text, remedy, grade="follows")
-    return join(
+    return merge_findings(
         "Service", ((key, hint) for key in sorted(routed) if services[key].session_affinity != "None")
     )
 
@@ -107,22 +124,24 @@ def _find_sessions(survey: Survey) -> Iterator[tuple[str, SpeakerBgpSession, tup
             yield speaker.node, session, (*addresses, speaker.pod.ip)
 
 
-def _join(
-    survey: Survey, faults: Iterable[SessionFault], packets: tuple[str, ...] = BGP_PACKETS
+def _merge_faults(
+    survey: Survey, faults: Iterable[SessionFault], tcpdump_filter: tuple[str, ...] = BGP_FILTER
 ) -> Iterator[Finding]:
-    """Yield a warning for each error, with all nodes that have it.  It names the addresses of all of them.
+    """Yield one warning for each error with a peer, and name all nodes that have this error.
 
-    `packets`: the filter for tcpdump that shows more, if the cause is a guess.
+    If the cause is unknown, the remedy is a packet capture with `tcpdump_filter`.
     """
     found: dict[tuple[str, str, Explanation], dict[str, str]] = {}
     for node, peer, problem, error in faults:
         found.setdefault((peer, problem, replace(error, local="")), {})[node] = error.local
     for (peer, problem, error), nodes in found.items():
-        text = describe(problem, error, *nodes.values())
+        text = describe_session_problem(problem, error, *nodes.values())
         subjects = named("Node", *nodes) + named("BGPPeer", peer)
         if error.is_guess or not error.remedy:
-            look = watch_packets("read the router's log, and see what it answers", min(nodes), *packets)
-            yield Finding("warning", text, look, subjects, grade="possible", about=some(nodes))
+            next_step = watch_packets(
+                "read the router's log, and see what it answers", min(nodes), *tcpdump_filter
+            )
+            yield Finding("warning", text, next_step, subjects, grade="possible", about=some(nodes))
         else:
             command = edit("bgppeers", survey.namespace, peer) if error.is_here else ""
             remedy = Remedy(error.remedy.replace("{local}", some(nodes.values())), command)

@@ -1,4 +1,9 @@
-"""Checks CRDs, pools, advertisements, annotations and NetworkPolicies."""
+"""Checks what users have configured: CRDs, pools, advertisements, annotations and NetworkPolicies.
+
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  Most
+findings have the grade `follows`: the configuration proves them.  With `seen`, the cause was observed; with
+`possible`, it is a guess.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +12,8 @@ from dataclasses import replace
 from typing import Final
 
 from crier.diagnosis.admission import Admission, Admissions, name_policies
-from crier.diagnosis.finding import Finding, Symptom, join, named
-from crier.diagnosis.obstacles import Fix, complete
+from crier.diagnosis.finding import Finding, Symptom, merge_findings, named
+from crier.diagnosis.obstacles import Fix, add_command
 from crier.diagnosis.refused import explain_refused, find_refused
 from crier.diagnosis.survey import Survey, check
 from crier.kube.model.advertisement import read_l2_advertisements
@@ -24,12 +29,14 @@ from crier.kube.model.node_addresses import find_node_addresses
 from crier.ops.remedies import Remedy, edit, edit_service, shell, watch_packets
 from crier.ops.text import some
 
-_BLOCKED: Final = Symptom.NO_PORT | Symptom.NO_POD
-_SNAT: Final = "SNATs clients to the node's address, or with an overlay to one of the pod range"
+_POLICY_SYMPTOMS: Final = Symptom.PORT_FAILS | Symptom.PODS_FAIL
+"""The failures of the nodes' own test connections that a NetworkPolicy can cause."""
+_SNAT_EXPLANATION: Final = "SNATs clients to the node's address, or with an overlay to one of the pod range"
 
 
 @check("crds", ok="all CRDs are installed")
 def kinds(survey: Survey) -> Iterator[Finding]:
+    """Report CRDs that are not installed."""
     if missing := survey.cluster.unknown_kinds:
         remedy = Remedy("install Crier's CRDs", shell("kubectl", "apply", "-k", "manifests/crds"))
         yield Finding("error", f"the API server does not know {', '.join(missing)}", remedy, grade="seen")
@@ -37,6 +44,7 @@ def kinds(survey: Survey) -> Iterator[Finding]:
 
 @check("objects")
 def objects(survey: Survey) -> Iterator[Finding]:
+    """Report resources that could not be listed, and objects that could not be decoded."""
     cluster = survey.cluster
     for plural, why in cluster.gaps.items():
         if plural not in cluster.unknown_kinds:
@@ -53,11 +61,13 @@ def objects(survey: Survey) -> Iterator[Finding]:
     "configuration", ok="controller and speakers use all pools and advertisements", needs=["ipaddresspools"]
 )
 def mistakes(survey: Survey) -> Iterator[Finding]:
+    """Report configuration objects that Crier has decoded, but refuses as invalid."""
     return (explain_refused(each, survey.namespace) for each in find_refused(survey.cluster))
 
 
 @check("pools", needs=["ipaddresspools"])
 def pools(survey: Survey) -> Iterator[Finding]:
+    """Report a cluster without pools, pools that are full, and CIDRs with host bits."""
     if not survey.pools and survey.cluster.surroundings.has_old_configuration:
         remedy, about = Remedy(OLD_CONFIG_MAP_FIX), "ConfigMap config"
         yield Finding("warning", OLD_CONFIG_MAP, remedy, grade="follows", about=about)
@@ -81,28 +91,31 @@ def pools(survey: Survey) -> Iterator[Finding]:
 
 @check("advertisements", needs=["ipaddresspools", "l2advertisements", "bgpadvertisements"])
 def advertisements(survey: Survey) -> Iterator[Finding]:
-    cluster, used = survey.cluster, {vip.pool for vip in survey.vips}
+    """Report pools that no L2Advertisement selects, if the cluster has no BGPAdvertisement."""
+    cluster, pools_in_use = survey.cluster, {vip.pool for vip in survey.vips}
     layer2 = read_l2_advertisements(cluster.l2_advertisements)[0]
-    for name, pool in sorted(survey.index.pools.items()):
+    for name, pool in sorted(survey.pool_index.pools.items()):
         if not any(ad.selects_pool(pool) for ad in layer2) and not cluster.bgp_advertisements:
-            remedy = complete(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
+            remedy = add_command(Fix.ROUTE if cluster.peers else Fix.ADVERTISE, "", name, survey.namespace)
             text = f"no advertisement selects pool {name}, so its addresses are not reachable"
             # If the pool has a VIP, the check `answers` reports the same fault as an error.
-            yield Finding("hint", text, remedy, grade="follows", is_effect=name in used)
+            yield Finding("hint", text, remedy, grade="follows", is_effect=name in pools_in_use)
 
 
 @check("namespace", ok="all configuration is in Crier's namespace", needs=["other namespaces"])
 def other_namespaces(survey: Survey) -> Iterator[Finding]:
-    ours = survey.namespace
+    """Report configuration objects that Crier ignores, because they are in another namespace."""
+    own_namespace = survey.namespace
     for each in survey.cluster.surroundings.misplaced:
-        text = f"Crier ignores {each}, because it is not in Crier's namespace {ours}"
-        remedy = Remedy(f"create it in {ours}; or, if Crier runs in {each.namespace}, use -n")
+        text = f"Crier ignores {each}, because it is not in Crier's namespace {own_namespace}"
+        remedy = Remedy(f"create it in {own_namespace}; or, if Crier runs in {each.namespace}, use -n")
         yield Finding("warning", text, remedy, grade="follows")
 
 
 @check("annotations", ok="every annotation for the load balancer is known", needs=["annotations"])
 def annotations_(survey: Survey) -> Iterator[Finding]:
-    yield from join("Service", _find_useless_annotations(survey))
+    """Report annotations of Services that have no effect, and invalid drain annotations of nodes."""
+    yield from merge_findings("Service", _find_useless_annotations(survey))
     for name, node in sorted(survey.cluster.nodes.items()):
         if node.drain_fault:
             remedy = Remedy(
@@ -115,11 +128,14 @@ def annotations_(survey: Survey) -> Iterator[Finding]:
 
 @check("external-ips", needs=["annotations"])
 def external_ips(survey: Survey) -> Iterator[Finding]:
-    """Find addresses in spec.externalIPs that neither Crier nor a node answers for."""
+    """Report addresses in spec.externalIPs that are neither a Service's address from Crier nor a node's."""
     cluster = survey.cluster
-    answered = {*cluster.vips, *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_leases))}
+    known_addresses = {
+        *cluster.vips,
+        *map(str, find_node_addresses(cluster.nodes.values(), cluster.node_leases)),
+    }
     for key, service in sorted(cluster.services.items()):
-        unknown = [address for address in service.external_ips if address not in answered]
+        unknown = [address for address in service.external_ips if address not in known_addresses]
         if unknown and service.is_load_balancer and cluster.serves(service):
             text = f"Crier does not announce {some(unknown)} of its spec.externalIPs"
             request = PREFIX + LOAD_BALANCER_IPS
@@ -135,7 +151,7 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
         for mistake in useless_annotations(service):
             remedy = Remedy("correct or remove the annotation", edit_service(key))
             yield key, Finding("warning", mistake, remedy, grade="follows")
-        for label in annotations_as_labels(service, survey.index.pools.values()):
+        for label in annotations_as_labels(service, survey.pool_index.pools.values()):
             remedy = Remedy("move it to metadata.annotations", edit_service(key))
             yield key, Finding("warning", f"{label} has no effect as a label", remedy, grade="follows")
 
@@ -146,42 +162,50 @@ def _find_useless_annotations(survey: Survey) -> Iterator[tuple[str, Finding]]:
     needs=["networkpolicies"],
 )
 def network_policies(survey: Survey) -> Iterator[Finding]:
+    """Report NetworkPolicies that block all or some clients.  Services with the same finding are listed
+    together.
+    """
     admissions = Admissions(survey.cluster)
     groups: dict[Finding, list[str]] = {}
     for key, service in sorted(survey.cluster.services.items()):
-        if service.is_load_balancer and (limit := _judge_policies(survey, admissions, key)):
-            groups.setdefault(limit, []).append(key)
-    for limit, keys in groups.items():
-        yield replace(limit, text=f"{limit.text} to {some(keys)}", subjects=named("Service", *keys))
+        if service.is_load_balancer and (finding := _judge_policies(survey, admissions, key)):
+            groups.setdefault(finding, []).append(key)
+    for finding, keys in groups.items():
+        yield replace(finding, text=f"{finding.text} to {some(keys)}", subjects=named("Service", *keys))
 
 
 def _judge_policies(survey: Survey, admissions: Admissions, key: str) -> Finding | None:
-    """Return what the policies do to the clients of a Service.  The text lacks its name at the end."""
+    """Return what the policies do to a Service's clients; None if they admit all.
+
+    The caller appends "to" and the names of the Services to the text.
+    """
     admission = admissions.of(survey.cluster.services[key])
     if not admission.policies or any(each.admits_all(admission.ports) for each in admission.policies):
         return None
     policies = f"NetworkPolicy {name_policies(admission.policies)}"
     command = edit("networkpolicy", admission.service.namespace, admission.policies[0].metadata.name)
-    explains = _BLOCKED | Symptom.CLIENTS
-    if admission.is_closed:
+    explains = _POLICY_SYMPTOMS | Symptom.CLIENTS_FAIL
+    if admission.blocks_all_clients:
         remedy = Remedy("add an ingress rule with the clients' and the nodes' networks (ipBlock)", command)
         text = f"{policies} admits no client from outside the cluster"
         return Finding("warning", text, remedy, grade="follows", explains=explains)
     if not admission.networks:
-        return None  # a policy that may select its pods, too, admits some
+        return None  # only a policy that may not select the pods admits clients, so nothing is certain
     text = f"{policies} admits only {some(admission.networks)}"
     admitted = () if admission.service.is_local else _find_admitted_sources(survey, admissions, admission)
     if admission.service.is_local or all(admitted):
         return Finding("note", text, grade="follows")
     port = ("port", str(admission.ports[0].port)) if admission.ports else ("tcp",)
-    look = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
-    evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT}"
-    if any(admitted):  # that is enough unless the pod network uses the other address
-        return Finding("note", text, look, grade="possible", evidence=evidence, explains=_BLOCKED)
+    next_step = watch_packets("see which source address reaches a pod", "the node of a pod", *port)
+    evidence = f"with externalTrafficPolicy Cluster, a node usually {_SNAT_EXPLANATION}"
+    if any(admitted):  # enough, unless SNAT uses the address that the policy does not admit
+        return Finding(
+            "note", text, next_step, grade="possible", evidence=evidence, explains=_POLICY_SYMPTOMS
+        )
     if not survey.cluster.has_kube_proxy:  # some plugins keep the client's address
-        return Finding("warning", text, look, grade="possible", evidence=evidence, explains=explains)
+        return Finding("warning", text, next_step, grade="possible", evidence=evidence, explains=explains)
     words = "add the nodes' networks and the pod range to its ipBlock, or set externalTrafficPolicy to Local"
-    evidence = f"with externalTrafficPolicy Cluster, kube-proxy {_SNAT}"
+    evidence = f"with externalTrafficPolicy Cluster, kube-proxy {_SNAT_EXPLANATION}"
     remedy = Remedy(words, command)
     return Finding("warning", text, remedy, grade="follows", evidence=evidence, explains=explains)
 

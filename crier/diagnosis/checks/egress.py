@@ -1,7 +1,12 @@
-"""Checks that pods send from the address of their Service, if it has `crier.dev/egress`.
+"""Checks egress: with the annotation `crier.dev/egress`, a Service's pods connect out from the Service's
+address.
 
-Faults of egress do not harm the Service's clients, so they explain no symptom.  Their only subject is the
-Service: with a node as their subject, `crier why` would show them for other Services.
+The speaker (Crier's pod on each node) SNATs the pods' packets.  Replies arrive at the node that announces the
+address, which passes them on to the pod's node.  Each speaker reports its problems, and from which servers
+conntrack has seen replies.  Each function with `@check` turns these reports into findings of `crier doctor`.
+
+Faults of egress do not harm the Service's clients, so the findings explain no other symptom.  Their only
+subject is the Service: with a node as their subject, `crier why` would show them for other Services, too.
 """
 
 from __future__ import annotations
@@ -13,7 +18,7 @@ from contextlib import suppress
 from typing import Final
 
 from crier.diagnosis.checks.return_path import find_gateway
-from crier.diagnosis.finding import Finding, Grade, Severity, join
+from crier.diagnosis.finding import Finding, Grade, Severity, merge_findings
 from crier.diagnosis.obstacles import explain_endpoints
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
@@ -30,13 +35,15 @@ from crier.ops.remedies import Remedy, edit_service, kubectl, shell, watch_packe
 from crier.ops.text import printable, some
 
 EGRESS: Final = "egress"
-OF_OTHER_PODS: Final = frozenset({"host_network", "two_services"})
-"""The kinds of problems that do not concern the pods in `EgressService.pods`."""
-_OF_RECEIVERS: Final = frozenset({"no_path", "not_passed_on"})
-_BREAKING: Final = _OF_RECEIVERS | {
+EXCLUDED_POD_PROBLEMS: Final = frozenset({"host_network", "two_services"})
+"""The kinds of problems that exclude some pods from SNAT.  The Service's remaining pods are not affected."""
+_REPLY_PATH_PROBLEMS: Final = frozenset({"no_path", "not_passed_on"})
+"""The kinds of problems of the nodes that receive the replies, and must pass them on."""
+_FATAL_PROBLEMS: Final = _REPLY_PATH_PROBLEMS | {
     *("pool", "no_ports", "no_rules", "bypassed", "ports_exhausted"),
     *("replies_dropped", "replies_not_forwarded", "no_replies"),
 }
+"""The kinds of problems with which flows fail, or leave with the wrong source address."""
 _FIXES: Final = {
     "pool": f"choose an allowed pool with {PREFIX}{ADDRESS_POOL}, or let an administrator add this pool to "
     "--egress-pools (chart: speaker.egress.pools)",
@@ -52,35 +59,42 @@ _FIXES: Final = {
     "not_passed_on": "wait until that speaker is ready; then run all speakers with --egress, and with a "
     "working BPF program (docs/connections.md)",
 }
-"""The fix for each `EgressProblem.kind` that names a cause."""
-_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|except)=[0-9a-f.:/,]+")
-"""The annotations that a speaker may propose."""
+"""The fix for each kind of problem whose cause is known."""
+_PROPOSED_ANNOTATION: Final = re.compile(re.escape(EGRESS_ANNOTATION) + r"-(to|except)=[0-9a-f.:/,]+")
+"""Matches the annotations that a speaker may propose as a remedy.  No other text gets into a command."""
 
 
 @check(EGRESS)
 def egress(survey: Survey) -> Iterator[Finding]:
-    asking, faults = [], []
+    """Report all faults of egress.  Without a fault, say for which Services replies were seen."""
+    egress_services, faults = [], []
     for key, service in sorted(survey.cluster.services.items()):
         try:
-            if asks_for_egress(survey.cluster, service):
-                asking.append(key)
+            if requests_egress(survey.cluster, service):
+                egress_services.append(key)
         except EgressMistake as mistake:
             remedy = Remedy(mistake.fix, edit_service(key))
             faults.append((key, Finding("error", f"{NO_EFFECT}: {mistake.cause}", remedy, grade="follows")))
-    faults += (*_find_speakers_without(survey, asking), *_find_unknown_pods(survey, asking))
-    faults += (*_find_problems(survey), *_find_unreplied_nodes(survey))
-    yield from join("Service", faults)
-    if asking and survey.documents and not faults:
+    faults += (
+        *_find_nodes_without_egress(survey, egress_services),
+        *_find_unknown_pods(survey, egress_services),
+    )
+    faults += (*_find_reported_problems(survey), *_find_unreplied_nodes(survey))
+    yield from merge_findings("Service", faults)
+    if egress_services and survey.documents and not faults:
         tested = {each.service for each in _list_reports(survey) if _has_replies(each)}
-        if working := some(key for key in asking if key in tested):
+        if working := some(key for key in egress_services if key in tested):
             yield Finding("ok", f"replies reach the pods of {working}")
-        if untested := some(key for key in asking if key not in tested):
+        if untested := some(key for key in egress_services if key not in tested):
             yield Finding("skipped", f"not tested: no speaker has seen a recent reply to {untested}")
 
 
 @check("endpoints")
 def unready(survey: Survey) -> Iterator[Finding]:
-    """Find Services without a ready pod that speakers announce all the same, for the sake of egress."""
+    """Report egress Services without a ready pod.
+
+    Speakers announce such a Service for the sake of egress, so the general check of VIPs does not notice it.
+    """
     cluster = survey.cluster
     has_slices = "endpointslices" not in {*cluster.gaps, *cluster.unread}
     if not has_slices or not any(each.egress.enabled for each in survey.documents.values()):
@@ -88,21 +102,21 @@ def unready(survey: Survey) -> Iterator[Finding]:
     slices, found = group_by_service(cluster.slices), []
     announced = {key for vip, verdict in survey.verdicts if not verdict.is_obstacle for key in vip.services}
     for key in sorted(announced):
-        service, own = cluster.services[key], slices.get(key, ())
+        service, own_slices = cluster.services[key], slices.get(key, ())
         with suppress(EgressMistake):
-            if is_idle_sender(cluster, service, own):
+            if is_idle_sender(cluster, service, own_slices):
                 found.append((key, describe_idle_sender(service)))
-            elif asks_for_egress(cluster, service) and not any(serving_endpoints(own)):
-                found.append((key, explain_endpoints(service, own, cluster.nodes)))
-    yield from join("Service", found)
+            elif requests_egress(cluster, service) and not any(serving_endpoints(own_slices)):
+                found.append((key, explain_endpoints(service, own_slices, cluster.nodes)))
+    yield from merge_findings("Service", found)
 
 
 def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[EndpointSlice]) -> bool:
-    """Return True for a Service with egress and no pod at all.  That is normal between two Jobs."""
+    """Return True for a Service with egress and no pod at all.  That is normal between two runs of a Job."""
     if any(each.endpoints for each in slices):
         return False
     try:
-        return asks_for_egress(cluster, service) and any(
+        return requests_egress(cluster, service) and any(
             each.egress.enabled for each in cluster.documents.values()
         )
     except EgressMistake:
@@ -110,17 +124,21 @@ def is_idle_sender(cluster: ClusterState, service: Service, slices: Iterable[End
 
 
 def describe_idle_sender(service: Service) -> Finding:
+    """Return the hint for a Service with egress and no pod."""
     selector = ",".join(f"{key}={value}" for key, value in sorted(service.selector.items()))
     text = f"no pod with {selector} runs now, which is normal if the Service only provides SNAT for Jobs"
-    look = Remedy(
+    next_step = Remedy(
         "if it should serve clients, look for its pods",
         kubectl(service.namespace, "get", "pods", "-l", selector),
     )
-    return Finding("hint", text, look, grade="seen", check="endpoints")
+    return Finding("hint", text, next_step, grade="seen", check="endpoints")
 
 
-def asks_for_egress(cluster: ClusterState, service: Service) -> bool:
-    """Return False for a Service of another load balancer.  Raises EgressMistake."""
+def requests_egress(cluster: ClusterState, service: Service) -> bool:
+    """Return whether a Service of Crier has egress turned on.
+
+    Raises EgressMistake for an invalid request.
+    """
     return (not service.is_load_balancer or cluster.serves(service)) and read_egress(service) is not None
 
 
@@ -132,39 +150,44 @@ def find_pod_nodes(cluster: ClusterState) -> dict[str, set[str]]:
     return nodes
 
 
-def _find_speakers_without(survey: Survey, asking: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Find the pods whose node has no speaker with `--egress`.  An older speaker does not know the flag."""
-    if not asking or not survey.documents:
+def _find_nodes_without_egress(survey: Survey, egress_services: list[str]) -> Iterator[tuple[str, Finding]]:
+    """Find Services with pods on nodes that have no speaker with `--egress`.
+
+    Older speakers lack the flag.
+    """
+    if not egress_services or not survey.documents:
         return
-    able = {node for node, document in survey.documents.items() if document.egress.enabled}
+    enabled_nodes = {node for node, document in survey.documents.items() if document.egress.enabled}
     silent = {speaker.node for speaker in survey.cluster.speakers} - survey.documents.keys()
-    if not able and not silent:
+    if not enabled_nodes and not silent:
         off = Finding("error", f"{NO_EFFECT}: {NO_COMPONENT}", Remedy(ADD_COMPONENT), grade="seen")
-        yield from ((key, off) for key in asking)
+        yield from ((key, off) for key in egress_services)
         return
     pod_nodes = find_pod_nodes(survey.cluster)
     wait = "wait until all speakers are updated, or run the pods only on nodes with a speaker"
-    for key in asking:
-        if nodes := some(sorted(pod_nodes[key] - able - silent)):
+    for key in egress_services:
+        if nodes := some(sorted(pod_nodes[key] - enabled_nodes - silent)):
             text = f"on {nodes}, {NO_EFFECT}: {NO_COMPONENT} there"
-            yield key, Finding("error", text, Remedy(wait if able else ADD_COMPONENT), grade="seen")
+            yield key, Finding("error", text, Remedy(wait if enabled_nodes else ADD_COMPONENT), grade="seen")
 
 
-def _find_unknown_pods(survey: Survey, asking: list[str]) -> Iterator[tuple[str, Finding]]:
-    """Find nodes with pods of which their speaker says nothing.  Without its role, it cannot read them."""
-    pod_nodes = find_pod_nodes(survey.cluster) if asking else {}
+def _find_unknown_pods(survey: Survey, egress_services: list[str]) -> Iterator[tuple[str, Finding]]:
+    """Find Services with pods that their node's speaker does not report, as if it may not list pods."""
+    pod_nodes = find_pod_nodes(survey.cluster) if egress_services else {}
     known = {
         node: {each.service for each in document.egress.services}
         for node, document in survey.documents.items()
         if document.egress.enabled
     }
     causes = "it lacks the permission to list and watch all pods", "it or the pods have just started"
-    for key in asking:
+    for key in egress_services:
         nodes = sorted(node for node in pod_nodes[key] & known.keys() if key not in known[node])
         if nodes and any(survey.cluster.services[key].ingress_ips):
             text = f"on {some(nodes)}, {NO_EFFECT}: the speaker sees none of them"
-            look = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(nodes[0])))
-            yield key, Finding("warning", text, look, grade="possible", causes=causes)
+            next_step = Remedy(
+                "read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(nodes[0]))
+            )
+            yield key, Finding("warning", text, next_step, grade="possible", causes=causes)
 
 
 def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
@@ -176,20 +199,25 @@ def _find_unreplied_nodes(survey: Survey) -> Iterator[tuple[str, Finding]]:
                 reports[service.service, each.address][node] = each
     vips = {vip.address: vip for vip in survey.vips} if reports else {}
     for (key, address), by_node in reports.items():
-        silent = {node: servers for node, each in by_node.items() if (servers := _list_unanswered(each))}
+        silent = {node: servers for node, each in by_node.items() if (servers := _list_silent_servers(each))}
         if silent and address in vips and (fault := _compare_nodes(survey, vips[address], by_node, silent)):
             yield key, fault
 
 
-def _list_unanswered(report: EgressAddress) -> list[str]:
-    """Return the servers that have not replied to a node, if no other server of their network has."""
+def _list_silent_servers(report: EgressAddress) -> list[str]:
+    """Return the servers that have not replied to a node, in networks from which the node got no reply at
+    all.
+    """
     return [server for server in report.unreplied if not is_within(server, report.replying)]
 
 
 def _compare_nodes(
     survey: Survey, vip: VipLine, reports: Mapping[str, EgressAddress], silent: Mapping[str, list[str]]
 ) -> Finding | None:
-    """Return why the nodes in `silent` get no replies from these servers; None if the servers may be down."""
+    """Return why some nodes get no replies; None if the servers may be down.
+
+    `reports` has all nodes that send from the VIP, and `silent` the servers that have not replied to a node.
+    """
     working = {node: each for node, each in reports.items() if node not in silent}
     replying = {network for each in working.values() for network in each.replying}
     dead = {server for each in working.values() for server in each.unreplied}
@@ -203,30 +231,34 @@ def _compare_nodes(
             words = "run its pods only on nodes of that network, or connect this node to it"
             return Finding("error", text, Remedy(words), grade="follows")
         if any(is_within(server, replying) and server not in dead for server in servers):
-            look = watch_packets("see by which interface they leave", node, "host", servers[0])
+            next_step = watch_packets("see by which interface they leave", node, "host", servers[0])
             evidence = f"this network replies to the pods on {some(working)}"
             causes = (
                 "a router drops the address on this node's network (anti-spoofing)",
                 "a firewall on the node",
             )
-            return Finding("error", text, look, grade="possible", evidence=evidence, causes=causes)
+            return Finding("error", text, next_step, grade="possible", evidence=evidence, causes=causes)
     return None
 
 
-def _find_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield one finding for each Service and kind of problem, however many nodes report it."""
+def _find_reported_problems(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    """Yield one finding for each Service and kind of problem that speakers report, however many nodes have
+    it.
+    """
     reports: dict[tuple[str, str], dict[str, EgressProblem]] = defaultdict(dict)
     for node, document in sorted(survey.documents.items()):
         for each in document.egress.services:
             for problem in each.problems:
                 reports[each.service, problem.kind].setdefault(node, problem)
-    # A known cause comes before the silence that it causes.
+    # A known cause comes before the missing replies that result from it.
     for key, _, kind in sorted((key, kind == "no_replies", kind) for key, kind in reports):
-        yield key, _explain(survey, key, reports[key, kind])
+        yield key, _explain_problem(survey, key, reports[key, kind])
 
 
-def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> Finding:
-    """Return the problem in the words of the first node.  Those of others can name other pods."""
+def _explain_problem(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> Finding:
+    """Return the finding for a problem, with the first node's text.  The texts of other nodes can name other
+    pods.
+    """
     node, problem = next(iter(by_node.items()))
     same = some(name for name, each in by_node.items() if each.text == problem.text)
     similar = some(name for name, each in by_node.items() if each.text != problem.text)
@@ -241,6 +273,7 @@ def _explain(survey: Survey, key: str, by_node: Mapping[str, EgressProblem]) -> 
 
 
 def _list_reports(survey: Survey, nodes: Iterable[str] = ()) -> Iterator[EgressService]:
+    """Yield what the speakers on these nodes, by default on all, report about each egress Service."""
     return (each for node in nodes or survey.documents for each in survey.documents[node].egress.services)
 
 
@@ -250,22 +283,22 @@ def _has_replies(report: EgressService) -> bool:
 
 def _find_severity(survey: Survey, key: str, kind: str, nodes: Iterable[str]) -> Severity:
     """Return "error" if a problem of this kind makes flows fail or leave with the wrong source address."""
-    if kind in OF_OTHER_PODS:
+    if kind in EXCLUDED_POD_PROBLEMS:
         reports = (each for each in _list_reports(survey) if each.service == key)
         has_pods_with_snat = any(each.pods or each.waiting for each in reports)
         return "warning" if has_pods_with_snat else "error"
-    if kind in _OF_RECEIVERS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
+    if kind in _REPLY_PATH_PROBLEMS and all(vip.is_only_routed for vip in survey.vips if key in vip.services):
         # With BGP, a speaker does not know to which nodes the routers send the replies.  They may never use
         # the faulty node.
         return "error" if _loses_replies(survey, key, nodes) else "warning"
-    return "error" if kind in _BREAKING else "warning"
+    return "error" if kind in _FATAL_PROBLEMS else "warning"
 
 
 def _loses_replies(survey: Survey, key: str, nodes: Iterable[str]) -> bool:
     """Return whether the Service's pods on these nodes miss replies that a dead server does not explain."""
     services = (each for each in _list_reports(survey, nodes) if each.service == key)
     reports = [address for each in services for address in each.addresses]
-    if any(map(_list_unanswered, reports)):
+    if any(map(_list_silent_servers, reports)):
         return True
     # Each server without a reply has a neighbor that replies.  The server is down if all nodes miss it.
     unreplied = [set(each.unreplied) for each in reports]
@@ -274,8 +307,9 @@ def _loses_replies(survey: Survey, key: str, nodes: Iterable[str]) -> bool:
 
 
 def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) -> tuple[Grade, Remedy]:
+    """Return how sure the cause of a problem is, and its remedy."""
     kind = problem.kind
-    if _ANNOTATION.fullmatch(problem.annotation):
+    if _PROPOSED_ANNOTATION.fullmatch(problem.annotation):
         namespace, _, name = key.partition("/")
         words = "give these hosts a symmetric return path or, if they need not see the address, exempt them"
         return "follows", Remedy(
@@ -295,5 +329,5 @@ def _find_remedy(survey: Survey, key: str, node: str, problem: EgressProblem) ->
         return "possible", watch_packets(words, node, "ip[8] < 16 or ip6[7] < 16")
     if kind == "no_ports":
         words = "look for API errors, because a speaker claims its ports in its Lease"
-        return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.pod_of(node)))
-    return "possible", Remedy("read the Service's Events", shell("crier", "events", key))  # a newer speaker
+        return "possible", Remedy(words, kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
+    return "possible", Remedy("read the Service's Events", shell("crier", "events", key))  # an unknown kind

@@ -1,4 +1,9 @@
-"""Checks that a failover takes no longer than `--failover-time` says."""
+"""Checks that a failover takes no longer than `--failover-time` says.
+
+The speakers, Crier's pods on the nodes, detect failures by pings: a few speakers (the watchers) ping each
+node, and another node takes over its addresses if the replies stop.  Each function with `@check` is one check
+of `crier doctor`.
+"""
 
 from __future__ import annotations
 
@@ -10,42 +15,51 @@ from crier.diagnosis.survey import Survey, check
 from crier.ops.remedies import Remedy
 from crier.ops.text import some
 
-START_TIME: Final = 30.0
-"""Seconds after its start until a speaker must keep connections."""
+STARTUP_GRACE_PERIOD: Final = 30.0
+"""Seconds that a new speaker gets to start connection persistence, before its absence is reported."""
 
 
 @check("failover-time")
 def short_time_is_not_used(survey: Survey) -> Iterator[Finding]:
-    """Report speakers that use the default instead of a shorter `--failover-time`."""
+    """Report speakers that use the default instead of a shorter `--failover-time`.
+
+    A short time causes more false failovers.  So it applies only if connections survive a failover on all
+    nodes.
+    """
     documents = survey.documents
     slowed = {
         node: document.dataplane
         for node, document in documents.items()
         if document.dataplane.failover_time < document.dataplane.failover_time_in_use
     }
-    if not slowed or any(0 < document.dataplane.uptime < START_TIME for document in documents.values()):
+    if not slowed or any(
+        0 < document.dataplane.uptime < STARTUP_GRACE_PERIOD for document in documents.values()
+    ):
         return
     first = next(iter(slowed.values()))
     text = (
         f"--failover-time is {_ms(first.failover_time)}, but the speakers use"
         f" {_ms(first.failover_time_in_use)}: a shorter time needs connection persistence on all nodes"
     )
-    lacking = [node for node, each in documents.items() if not each.keeping.enabled or each.keeping.problem]
+    without_persistence = [
+        node for node, each in documents.items() if not each.keeping.enabled or each.keeping.problem
+    ]
     yield Finding(
         "hint",
         text,
         Remedy("enable connection persistence on all nodes, or remove --failover-time"),
-        named("Node", *lacking),
+        named("Node", *without_persistence),
         grade="seen",
-        evidence=f"no connection persistence on {some(lacking)}" if lacking else "",
+        evidence=f"no connection persistence on {some(without_persistence)}" if without_persistence else "",
     )
 
 
 @check("pauses")
 def pauses_delay_the_failover(survey: Survey) -> Iterator[Finding]:
-    """Report nodes whose watchers wait longer, because answers were late in the last ten minutes.
+    """Report nodes whose watchers use a longer timeout, because replies were late in the last ten minutes.
 
-    A watcher cannot tell who has paused.  If it was cut off itself, all nodes that it watches were late.
+    A watcher cannot tell which side has paused.  If it was cut off itself, all nodes that it watches seem
+    late.
     """
     delays: dict[str, float] = {}
     watchers: set[str] = set()

@@ -1,7 +1,9 @@
-"""Checks that all speakers reach each other, and finds the cause if they do not.
+"""Checks that all speakers reach each other by gossip, and finds the cause if they do not.
 
-Each speaker reports what arrives from each other one.  Only both reports together show whether a port is
-closed, or in which direction packets get lost.
+Speakers are Crier's pods on the nodes.  They detect each other's failures by gossip (SWIM, over one TCP and
+UDP port, encrypted with a shared key).  For `crier doctor`, each speaker tests the gossip ports of other
+speakers. Only the tests in both directions together show whether a port is closed, or in which direction
+packets get lost.  Each function with `@check` is one check, and yields a finding for each fault.
 """
 
 from __future__ import annotations
@@ -12,241 +14,276 @@ from dataclasses import replace
 from itertools import chain
 from typing import Final, TypeAlias
 
-from crier.diagnosis.checks.links import find_clones, leads_to_speakers
-from crier.diagnosis.finding import Finding, Grade, Symptom, join, named, step
+from crier.diagnosis.checks.links import find_nodes_with_same_mac, leads_to_speakers
+from crier.diagnosis.finding import Finding, Grade, Symptom, merge_findings, named, step
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import PortCheck
-from crier.ops.remedies import DOCTOR, Remedy, kubectl, shell, watch_packets
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, kubectl, shell, watch_packets
 from crier.ops.text import some
 
 Pair: TypeAlias = tuple[str, str]
-"""The node that asks and the node that should answer."""
-Reports: TypeAlias = Mapping[Pair, PortCheck]
+"""The node that has run a test (the source), and the node that it has tested (the target)."""
+PortTests: TypeAlias = Mapping[Pair, PortCheck]
+"""The result of each test.  Its fields `tcp` and `udp` have the error, or "" if the port has replied."""
 PROTOCOLS: Final = ("tcp", "udp")
-OPEN_TIME: Final = 3.0
-JOIN_TIME: Final = 30.0
-"""Seconds after its start until a speaker must have opened its port, and must reach the others."""
+BIND_GRACE_PERIOD: Final = 3.0
+"""Seconds that a new speaker gets to open its gossip port."""
+JOIN_GRACE_PERIOD: Final = 30.0
+"""Seconds that a new speaker gets to reach all other speakers."""
 
 
 @check("gossip", ok="the speakers that answer reach each other", needs=["speakers"])
 def members(survey: Survey) -> Iterator[Finding]:
-    """Report what the speakers say themselves: why gossip does not run, and whom they do not reach."""
+    """Report what the speakers say themselves: why their gossip does not run, and which speakers
+    they miss.
+    """
     remedy = Remedy("the speaker's log has the details; --ml-bindaddr and --ml-bindport set its address")
     closed, running = [], set()
     for node, document in survey.documents.items():
         why, uptime = document.dataplane.gossip_problem, document.dataplane.uptime
-        is_opening_port, is_joining = 0 < uptime < OPEN_TIME, 0 < uptime < JOIN_TIME
+        is_opening_port, is_joining = 0 < uptime < BIND_GRACE_PERIOD, 0 < uptime < JOIN_GRACE_PERIOD
         if why and not is_opening_port:
-            text, explains = f"its gossip does not run: {why}", Symptom.SPLIT | Symptom.NO_ANSWER
+            text, explains = f"its gossip does not run: {why}", Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY
             closed.append((node, Finding("error", text, remedy, grade="seen", explains=explains)))
         elif not is_joining:
             running.add(node)
-    yield from join("Node", closed)
-    for node, others in sorted(_find_apart(survey, running).items()):
-        yield _explain_apart(survey, node, sorted(others))
+    yield from merge_findings("Node", closed)
+    for node, peers in sorted(_find_unreached(survey, running).items()):
+        yield _explain_unreached(survey, node, sorted(peers))
 
 
-def _find_apart(survey: Survey, running: Collection[str]) -> dict[str, set[str]]:
-    """Return the speakers that do not reach each other.  Each pair is there once."""
+def _find_unreached(survey: Survey, running: Collection[str]) -> dict[str, set[str]]:
+    """Return the pairs of speakers that do not reach each other.  Each is under the node with more such
+    pairs.
+    """
     missing = {(node, other) for node in running for other in survey.documents[node].find_unreached(running)}
     counts = Counter(node for pair in missing for node in pair)
-    apart: dict[str, set[str]] = {}
-    for pair in missing:  # a node that reaches no other one is one fault, although all others miss it, too
+    unreached: dict[str, set[str]] = {}
+    for pair in missing:  # An isolated node is one fault, although every other speaker misses it, too.
         first, second = sorted(pair, key=lambda node: (-counts[node], node))
-        apart.setdefault(first, set()).add(second)
-    return apart
+        unreached.setdefault(first, set()).add(second)
+    return unreached
 
 
-def _explain_apart(survey: Survey, node: str, others: list[str]) -> Finding:
-    pairs = (pair for other in others for pair in ((node, other), (other, node)))
-    tests = [survey.ports[pair] for pair in pairs if pair in survey.ports]
+def _explain_unreached(survey: Survey, node: str, peers: list[str]) -> Finding:
+    """Return the finding for a speaker that does not reach some peers, with what their port tests
+    rule out.
+    """
+    pairs = (pair for other in peers for pair in ((node, other), (other, node)))
+    tests = [survey.gossip_tests[pair] for pair in pairs if pair in survey.gossip_tests]
     finding = Finding(
         "warning" if tests else "error",
-        f"its speaker and that of {some(others)} do not reach each other",
-        Remedy("test their ports", DOCTOR),
+        f"its speaker and that of {some(peers)} do not reach each other",
+        Remedy("test their ports", DOCTOR_COMMAND),
         named("Node", node),
         grade="possible",
         about=node,
-        symptom=Symptom.SPLIT,
-        suspects=named("Node", *others),
-        explains=Symptom.SPLIT,
+        symptom=Symptom.SPLIT_BRAIN,
+        suspects=named("Node", *peers),
+        explains=Symptom.SPLIT_BRAIN,
     )
     if not tests or any(port.is_faulty for port in tests):
         return finding
-    look = Remedy("read its log", kubectl(survey.namespace, "logs", survey.pod_of(node)))
-    return replace(finding, remedy=look, ruled_out=("closed ports", "other keys", "a smaller MTU"))
+    next_step = Remedy("read its log", kubectl(survey.namespace, "logs", survey.speaker_pod(node)))
+    return replace(finding, remedy=next_step, ruled_out=("closed ports", "other keys", "a smaller MTU"))
 
 
 @check("gossip-tcp", needs=["hosts"])
 def ports(survey: Survey) -> Iterator[Finding]:
-    """Judge the tests between speakers that say that their gossip runs.  Other checks explain the rest."""
-    reports = _select_reports(survey)
-    if not reports:
+    """Report wrong keys, lost packets, closed ports and MTU faults, from the speakers' tests of
+    each other.
+    """
+    port_tests = _select_tests(survey)
+    if not port_tests:
         yield from (step(f"gossip-{each}", "skipped", "no two speakers can be tested") for each in PROTOCOLS)
         return
-    foreign = {pair for pair, port in reports.items() if port.other_key}
-    yield from _check_keys(survey, reports, foreign)
-    silent = {pair for pair, port in reports.items() if port.tcp and port.node_answers is False}
-    cut = {(asker, target) for asker, target in silent if (target, asker) in silent}
-    yield from _check_paths(reports, cut)
-    yield from _check_protocols(survey, reports, foreign | cut)
-    yield from _check_sizes(survey, reports)
+    key_mismatches = {pair for pair, port in port_tests.items() if port.other_key}
+    yield from _check_keys(survey, port_tests, key_mismatches)
+    silent = {pair for pair, port in port_tests.items() if port.tcp and port.node_answers is False}
+    cut = {(source, target) for source, target in silent if (target, source) in silent}
+    yield from _check_paths(port_tests, cut)
+    yield from _check_protocols(survey, port_tests, key_mismatches | cut)
+    yield from _check_mtu(survey, port_tests)
 
 
-def _select_reports(survey: Survey) -> Reports:
+def _select_tests(survey: Survey) -> PortTests:
+    """Return the tests between speakers whose gossip should work.  Other checks explain the remaining
+    speakers.
+    """
     running = {node for node, each in survey.documents.items() if not each.dataplane.gossip_problem}
-    running -= {each.node for each in survey.cluster.speakers if each.pod.terminating} | find_clones(survey)
-    return {pair: port for pair, port in survey.ports.items() if {*pair} <= running}
+    running -= {
+        each.node for each in survey.cluster.speakers if each.pod.terminating
+    } | find_nodes_with_same_mac(survey)
+    return {pair: port for pair, port in survey.gossip_tests.items() if {*pair} <= running}
 
 
-def _check_protocols(survey: Survey, reports: Reports, explained: Collection[Pair]) -> Iterator[Finding]:
-    """Find gossip ports that do not answer over TCP or UDP.  `explained`: pairs with another fault."""
-    usual = Counter(port.port for port in reports.values()).most_common(1)[0][0]
+def _check_protocols(survey: Survey, port_tests: PortTests, explained: Collection[Pair]) -> Iterator[Finding]:
+    """Report gossip ports that do not reply over TCP or UDP.  The `explained` pairs have another fault."""
+    usual_port = Counter(port.port for port in port_tests.values()).most_common(1)[0][0]
     rest = {
         pair: port
-        for pair, port in reports.items()
-        # a speaker with another port expects the others there, too, if gossip does not know them
-        if pair not in explained and (port.port == usual or not port.is_refused)
+        for pair, port in port_tests.items()
+        # A speaker with an unusual port tries that port on peers that gossip does not know, and is refused.
+        if pair not in explained and (port.port == usual_port or not port.is_refused)
     }
     tcp, udp = (_select_failed(rest, protocol) for protocol in PROTOCOLS)
-    is_same = tcp.keys() == udp.keys()
+    both_fail_alike = tcp.keys() == udp.keys()
     for protocol, failed in zip(PROTOCOLS, (tcp, udp), strict=True):
-        for askers, targets in _group(failed):
-            which = "TCP and UDP" if is_same else protocol.upper()
-            finding = _explain_port(survey, which, askers, targets, failed[askers[0], targets[0]])
-            yield replace(finding, check=f"gossip-{protocol}", is_effect=is_same and protocol == "udp")
+        for sources, targets in _group_pairs(failed):
+            protocols = "TCP and UDP" if both_fail_alike else protocol.upper()
+            finding = _explain_port(survey, protocols, sources, targets, failed[sources[0], targets[0]])
+            yield replace(
+                finding, check=f"gossip-{protocol}", is_effect=both_fail_alike and protocol == "udp"
+            )
         if not failed and not explained:
-            yield step(f"gossip-{protocol}", "ok", f"{len(reports)} connections between speakers work")
+            yield step(f"gossip-{protocol}", "ok", f"{len(port_tests)} connections between speakers work")
 
 
-def _select_failed(reports: Reports, protocol: str) -> Reports:
-    return {pair: port for pair, port in reports.items() if getattr(port, protocol)}
+def _select_failed(port_tests: PortTests, protocol: str) -> PortTests:
+    return {pair: port for pair, port in port_tests.items() if getattr(port, protocol)}
 
 
 def _fault(name: str, text: str, fix: Remedy, nodes: list[str], grade: Grade) -> Finding:
-    return Finding("error", text, fix, named("Node", *nodes), grade=grade, check=name, explains=Symptom.SPLIT)
+    """Return an error of the check `name`, which explains why speakers disagree."""
+    return Finding(
+        "error", text, fix, named("Node", *nodes), grade=grade, check=name, explains=Symptom.SPLIT_BRAIN
+    )
 
 
-def _check_keys(survey: Survey, reports: Reports, foreign: Collection[Pair]) -> Iterator[Finding]:
+def _check_keys(survey: Survey, port_tests: PortTests, key_mismatches: Collection[Pair]) -> Iterator[Finding]:
     """Find the speakers whose gossip key differs from that of most others."""
-    if not foreign:
+    if not key_mismatches:
         return
-    same_key = _group_by_key(reports)
-    groups = sorted({tuple(sorted(same_key[node])) for node in chain(*foreign)})
-    most, *others = sorted(groups, key=len, reverse=True)
+    same_key = _group_by_key(port_tests)
+    groups = sorted({tuple(sorted(same_key[node])) for node in chain(*key_mismatches)})
+    majority, *minorities = sorted(groups, key=len, reverse=True)
     words = "let a new pod read the Secret memberlist (if you have just changed it, wait two minutes instead)"
-    for nodes in others:
-        text = f"the gossip key of {some(nodes)} is not that of {some(most)}, so they ignore each other"
-        command = kubectl(survey.namespace, "delete", "pod", *map(survey.pod_of, nodes))
+    for nodes in minorities:
+        text = f"the gossip key of {some(nodes)} is not that of {some(majority)}, so they ignore each other"
+        command = kubectl(survey.namespace, "delete", "pod", *map(survey.speaker_pod, nodes))
         yield _fault("gossip-key", text, Remedy(words, command), [*nodes], "seen")
 
 
-def _group_by_key(reports: Reports) -> dict[str, set[str]]:
+def _group_by_key(port_tests: PortTests) -> dict[str, set[str]]:
     """Return for each node the nodes that have the same gossip key, as successful tests over TCP show."""
-    groups = {node: {node} for pair in reports for node in pair}
-    for (source, target), port in reports.items():
+    groups = {node: {node} for pair in port_tests for node in pair}
+    for (source, target), port in port_tests.items():
         if not port.tcp and not port.other_key and groups[source] is not groups[target]:
             groups[source] |= groups[target]
             groups |= dict.fromkeys(groups[target], groups[source])
     return groups
 
 
-def _check_paths(reports: Reports, cut: Collection[Pair]) -> Iterator[Finding]:
-    """Find the direction in which packets get lost.  `cut`: pairs without an answer on any port."""
-    senders = {pair: _find_unheard(*pair, reports) for pair in cut}
+def _check_paths(port_tests: PortTests, cut: Collection[Pair]) -> Iterator[Finding]:
+    """Report the direction in which packets get lost between the `cut` pairs, which get no reply on
+    any port.
+    """
+    senders = {pair: _find_lost_sender(*pair, port_tests) for pair in cut}
     one_way = [(source, target) for (source, target), sender in senders.items() if sender == source]
     both_ways = [
         (source, target) for source, target in cut if not senders[source, target] and source < target
     ]
-    for first, second in _group(one_way):
+    for first, second in _group_pairs(one_way):
         text = f"packets from {some(first)} do not reach {some(second)}, but the return path works"
-        yield _explain_path(reports, text, first, second)
-    for first, second in _group(both_ways):
+        yield _explain_path(port_tests, text, first, second)
+    for first, second in _group_pairs(both_ways):
         text = f"no packet arrives between {some(first)} and {some(second)}"
-        yield _explain_path(reports, text, first, second)
+        yield _explain_path(port_tests, text, first, second)
 
 
-def _explain_path(reports: Reports, text: str, senders: list[str], receivers: list[str]) -> Finding:
-    source = reports[receivers[0], senders[0]].address
+def _explain_path(port_tests: PortTests, text: str, senders: list[str], receivers: list[str]) -> Finding:
+    source = port_tests[receivers[0], senders[0]].address
     words = f"see whether the packets of {senders[0]} reach its interface"
-    look = watch_packets(words, receivers[0], "src", "host", source)
+    next_step = watch_packets(words, receivers[0], "src", "host", source)
     return replace(
-        _fault("gossip-path", text, look, senders + receivers, "possible"),
+        _fault("gossip-path", text, next_step, senders + receivers, "possible"),
         causes=("a firewall on a node", "a switch port or VLAN between them"),
-        explains=Symptom.SPLIT | Symptom.UNREACHABLE,
+        explains=Symptom.SPLIT_BRAIN | Symptom.VIP_UNREACHABLE,
     )
 
 
-def _find_unheard(here: str, there: str, reports: Reports) -> str:
-    """Return the node whose packets get lost; "" if it is unknown, or if those of both do."""
+def _find_lost_sender(here: str, there: str, port_tests: PortTests) -> str:
+    """Return the one of two nodes whose packets get lost; "" if that is unknown, or if those of both do.
+
+    A node hears its peer if the peer's SYNs arrive, or else if ARP has resolved the peer's MAC address.
+    """
     for sign in ("is_heard", "is_neighbour"):
-        hears_there, hears_here = (getattr(reports[pair], sign) for pair in ((here, there), (there, here)))
+        hears_there, hears_here = (getattr(port_tests[pair], sign) for pair in ((here, there), (there, here)))
         if hears_there != hears_here:
             return here if hears_there else there
     return ""
 
 
 def _explain_port(
-    survey: Survey, which: str, askers: list[str], targets: list[str], port: PortCheck
+    survey: Survey, protocols: str, sources: list[str], targets: list[str], port: PortCheck
 ) -> Finding:
-    """Explain a gossip port that does not answer.  `which`: the protocols, for people."""
+    """Return the finding for a gossip port that does not reply.  `protocols` is a text, such as "TCP and
+    UDP".
+    """
     does = "do" if targets[1:] else "does"
-    is_at_targets = len(targets) <= len(askers)
-    text = f"{some(targets)} {does} not answer {some(askers)} on {which} port {port.port}"
+    is_at_targets = len(targets) <= len(sources)
+    text = f"{some(targets)} {does} not answer {some(sources)} on {protocols} port {port.port}"
     if port.node_answers:
         text += ", only on other ports"
-    grade, evidence, remedy = _find_port_cause(survey, which, askers, targets, port)
-    fault = _fault("", f"{text}: {port.tcp or port.udp}", remedy, targets if is_at_targets else askers, grade)
+    grade, evidence, remedy = _find_port_cause(survey, protocols, sources, targets, port)
+    fault = _fault(
+        "", f"{text}: {port.tcp or port.udp}", remedy, targets if is_at_targets else sources, grade
+    )
     return replace(fault, evidence=evidence)
 
 
 def _find_port_cause(
-    survey: Survey, which: str, askers: list[str], targets: list[str], port: PortCheck
+    survey: Survey, protocols: str, sources: list[str], targets: list[str], port: PortCheck
 ) -> tuple[Grade, str, Remedy]:
-    """Compare a failed test with what its target says about its own gossip."""
-    own = next((each for each in survey.documents[port.name].members if each.name == port.name), None)
-    if own and own.port != port.port:
-        where = some(targets) if len(targets) <= len(askers) else "all nodes"
+    """Return the grade, evidence and remedy for a failed test, from what its target says about its own
+    gossip.
+    """
+    target_itself = next(
+        (each for each in survey.documents[port.name].members if each.name == port.name), None
+    )
+    if target_itself and target_itself.port != port.port:
+        where = some(targets) if len(targets) <= len(sources) else "all nodes"
         words = f"let the speaker on {where} use gossip port {port.port} (METALLB_ML_BIND_PORT)"
-        return "seen", f"its speaker uses port {own.port}", Remedy(words)
-    if own and own.address != port.address:
+        return "seen", f"its speaker uses port {target_itself.port}", Remedy(words)
+    if target_itself and target_itself.address != port.address:
         words = "wait a minute; then compare --ml-bindaddr of the speakers with the addresses of their nodes"
         return (
             "seen",
-            f"they try {port.address}, but its speaker has the address {own.address}",
+            f"they try {port.address}, but its speaker has the address {target_itself.address}",
             Remedy(words),
         )
-    if own and (port.node_answers or not port.tcp):
-        words = _advise_firewall(f"{which} port {port.port}", askers, targets)
+    if target_itself and (port.node_answers or not port.tcp):
+        words = _advise_firewall(f"{protocols} port {port.port}", sources, targets)
         return (
             "seen",
             "its speaker has the port open, so a firewall drops or rejects the packets",
             Remedy(words),
         )
-    look = watch_packets("see whether the packets arrive", port.name, "port", str(port.port))
-    return "possible", "the cause is unknown; its speaker runs", look
+    next_step = watch_packets("see whether the packets arrive", port.name, "port", str(port.port))
+    return "possible", "the cause is unknown; its speaker runs", next_step
 
 
-def _advise_firewall(port: str, askers: list[str], targets: list[str]) -> str:
-    """Say where to open a port.  With only one asker, the firewall can be at either end."""
-    if len(askers) > 1:
+def _advise_firewall(port: str, sources: list[str], targets: list[str]) -> str:
+    """Say where to open a port.  If only one source fails, the firewall can be at either end."""
+    if len(sources) > 1:
         return f"open {port} on {some(targets)}, for packets from every node"
     if len(targets) > 1:
-        return f"open {port} for packets that leave {askers[0]}; if it is open there, on all other nodes"
-    return f"open {port} on {targets[0]}; if it is open there, for packets that leave {askers[0]}"
+        return f"open {port} for packets that leave {sources[0]}; if it is open there, on all other nodes"
+    return f"open {port} on {targets[0]}; if it is open there, for packets that leave {sources[0]}"
 
 
-def _check_sizes(survey: Survey, reports: Reports) -> Iterator[Finding]:
-    """Find nodes that large packets do not reach."""
-    lost = {pair: port for pair, port in reports.items() if port.lost_size}
-    for senders, receivers in _group(lost):
-        fault = _explain_size(survey, senders, receivers, lost[senders[0], receivers[0]])
-        yield replace(fault, explains=Symptom.SPLIT | Symptom.CLIENTS)
-    if not lost and any(port.node_answers is not None for port in reports.values()):
+def _check_mtu(survey: Survey, port_tests: PortTests) -> Iterator[Finding]:
+    """Report nodes that small packets reach, but packets of full size do not."""
+    lost = {pair: port for pair, port in port_tests.items() if port.lost_size}
+    for senders, receivers in _group_pairs(lost):
+        fault = _explain_mtu(survey, senders, receivers, lost[senders[0], receivers[0]])
+        yield replace(fault, explains=Symptom.SPLIT_BRAIN | Symptom.CLIENTS_FAIL)
+    if not lost and any(port.node_answers is not None for port in port_tests.values()):
         yield Finding("ok", "packets of full size arrive between all nodes", check="mtu")
 
 
-def _explain_size(survey: Survey, senders: list[str], receivers: list[str], port: PortCheck) -> Finding:
+def _explain_mtu(survey: Survey, senders: list[str], receivers: list[str], port: PortCheck) -> Finding:
+    """Return the finding for lost large packets.  Name the receiver's interface if its MTU is too small."""
     size, nodes = port.lost_size, senders + receivers
     text = f"packets of {size} bytes from {some(senders)} do not reach {some(receivers)}, smaller ones do"
     for node in filter(survey.hosts.get, receivers):
@@ -257,17 +294,18 @@ def _explain_size(survey: Survey, senders: list[str], receivers: list[str], port
                 command = shell("ip", "link", "set", each.name, "mtu", str(size))
                 remedy = Remedy(f"{each.name} has an MTU of {each.mtu}; on {node}", command)
                 return _fault("mtu", text, remedy, nodes, "seen")
-    look = Remedy(
+    next_step = Remedy(
         f"find the hop with the smaller MTU; on {senders[0]}", shell("tracepath", "-n", port.address)
     )
     causes = ("a smaller MTU of a switch, router or tunnel between them",)
-    return replace(_fault("mtu", text, look, nodes, "possible"), causes=causes)
+    return replace(_fault("mtu", text, next_step, nodes, "possible"), causes=causes)
 
 
-def _group(pairs: Iterable[Pair]) -> list[tuple[list[str], list[str]]]:
-    """Join the pairs of a common cause.  A pair joins that of its two nodes which has more such pairs.
+def _group_pairs(pairs: Iterable[Pair]) -> list[tuple[list[str], list[str]]]:
+    """Group failed pairs that probably have one cause, and return the sources and targets of each group.
 
-    So a node that can neither send nor receive is in two groups, and no other node has one of its own.
+    A pair goes into the group of its source or of its target, whichever has more failed pairs.  So a node
+    that can neither send nor receive is in two groups, and no healthy node has a group of its own.
     """
     in_order = sorted(pairs)
     as_first = Counter(first for first, _ in in_order)

@@ -1,4 +1,9 @@
-"""Checks what speakers report in `/host` about their nodes: kernel settings, routes, clocks, interfaces."""
+"""Checks the nodes themselves: kube-proxy's ARP settings, rp_filter, clocks, interfaces and routes.
+
+Each speaker (Crier's pod on a node) reports these in its `/host` document, which `survey.hosts` has by node.
+Each function with `@check` is one check of `crier doctor`, and yields a finding for each fault.  A VIP is an
+address of a Service; in layer 2, its candidates are the nodes that may own it.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +13,8 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
-from crier.diagnosis.obstacles import OWN_SUBNET, Fix, complete
+from crier.diagnosis.finding import Finding, Severity, Symptom, merge_findings, named
+from crier.diagnosis.obstacles import USE_NODE_SUBNET, Fix, add_command
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine, try_parse
 from crier.inspect.speaker_documents import HostDocument, KernelRoute
@@ -30,75 +35,89 @@ SET_STRICT_ARP: Final = (
     f"| kubectl apply -f - && {RESTART_PROXIES}"
 )
 RP_FILTER_COUNTER: Final = "TcpExtIPReversePathFilter"
-CLOCK_WARNING: Final = 1.0
-CLOCK_FAILURE: Final = 30.0
-"""Seconds by which a node's clock may differ from this machine's before that is a warning, and an error."""
+MAX_CLOCK_SKEW: Final = 1.0
+"""Seconds by which a node's clock may differ from this machine's without a warning."""
+FATAL_CLOCK_SKEW: Final = 30.0
+"""Seconds of difference above which the warning becomes an error."""
 
 
 @check("nodes")
 def unreported(survey: Survey) -> Iterator[Finding]:
-    look = Remedy("check again with a longer timeout", shell("crier", "doctor", "--timeout", "30"))
+    """Report speakers that returned their `/status`, but not their `/host`."""
+    next_step = Remedy("check again with a longer timeout", shell("crier", "doctor", "--timeout", "30"))
     causes = "the speaker waits for gossip ports that do not answer", "its node is busy"
     late = (
         (
             each.node,
-            Finding("hint", f"did not report its settings: {why}", look, grade="possible", causes=causes),
+            Finding(
+                "hint", f"did not report its settings: {why}", next_step, grade="possible", causes=causes
+            ),
         )
         for each in survey.cluster.speakers
         if (why := each.host_error)
     )
-    yield from join("Node", late)
-    if why := survey.lacks("hosts"):
+    yield from merge_findings("Node", late)
+    if why := survey.why_missing("hosts"):
         yield Finding("skipped", why)
 
 
 @check("kube-proxy", needs=["hosts"])
 def strict_arp(survey: Survey) -> Iterator[Finding]:
+    """Report kube-proxy in IPVS mode without strictARP, with which every node replies to ARP for
+    every VIP.
+    """
     modes = {node: mode for node, host in survey.hosts.items() if (mode := _find_proxy_mode(survey, host))}
-    loose = _find_answering_for_all(survey)
-    subjects, explains = named("Node", *loose), Symptom.SECOND_NODE
+    not_strict = _find_without_strict_arp(survey)
+    subjects, explains = named("Node", *not_strict), Symptom.SECOND_RESPONDER
     if not modes:
         yield Finding("ok", "no speaker has found kube-proxy on its node; a network plugin may do its work")
-    elif not loose:
+    elif not not_strict:
         yield Finding("ok", f"mode {some(sorted(modes.values()))}")
     elif survey.cluster.bgp_advertisements and not survey.cluster.l2_advertisements:
         yield Finding("ok", "mode ipvs without strictARP, which only layer 2 needs")
     elif survey.cluster.surroundings.strict_arp:
-        text = f"strictARP is configured but has no effect yet on {some(loose)}"
+        text = f"strictARP is configured but has no effect yet on {some(not_strict)}"
         remedy = Remedy("restart kube-proxy", RESTART_PROXIES)
         yield Finding("warning", text, remedy, subjects, grade="seen", explains=explains)
     else:
-        text = f"mode ipvs without strictARP: each of these nodes answers for every VIP: {some(loose)}"
+        text = f"mode ipvs without strictARP: each of these nodes answers for every VIP: {some(not_strict)}"
         remedy = Remedy("set ipvs.strictARP: true in kube-proxy's ConfigMap, and restart it", SET_STRICT_ARP)
         yield Finding("error", text, remedy, subjects, grade="seen", explains=explains)
 
 
-def _find_answering_for_all(survey: Survey) -> list[str]:
-    """Return the nodes whose kernel answers for every VIP, because IPVS gives it all these addresses."""
+def _find_without_strict_arp(survey: Survey) -> list[str]:
+    """Return the nodes whose kernel replies to ARP for every VIP, because IPVS mode puts all on an
+    interface.
+    """
     return sorted(
         node
         for node, host in survey.hosts.items()
-        if _find_proxy_mode(survey, host) == "ipvs" and not _is_strict(host)
+        if _find_proxy_mode(survey, host) == "ipvs" and not _has_strict_arp(host)
     )
 
 
 def _find_proxy_mode(survey: Survey, host: HostDocument) -> str:
-    """Return the mode of a node's kube-proxy.  Its ConfigMap shows nothing alone: it can outlive it."""
+    """Return the mode of a node's kube-proxy.
+
+    The ConfigMap alone proves nothing: it can outlive kube-proxy.
+    """
     has_ipvs = any(interface.name == "kube-ipvs0" for interface in host.interfaces)
     is_configured = survey.cluster.surroundings.proxy_mode == "ipvs"
     return host.kube_proxy or ("ipvs" if has_ipvs and is_configured else "")
 
 
-def _is_strict(host: HostDocument) -> bool:
+def _has_strict_arp(host: HostDocument) -> bool:
     return host.sysctl("all", "arp_ignore") >= 1 and host.sysctl("all", "arp_announce") >= 2
 
 
 @check("rp_filter", ok="no node drops packets because of reverse path filtering", needs=["hosts"])
 def rp_filter(survey: Survey) -> Iterator[Finding]:
-    """Find strict filters on nodes with several networks.  Most of them never drop a packet."""
+    """Report strict reverse path filtering on nodes with several networks, unless it has dropped no
+    packet.
+    """
     dropping: dict[str, str] = {}
     uncounted: dict[str, str] = {}
-    symmetric = {
+    with_gateway = {
         node
         for node, document in survey.documents.items()
         if any(each.state == "active" for each in document.gateways)
@@ -108,19 +127,20 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
             (dropping if host.rp_filter_drops else uncounted)[node] = f"{node} ({', '.join(names)})"
     what = "packets with an asymmetric return path"
     if dropping:
-        may_be_cured = dropping.keys() <= symmetric  # the counter keeps the drops from before the gateways
+        # The counter still has the drops from before `crier.dev/gateways` made the return path symmetric.
+        may_be_history = dropping.keys() <= with_gateway
         words = (
             "if this is client traffic, use loose mode (an interface without an address needs "
             f"rp_filter=0); on {some(dropping)}"
         )
         yield Finding(
-            "hint" if may_be_cured else "warning",
-            f"the kernel {'has dropped' if may_be_cured else 'drops'} {what}: {some(dropping.values())}",
+            "hint" if may_be_history else "warning",
+            f"the kernel {'has dropped' if may_be_history else 'drops'} {what}: {some(dropping.values())}",
             Remedy(words, shell("sysctl", "net.ipv4.conf.all.rp_filter=2")),
             named("Node", *dropping),
             grade="seen",
             evidence=f"{sum(survey.hosts[node].rp_filter_drops or 0 for node in dropping)} so far",
-            explains=Symptom.NONE if may_be_cured else Symptom.CLIENTS,
+            explains=Symptom.NONE if may_be_history else Symptom.CLIENTS_FAIL,
         )
     if uncounted:
         yield Finding(
@@ -129,7 +149,7 @@ def rp_filter(survey: Survey) -> Iterator[Finding]:
             Remedy(f"see whether it does; on {some(uncounted)}", shell("nstat", "-asz", RP_FILTER_COUNTER)),
             named("Node", *uncounted),
             grade="possible",
-            explains=Symptom.CLIENTS,
+            explains=Symptom.CLIENTS_FAIL,
         )
 
 
@@ -146,25 +166,29 @@ def _find_strict_interfaces(host: HostDocument) -> list[str]:
     return strict if len(names) > 1 else []
 
 
-@check("clock", ok=f"all clocks agree within {CLOCK_WARNING:g} s", needs=["hosts"])
+@check("clock", ok=f"all clocks agree within {MAX_CLOCK_SKEW:g} s", needs=["hosts"])
 def clocks(survey: Survey) -> Iterator[Finding]:
+    """Report nodes whose clocks differ from this machine's."""
     skews = {each.node: each.skew for each in survey.cluster.speakers if each.skew is not None}
-    wrong = {node: skew for node, skew in skews.items() if abs(skew) > CLOCK_WARNING}
+    wrong = {node: skew for node, skew in skews.items() if abs(skew) > MAX_CLOCK_SKEW}
     set_ntp = shell("timedatectl", "set-ntp", "true")
     all_differ = len(wrong) == len(skews) > 1
-    if all_differ and max(wrong.values()) - min(wrong.values()) <= CLOCK_WARNING:
+    if all_differ and max(wrong.values()) - min(wrong.values()) <= MAX_CLOCK_SKEW:
         text = f"the nodes' clocks agree, but differ from this machine's by {min(wrong.values()):+.1f} s"
         yield Finding("note", text, grade="seen")
         return
     for node, skew in wrong.items():
         text = f"the clock of {node} differs from this machine's by {skew:+.1f} s"
         remedy = Remedy(f"install chrony or systemd-timesyncd on both; on {node}", set_ntp)
-        severity: Severity = "error" if abs(skew) > CLOCK_FAILURE else "warning"
+        severity: Severity = "error" if abs(skew) > FATAL_CLOCK_SKEW else "warning"
         yield Finding(severity, text, remedy, named("Node", node), grade="seen")
 
 
 @check("interfaces", ok="each node announces only on its own networks", needs=["hosts"])
 def interfaces(survey: Survey) -> Iterator[Finding]:
+    """Report an invalid list of excluded interfaces, or one that excludes all, or not the container
+    networks.
+    """
     remedy = Remedy("correct its ConfigMap", edit("configmap", survey.namespace, "metallb-excludel2"))
     found = []
     for node, host in survey.hosts.items():
@@ -177,11 +201,13 @@ def interfaces(survey: Survey) -> Iterator[Finding]:
         used = [name for name in names if not any(pattern.search(name) for pattern in excluded)]
         if names and not used:
             text = f"announces on no interface, because all are excluded ({some(names)})"
-            found.append((node, Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ANSWER)))
+            found.append(
+                (node, Finding("error", text, remedy, grade="follows", explains=Symptom.NO_ARP_REPLY))
+            )
         elif container := list(filter(_CONTAINER_INTERFACE.match, used)):
             text = f"also announces to its container network ({some(container)}), which is not excluded"
             found.append((node, Finding("hint", text, remedy, grade="follows")))
-    return join("Node", found)
+    return merge_findings("Node", found)
 
 
 def _compile(patterns: tuple[str, ...]) -> Iterator[re.Pattern[str]]:
@@ -208,17 +234,19 @@ def _read_routes(survey: Survey) -> dict[Network, dict[str, KernelRoute]]:
 
 @check("routes", ok="every VIP is in a subnet of the nodes that may announce it", needs=["hosts"])
 def routes_back(survey: Survey) -> Iterator[Finding]:
-    """Find VIPs outside the subnets of the nodes that may announce them in layer 2."""
+    """Report layer 2 VIPs whose subnet a candidate node reaches only through a router, or not at all."""
     subnets = survey.cluster.gateway_subnets
     in_layer2 = [vip for vip in survey.vips if vip.candidates and not is_within(vip.address, subnets)]
-    for best, vips in _group_by_routes(survey, in_layer2):
-        others = ((node, host) for node, host in survey.hosts.items() if host.routes and node not in best)
+    for best_routes, vips in _group_by_routes(survey, in_layer2):
+        others = (
+            (node, host) for node, host in survey.hosts.items() if host.routes and node not in best_routes
+        )
         lacking = [node for node, host in others if not _has_host_route(survey, host, vips[0])]
-        lacking = [node for node in lacking if not _is_passed_over(survey, node, vips)]
+        lacking = [node for node in lacking if not _cannot_serve(survey, node, vips)]
         where, found = _find_affected(vips, lacking)
         if found:
             yield _explain_no_route(where, found)
-        where, found = _find_affected(vips, [node for node, route in best.items() if route.gateway])
+        where, found = _find_affected(vips, [node for node, route in best_routes.items() if route.gateway])
         if found:
             text = (
                 f"{some(found)} is in no subnet of {some(where)}: a router needs an on-link route for it, "
@@ -226,12 +254,20 @@ def routes_back(survey: Survey) -> Iterator[Finding]:
             )
             subjects = named("Address", *found)
             yield Finding(
-                "hint", text, Remedy(OWN_SUBNET), subjects, grade="follows", explains=Symptom.CLIENTS
+                "hint",
+                text,
+                Remedy(USE_NODE_SUBNET),
+                subjects,
+                grade="follows",
+                explains=Symptom.CLIENTS_FAIL,
             )
 
 
-def _is_passed_over(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
-    """Return whether a node has none of the VIPs, because it cannot serve them.  Then it needs no route."""
+def _cannot_serve(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
+    """Return whether a node reports that it cannot serve these VIPs, and owns none.
+
+    Then it needs no route.
+    """
     document = survey.documents.get(node)
     if document is None or not document.cannot_serve:
         return False
@@ -240,31 +276,32 @@ def _is_passed_over(survey: Survey, node: str, vips: Sequence[VipLine]) -> bool:
 
 
 def _has_host_route(survey: Survey, host: HostDocument, vip: VipLine) -> bool:
-    """Return whether a node has a route to a single host beside a VIP, which can be its client or router."""
-    beside = [f"{vip.address}/{64 if ':' in vip.address else 24}"]
+    """Return whether a node has a route to an address in the VIP's /24 or /64, such as a client or router."""
+    vip_subnet = [f"{vip.address}/{64 if ':' in vip.address else 24}"]
     targets = (route.network.partition("/")[0] for route in host.routes)
-    near = {target for target in targets if is_within(target, beside)}
+    near = {target for target in targets if is_within(target, vip_subnet)}
     return bool(near) and not near <= {each.address for each in survey.vips}
 
 
 def _group_by_routes(
     survey: Survey, vips: Sequence[VipLine]
 ) -> Iterator[tuple[Mapping[str, KernelRoute], list[VipLine]]]:
-    """Yield the VIPs to which the same routes lead, with the best route of each node."""
+    """Group the VIPs that match the same routes.  Yield each node's longest match, and the group's VIPs."""
     routes = _read_routes(survey) if vips else {}
     lengths = sorted({network.prefixlen for network in routes})
     groups: dict[tuple[Network, ...], list[VipLine]] = {}
     for vip in vips:
         if address := try_parse(vip.address):
-            around = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
-            groups.setdefault(tuple(filter(routes.get, around)), []).append(vip)
+            supernets = (ip_network((address, n), strict=False) for n in lengths if n < address.max_prefixlen)
+            groups.setdefault(tuple(filter(routes.get, supernets)), []).append(vip)
     for networks, group in groups.items():
         yield {node: route for network in networks for node, route in routes[network].items()}, group
 
 
 def _find_affected(vips: Sequence[VipLine], nodes: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Return those of the nodes that may announce the VIPs, and the addresses of these."""
-    # all nodes for one VIP, and one node for each VIP: all for each would take too long
+    """Return those of `nodes` that may announce the VIPs, and the addresses that they may announce."""
+    # Test all nodes against the first VIP, and all VIPs against the first node.  All pairs would take too
+    # long.
     where = sorted(filter(vips[0].candidates.__contains__, nodes))
     affected = {*nodes}
     found = [vip.address for vip in vips if vip.owner in affected or (where and where[0] in vip.candidates)]
@@ -272,7 +309,10 @@ def _find_affected(vips: Sequence[VipLine], nodes: Sequence[str]) -> tuple[list[
 
 
 def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding:
-    """Return a guess, because only the main routing table is known, and no client's address."""
+    """Return the finding for nodes without a route to the VIPs' subnet.
+
+    It is only a guess: speakers report only the main routing table, and the clients' addresses are unknown.
+    """
     have = "have" if nodes[1:] else "has"
     text = f"{some(nodes)} {have} no route back to clients in the subnet of {some(addresses)}"
     return Finding(
@@ -284,19 +324,23 @@ def _explain_no_route(nodes: Sequence[str], addresses: Sequence[str]) -> Finding
         named("Address", *addresses),
         grade="possible",
         causes=("the pool is in no subnet of the nodes",),
-        explains=Symptom.UNREACHABLE,
+        explains=Symptom.VIP_UNREACHABLE,
     )
 
 
 @check("routed-subnet", needs=["hosts"])
 def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
-    """Find addresses that only BGP announces, although they are in a subnet of the nodes."""
-    if _find_answering_for_all(survey):
+    """Report VIPs that only BGP announces, although they are in a subnet of the nodes, where hosts
+    use ARP.
+    """
+    if _find_without_strict_arp(survey):
         return
-    for best, vips in _group_by_routes(survey, [vip for vip in survey.vips if vip.protocols == ("bgp",)]):
+    for best_routes, vips in _group_by_routes(
+        survey, [vip for vip in survey.vips if vip.protocols == ("bgp",)]
+    ):
         subnets = [
             route.network
-            for route in best.values()
+            for route in best_routes.values()
             if not (
                 route.gateway or route.network.endswith("/0") or _CONTAINER_INTERFACE.match(route.interface)
             )
@@ -307,10 +351,10 @@ def routed_on_the_lan(survey: Survey) -> Iterator[Finding]:
                 "warning",
                 f"only BGP announces {some(addresses)}, but hosts in {subnets[0]} ask for it with "
                 f"{'NDP' if ':' in subnets[0] else 'ARP'}, and no node answers",
-                complete(Fix.ADVERTISE, "", vips[0].pool, survey.namespace),
+                add_command(Fix.ADVERTISE, "", vips[0].pool, survey.namespace),
                 named("Address", *addresses),
                 grade="follows",
-                explains=Symptom.CLIENTS | Symptom.NO_ANSWER,
+                explains=Symptom.CLIENTS_FAIL | Symptom.NO_ARP_REPLY,
             )
 
 
@@ -333,18 +377,21 @@ def subnet_edges(survey: Survey) -> Iterator[Finding]:
                     subjects,
                     grade="follows",
                     about=some(services),
-                    explains=Symptom.UNREACHABLE,
+                    explains=Symptom.VIP_UNREACHABLE,
                 )
-            elif mistake and (pool := survey.index.locate(edge)):
+            elif mistake and (pool := survey.pool_index.locate(edge)):
                 remedy = Remedy(f"remove {edge} from it", edit("ipaddresspool", survey.namespace, pool.name))
                 yield Finding("warning", mistake, remedy, grade="follows", about=f"pool {pool.name}")
 
 
 @check("realtime", ok="no speaker was refused real-time priority", needs=["hosts"])
 def realtime(survey: Survey) -> Iterator[Finding]:
+    """Report speakers to which the kernel has refused real-time scheduling priority."""
     remedy = Remedy(
         "give the speaker CAP_SYS_NICE; if it has it, the kernel gives pods none (CONFIG_RT_GROUP_SCHED), "
         "and a larger CPU request helps on a busy node"
     )
     hint = Finding("hint", "the speaker has no real-time priority", remedy, grade="seen")
-    return join("Node", ((node, hint) for node, host in survey.hosts.items() if host.realtime_refused))
+    return merge_findings(
+        "Node", ((node, hint) for node, host in survey.hosts.items() if host.realtime_refused)
+    )

@@ -1,4 +1,9 @@
-"""Checks the nodes' links with the tests between speakers: lost packets, and equal MAC addresses."""
+"""Checks the nodes' network links for packet loss and duplicate MAC addresses.
+
+For `crier doctor`, each speaker (Crier's pod on a node) sends UDP pings to other speakers.  It reports how
+many got lost, and which MAC address its kernel has for each of these nodes; `survey.gossip_tests` has the
+results. Each function with `@check` is one check, and yields a finding for each fault.
+"""
 
 from __future__ import annotations
 
@@ -15,43 +20,47 @@ from crier.ops.text import some
 
 Link: TypeAlias = frozenset[str]
 """The names of two nodes."""
-MIN_LOST: Final = 2
-"""Number of pings that one node must lose on the way to another.  Every network loses single packets."""
+MIN_LOST_PINGS: Final = 2
+"""Number of lost pings from which a link counts as lossy.  Every network loses single packets."""
 
 
 @check("loss", ok="no packet loss between the nodes", needs=["hosts"])
 def loss(survey: Survey) -> Iterator[Finding]:
-    """Name a node if packets get lost between it and all others, but not among these; else the pairs."""
+    """Report packet loss.  Blame one node if all its links lose packets; otherwise name the nodes of the
+    lossy links.
+    """
     worst = _find_worst_tests(survey)
     links_of: dict[str, set[Link]] = {}
     for link in worst:
         for name in link:
             links_of.setdefault(name, set()).add(link)
-    lossy = {link for link, port in worst.items() if port.lost_pings >= MIN_LOST}
-    rest = set(lossy)
-    for node in _find_losing(worst, links_of):
+    lossy = {link for link, port in worst.items() if port.lost_pings >= MIN_LOST_PINGS}
+    unexplained = set(lossy)
+    for node in _find_lossy_nodes(worst, links_of):
         if lossy & links_of[node]:
             yield _report_loss(
                 f"{node} and the other nodes", [worst[link] for link in links_of[node]], [node]
             )
-            rest -= links_of[node]
-    if nodes := sorted(set[str]().union(*rest)):
+            unexplained -= links_of[node]
+    if nodes := sorted(set[str]().union(*unexplained)):
         between = " and ".join(nodes) if len(nodes) == 2 else f"the nodes {some(nodes)}"
-        yield _report_loss(between, [worst[link] for link in rest], nodes)
+        yield _report_loss(between, [worst[link] for link in unexplained], nodes)
 
 
 def _find_worst_tests(survey: Survey) -> dict[Link, PortCheck]:
-    """Return the worse direction of each link, because some answers are sent twice."""
-    clones = find_clones(survey)
+    """Return for each link the test of the direction with more loss.  Repeated replies can hide loss in the
+    other.
+    """
+    same_mac_nodes = find_nodes_with_same_mac(survey)
     worst: dict[Link, PortCheck] = {}
-    for pair, port in survey.ports.items():
+    for pair, port in survey.gossip_tests.items():
         link = frozenset(pair)
-        if port.pings > 0 and clones.isdisjoint(link):
+        if port.pings > 0 and same_mac_nodes.isdisjoint(link):
             worst[link] = max(worst.get(link, port), port, key=attrgetter("lost_pings"))
     return worst
 
 
-def _find_losing(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Link]]) -> list[str]:
+def _find_lossy_nodes(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Link]]) -> list[str]:
     """Return the nodes that lose packets on all their links, at least two of which lead to healthy nodes."""
     losing = {node for node, links in links_of.items() if all(worst[link].lost_pings for link in links)}
 
@@ -62,21 +71,22 @@ def _find_losing(worst: Mapping[Link, PortCheck], links_of: Mapping[str, set[Lin
 
 
 def _report_loss(between: str, tests: list[PortCheck], nodes: list[str]) -> Finding:
-    gone, total = sum(each.lost_pings for each in tests), sum(each.pings for each in tests)
+    lost, total = sum(each.lost_pings for each in tests), sum(each.pings for each in tests)
     words = f"check cable, switch port and interface for errors and drops; on {some(nodes)}"
     return Finding(
         "warning",
-        f"{gone / total:.0%} of the packets between {between} get lost",
+        f"{lost / total:.0%} of the packets between {between} get lost",
         Remedy(words, shell("ip", "-s", "link")),
         named("Node", *nodes),
         grade="possible",
-        evidence=f"{gone} of {total} pings got no reply",
-        explains=Symptom.CLIENTS,
+        evidence=f"{lost} of {total} pings got no reply",
+        explains=Symptom.CLIENTS_FAIL,
     )
 
 
 @check("mac-addresses", ok="each node has its own MAC address", needs=["hosts"])
 def same_mac(survey: Survey) -> Iterator[Finding]:
+    """Report nodes that have the same MAC address, as cloned virtual machines often do."""
     for mac, nodes in _find_shared_macs(survey):
         interfaces = some(sorted(filter(None, nodes.values())))
         where = f" on {interfaces}" if interfaces else ""
@@ -86,29 +96,37 @@ def same_mac(survey: Survey) -> Iterator[Finding]:
             Remedy("give each its own MAC address; machines that were cloned often have the same"),
             named("Node", *nodes),
             grade="seen",
-            explains=Symptom.SPLIT | Symptom.SILENCE | Symptom.UNREACHABLE | Symptom.SECOND_NODE,
+            explains=Symptom.SPLIT_BRAIN
+            | Symptom.NODE_SILENT
+            | Symptom.VIP_UNREACHABLE
+            | Symptom.SECOND_RESPONDER,
         )
 
 
-def find_clones(survey: Survey) -> set[str]:
-    """Return the nodes that share a MAC address.  Tests to and from them fail by chance, and show nothing."""
+def find_nodes_with_same_mac(survey: Survey) -> set[str]:
+    """Return the nodes that share a MAC address.
+
+    Tests to and from them fail at random, and prove nothing.
+    """
     return {node for _, nodes in _find_shared_macs(survey) for node in nodes}
 
 
 def _find_shared_macs(survey: Survey) -> Iterator[tuple[str, dict[str, str]]]:
-    """Yield each MAC address of several nodes, with the interface of each; "" if it is unknown.
+    """Yield each MAC address that several nodes have, with each node's interface; "" if that is unknown.
 
-    These nodes answer only now and then, so the neighbor tables of the others count, too.
+    Such nodes are reachable only now and then, so their own reports may be missing.  That is why the neighbor
+    tables of the other nodes count, too.
     """
     owners, neighbors = _find_mac_owners(survey), _find_neighbors(survey)
     for mac in sorted(owners.keys() | neighbors.keys()):
-        own, heard = owners.get(mac, {}), neighbors.get(mac, set())
-        if len(own.keys() | heard) < 2:
+        reported_by, seen_at = owners.get(mac, {}), neighbors.get(mac, set())
+        if len(reported_by.keys() | seen_at) < 2:
             continue
         # Other interfaces, such as those of pods, may have the same address on all nodes.
-        nodes = {node: name for node, name in own.items() if _is_on_lan(survey, node, name)}
-        if all(node in own for node in heard if node in survey.hosts):  # otherwise a router answers for them
-            nodes = dict.fromkeys(heard, "") | nodes
+        nodes = {node: name for node, name in reported_by.items() if _is_on_lan(survey, node, name)}
+        # else a router does proxy ARP
+        if all(node in reported_by for node in seen_at if node in survey.hosts):
+            nodes = dict.fromkeys(seen_at, "") | nodes
         if len(nodes) > 1:
             yield mac, dict(sorted(nodes.items()))
 
@@ -124,9 +142,11 @@ def _find_mac_owners(survey: Survey) -> dict[str, dict[str, str]]:
 
 
 def _find_neighbors(survey: Survey) -> dict[str, set[str]]:
-    """Return for each MAC address the nodes at which other nodes see it."""
+    """Return for each MAC address the nodes whose IP addresses resolve to it in other nodes'
+    neighbor tables.
+    """
     names: dict[tuple[str, str], str] = {}
-    for port in survey.ports.values():
+    for port in survey.gossip_tests.values():
         # Two names with one IP address are one machine that was renamed.  Its speaker has the new name.
         if port.mac and (port.name in survey.documents or (port.mac, port.address) not in names):
             names[port.mac, port.address] = port.name
@@ -144,6 +164,7 @@ def _is_on_lan(survey: Survey, node: str, interface: str) -> bool:
 
 
 def leads_to_speakers(host: HostDocument, interface: str) -> bool:
+    """Return whether another speaker's gossip address is in a subnet of this interface."""
     return _leads_to(host, interface, (port.address for port in host.gossip))
 
 

@@ -1,4 +1,9 @@
-"""Checks what Kubernetes and the controller say about nodes."""
+"""Checks the Node objects, and reports the nodes that are drained or that pod failover treats as dead.
+
+With the option `--pod-failover`, the speakers (Crier's pods on the nodes) report a dead node, and the
+controller takes that node's pods out of the Services.  Each function with `@check` is one check of `crier
+doctor`, and yields a finding for each fault.
+"""
 
 from __future__ import annotations
 
@@ -10,35 +15,39 @@ from crier.diagnosis.finding import Finding, Symptom, named
 from crier.diagnosis.obstacles import find_pressures
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.cluster import ClusterState
-from crier.ops.remedies import DOCTOR, Remedy, shell
+from crier.ops.remedies import DOCTOR_COMMAND, Remedy, shell
 from crier.ops.text import some
 
-POD_FAILOVER_SPEAKERS: Final = 3
+MIN_POD_FAILOVER_SPEAKERS: Final = 3
 """Smallest number of speakers with which `--pod-failover` can act."""
 
 
 @check("pressure", ok="every node has free disk space and memory", needs=["nodes"])
 def pressure(survey: Survey) -> Iterator[Finding]:
+    """Report nodes that lack disk space, memory or process IDs."""
     return (fault for _, node in sorted(survey.cluster.nodes.items()) for fault in find_pressures(node))
 
 
 @check("node-names", needs=["nodes"])
 def renamed(survey: Survey) -> Iterator[Finding]:
-    """Find Nodes that remain after their machine was renamed."""
+    """Report Nodes that are not ready and whose address a ready Node has, as after a machine was renamed."""
     nodes = survey.cluster.nodes.values()
-    users = {address: node.name for node in nodes if node.ready for address in node.internal_ips}
+    ready_nodes = {address: node.name for node in nodes if node.ready for address in node.internal_ips}
     for old in nodes:
-        if not old.ready and (address := next(filter(users.get, old.internal_ips), "")):
-            text = f"Node {old.name} has the address {address} of {users[address]}, and is not ready"
+        if not old.ready and (address := next(filter(ready_nodes.get, old.internal_ips), "")):
+            text = f"Node {old.name} has the address {address} of {ready_nodes[address]}, and is not ready"
             remedy = Remedy(
                 "if its machine was renamed or is gone, delete it",
                 shell("kubectl", "delete", "node", old.name),
             )
-            yield Finding("warning", text, remedy, named("Node", old.name, users[address]), grade="seen")
+            yield Finding(
+                "warning", text, remedy, named("Node", old.name, ready_nodes[address]), grade="seen"
+            )
 
 
 @check("drains")
 def drains(survey: Survey) -> Iterator[Finding]:
+    """Note the nodes off which `crier drain` has moved Service addresses."""
     for node in survey.nodes:
         if node.draining:
             text = f"is drained of {'all addresses' if '*' in node.draining else some(node.draining)}"
@@ -48,26 +57,36 @@ def drains(survey: Survey) -> Iterator[Finding]:
 
 @check("pod-failover")
 def down(survey: Survey) -> Iterator[Finding]:
+    """Report the nodes that most speakers consider dead, with the controller's reaction."""
     for name, text in survey.cluster.down_nodes.items():
-        look = Remedy("see whether its kubelet still reports", shell("kubectl", "describe", "node", name))
-        finding = Finding(
-            "warning", text, look, named("Node", name), grade="possible", about=name, symptom=Symptom.SILENCE
+        next_step = Remedy(
+            "see whether its kubelet still reports", shell("kubectl", "describe", "node", name)
         )
-        if name in survey.documents:  # it runs
-            finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR))
+        finding = Finding(
+            "warning",
+            text,
+            next_step,
+            named("Node", name),
+            grade="possible",
+            about=name,
+            symptom=Symptom.NODE_SILENT,
+        )
+        if name in survey.documents:  # its speaker runs, so only the network between the nodes has failed
+            finding = replace(finding, remedy=Remedy("test the network to the other nodes", DOCTOR_COMMAND))
         yield finding
 
 
 def without_pod_failover(cluster: ClusterState) -> Iterator[Finding]:
     """Say that `--pod-failover` is off or inactive.
 
-    Only `crier doctor` asks, because a user who has chosen this should not read it in every status.
+    This is no `@check`.  Only `crier doctor` calls it, so that `crier status` does not repeat a user's own
+    choice.
     """
     documents = [each.document for each in cluster.controllers if each.document]
     is_off = {document.pod_failover_enabled for document in documents} == {False}
     if why := max((document.pod_failover_inactive for document in documents), default=""):
         yield Finding("note", f"is inactive: {why}", grade="seen", check="pod-failover")
-    elif is_off and len(cluster.speakers) >= POD_FAILOVER_SPEAKERS:
+    elif is_off and len(cluster.speakers) >= MIN_POD_FAILOVER_SPEAKERS:
         text = "is off, so new connections would go to a dead node's pods for 40 to 50 s"
         remedy = Remedy(
             "on Kubernetes 1.30 or newer, add the component pod-failover or set the chart's "

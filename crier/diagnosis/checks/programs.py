@@ -1,4 +1,10 @@
-"""Checks the controller, the speakers and the kube-proxies."""
+"""Checks that Crier's pods and the kube-proxies run, and that the speakers' BPF features work.
+
+The controller allocates the addresses of Services.  The speakers, one pod on each node, announce them, and
+watch each other by gossip.  A node is "away" while its speaker is down but the node still works and keeps its
+addresses, as in a rolling update.  Each function with `@check` is one check of `crier doctor`, and yields a
+finding for each fault.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +12,10 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from crier.diagnosis.finding import Finding, Severity, Symptom, join, named
+from crier.diagnosis.finding import Finding, Severity, Symptom, merge_findings, named
 from crier.diagnosis.kube_proxy import kube_proxy_fault, kube_proxy_problem
 from crier.diagnosis.lines import NodeLine
-from crier.diagnosis.persistence import REFUSAL, explain_keeping
+from crier.diagnosis.persistence import KERNEL_REFUSAL, advise_on_bpf_problem
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import read_kube_proxies
 from crier.election.cluster_state import group_by_service
@@ -19,19 +25,20 @@ from crier.inspect.speaker_documents import BalancingStatus, KeepingStatus, Port
 from crier.kube.model.timestamps import format_time
 from crier.ops.remedies import Remedy, kubectl, shell
 
-START_TIME: Final = 120.0
-"""Seconds for which a pod may be unready after its creation, or after its container ended.  An update of the
-speakers is no problem, because the nodes go on serving."""
+STARTUP_GRACE_PERIOD: Final = 120.0
+"""Seconds for which a pod may be unready after its creation or restart.  So a rolling update is no problem.
+"""
 MAX_RESTARTS: Final = 3
-"""Number of restarts after which an unready pod counts as broken, however short that takes."""
-UPDATE_TIME: Final = 600.0
-"""Seconds after the start of a speaker in which others may still have another version."""
-LATE: Final = 0.5
-"""Longest delay of a speaker's event loop, in seconds, that is no hint.  It also delays a failover."""
+"""Number of restarts above which an unready pod counts as broken, even within the grace period."""
+UPDATE_GRACE_PERIOD: Final = 600.0
+"""Seconds after the start of the newest speaker in which speakers may still have different versions."""
+MAX_LOOP_DELAY: Final = 0.5
+"""Longest stall of a speaker's event loop, in seconds, that is not reported.  A stall delays a failover."""
 
 
 @check("controller", ok="one controller is the leader", needs=["pods"])
 def controller(survey: Survey) -> Iterator[Finding]:
+    """Report that no controller is the leader, or that its `--pod-failover` does not work."""
     controllers = survey.cluster.controllers
     documents = [each.document for each in controllers if each.document]
     for text in sorted({document.pod_failover for document in documents} - {""}):
@@ -51,24 +58,27 @@ def _explain_no_leader(survey: Survey) -> Finding:
             kubectl(survey.namespace, "describe", "deployments,replicasets"),
         )
         return Finding("error", "there is no controller pod", remedy, grade="seen")
-    if rivals := sorted({pod for each in controllers if each.document for pod in each.document.waiting_for}):
+    if other_controllers := sorted(
+        {pod for each in controllers if each.document for pod in each.document.waiting_for}
+    ):
         remedy = Remedy(
             "let the rollout finish, or remove the other controller; several of Crier's need --leader-elect",
-            kubectl(survey.namespace, "describe", "pod", rivals[0]),
+            kubectl(survey.namespace, "describe", "pod", other_controllers[0]),
         )
-        text = f"the controller pauses until another one has ended: {', '.join(rivals)}"
+        text = f"the controller pauses until another one has ended: {', '.join(other_controllers)}"
         return Finding("error", text, remedy, grade="seen")
     first = next((each for each in controllers if each.document), controllers[0])
-    look = Remedy("read its log", kubectl(survey.namespace, "logs", first.pod.name))
+    next_step = Remedy("read its log", kubectl(survey.namespace, "logs", first.pod.name))
     no_api = "a network policy blocks its API connections"
     if first.document:
         causes = "another one has just ended", no_api, "it may not write its Lease"
-        return Finding("error", "no controller is the leader", look, grade="possible", causes=causes)
-    # if no pod answers, the way to the pods is probably closed
+        return Finding("error", "no controller is the leader", next_step, grade="possible", causes=causes)
+    # If no speaker responds either, the API server probably cannot reach the pods, and the controller may
+    # work.
     severity: Severity = "error" if survey.documents else "warning"
     text = f"the controller did not answer: {first.error}"
     causes = _describe_closed_port(first.pod), no_api, "it hangs"
-    return Finding(severity, text, look, grade="possible", causes=causes)
+    return Finding(severity, text, next_step, grade="possible", causes=causes)
 
 
 def _describe_closed_port(pod: ProgramPod) -> str:
@@ -77,18 +87,19 @@ def _describe_closed_port(pod: ProgramPod) -> str:
 
 @check("speakers", ok="all speakers are ready and answer", needs=["pods"])
 def speakers(survey: Survey) -> Iterator[Finding]:
+    """Report speakers that are missing or do not work, and the Services that suffer from a dead node."""
     if not survey.cluster.speakers:
         text = f"there is no speaker pod in namespace {survey.namespace}"
         yield Finding("error", text, Remedy("install Crier, or select its namespace with -n"), grade="seen")
         return
     away = {node.name for node in survey.nodes if node.away}  # they may still serve their own pods
-    for fault in join("Node", _find_absent(survey)):
-        dead = {*fault.names("Node")} - away if fault.symptom & Symptom.DOWN else ()
-        services = _find_dependent(survey, dead) if dead else ()
+    for fault in merge_findings("Node", _find_faulty_speakers(survey)):
+        dead = {*fault.names("Node")} - away if fault.symptom & Symptom.NODE_DOWN else ()
+        services = _find_affected_services(survey, dead) if dead else ()
         yield replace(fault, subjects=(*fault.subjects, *named("Service", *services)))
 
 
-def _find_dependent(survey: Survey, dead: Container[str]) -> Iterator[str]:
+def _find_affected_services(survey: Survey, dead: Container[str]) -> Iterator[str]:
     """Yield the Services that still send connections to pods on dead nodes, or have no other pods."""
     slices = group_by_service(survey.cluster.slices)
     for key in sorted({key for vip in survey.vips for key in vip.services}):
@@ -99,13 +110,14 @@ def _find_dependent(survey: Survey, dead: Container[str]) -> Iterator[str]:
             yield key
 
 
-def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield the nodes whose speakers do not work, each with the one reason."""
+def _find_faulty_speakers(survey: Survey) -> Iterator[tuple[str, Finding]]:
+    """Yield each node whose speaker is missing or does not work, with the most specific reason."""
     pods = {speaker.pod.name: speaker.pod for speaker in survey.cluster.speakers}
     tests: dict[str, list[PortCheck]] = {}
-    for port in survey.ports.values():
+    for port in survey.gossip_tests.values():
         tests.setdefault(port.name, []).append(port)
-    # otherwise gossip has a network of its own
+    # If no test has used a pod's IP address, gossip has a network of its own, and its addresses always
+    # differ.
     uses_pod_ips = any(port.address == pod.ip for pod in pods.values() for port in tests.get(pod.node, ()))
     for node in survey.nodes:
         pod, ports = pods.get(node.speaker), tests.get(node.name, [])
@@ -114,39 +126,47 @@ def _find_absent(survey: Survey) -> Iterator[tuple[str, Finding]]:
                 yield node.name, Finding("note", "has no speaker pod", grade="seen")
             continue
         moved = _explain_new_address(survey, node, pod, ports) if uses_pod_ips else None
-        if fault := moved or _explain_lost(node, pod, ports) or _explain_pod(survey, node, pod):
+        if fault := moved or _explain_unreachable_node(node, pod, ports) or _explain_pod(survey, node, pod):
             yield node.name, fault
 
 
 def _is_starting(survey: Survey, pod: ProgramPod) -> bool:
     """Return whether a pod starts or ends, as in an update."""
-    lately = format_time(survey.cluster.at - START_TIME)
-    return pod.terminating or (not pod.ready and pod.changed >= lately and pod.restarts <= MAX_RESTARTS)
+    grace_period_start = format_time(survey.cluster.at - STARTUP_GRACE_PERIOD)
+    return pod.terminating or (
+        not pod.ready and pod.changed >= grace_period_start and pod.restarts <= MAX_RESTARTS
+    )
 
 
 def _explain_new_address(
     survey: Survey, node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]
 ) -> Finding | None:
+    """Return the finding for a silent speaker whose pod has another IP address than its peers try;
+    else None.
+    """
     old = next((port.address for port in ports if port.address != pod.ip), "")
     if node.responding or _is_starting(survey, pod) or not old or not pod.ip:
         return None
     text = f"its address has changed from {old} to {pod.ip}, and its speaker does not run"
     remedy = Remedy("start it with the new address", kubectl(survey.namespace, "delete", "pod", pod.name))
-    return Finding("error", text, remedy, grade="seen", explains=Symptom.SPLIT)
+    return Finding("error", text, remedy, grade="seen", explains=Symptom.SPLIT_BRAIN)
 
 
-def _explain_lost(node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]) -> Finding | None:
-    """Return the finding for a node of which nothing answers.  `ports`: the tests of other speakers."""
+def _explain_unreachable_node(node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]) -> Finding | None:
+    """Return the finding for a node that neither `crier` nor any speaker reaches; else None.
+
+    `ports` are the other speakers' tests of its gossip port.
+    """
     if not node.asked or node.responding or node.reachable_for:
         return None
-    answers = {port.node_answers for port in ports} - {None}
+    node_replies = {port.node_answers for port in ports} - {None}
     causes = ["it has no power", "its network cable or switch port"]
-    if answers == {False} and node.away:
+    if node_replies == {False} and node.away:
         text = "answers on no port, only by ARP or NDP: it is cut off from the network of the nodes"
         causes = ["one of its cables or switch ports", "a firewall"]
-    elif answers == {False}:
+    elif node_replies == {False}:
         text = "answers on no port: it is down, or cut off from the network"
-    elif not answers and not node.away and not pod.terminating and pod.phase != "Pending":
+    elif not node_replies and not node.away and not pod.terminating and pod.phase != "Pending":
         text = "is down, or its speaker does not run: no other speaker reaches it"
         causes.append("its speaker does not start")
     else:
@@ -157,29 +177,29 @@ def _explain_lost(node: NodeLine, pod: ProgramPod, ports: Sequence[PortCheck]) -
         Remedy("see whether its kubelet still reports", shell("kubectl", "describe", "node", node.name)),
         grade="possible",
         causes=tuple(causes),
-        symptom=Symptom.SILENCE | Symptom.DOWN if answers else Symptom.SILENCE,
-        explains=Symptom.SPLIT | Symptom.NO_ANSWER | Symptom.NO_PORT | Symptom.NO_POD,
+        symptom=Symptom.NODE_SILENT | Symptom.NODE_DOWN if node_replies else Symptom.NODE_SILENT,
+        explains=Symptom.SPLIT_BRAIN | Symptom.NO_ARP_REPLY | Symptom.PORT_FAILS | Symptom.PODS_FAIL,
     )
 
 
 def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | None:
-    """Return the finding for a speaker that is not ready, or that does not answer `crier`."""
+    """Return the finding for a speaker that is not ready, or that does not respond to `crier`; else None."""
     logs, is_starting = kubectl(survey.namespace, "logs", pod.name), _is_starting(survey, pod)
     if not pod.ready and not is_starting:
         text = f"{pod.name} is not ready"
         describe = kubectl(survey.namespace, "describe", "pod", pod.name)
-        look = Remedy("check its Events for the reason", describe)
+        next_step = Remedy("check its Events for the reason", describe)
         if pod.restarts:
             text += f", after {pod.restarts} restarts"
-            look = Remedy("check its previous log for why it exited", f"{logs} --previous")
-        return Finding("error", text, look, grade="possible", symptom=Symptom.SPLIT)
+            next_step = Remedy("check its previous log for why it exited", f"{logs} --previous")
+        return Finding("error", text, next_step, grade="possible", symptom=Symptom.SPLIT_BRAIN)
     if node.away:
         return Finding("note", "its speaker is away; the node serves its addresses", grade="seen")
     if node.responding:
         return None
     if is_starting and survey.documents:
         return Finding(
-            "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.SILENCE
+            "note", "its speaker is starting or terminating", grade="seen", symptom=Symptom.NODE_SILENT
         )
     return Finding(
         "warning",
@@ -187,47 +207,55 @@ def _explain_pod(survey: Survey, node: NodeLine, pod: ProgramPod) -> Finding | N
         Remedy("read its log", logs),
         grade="possible",
         causes=(_describe_closed_port(pod), "it hangs"),
-        symptom=Symptom.SILENCE,
+        symptom=Symptom.NODE_SILENT,
     )
 
 
 @check("versions")
 def versions(survey: Survey) -> Iterator[Finding]:
+    """Report a rolling update that has got stuck with different versions."""
     documents = survey.documents.values()
     found = sorted({document.version for document in documents})
-    if len(found) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_TIME:
+    if len(found) > 1 and min(document.controlplane.uptime for document in documents) > UPDATE_GRACE_PERIOD:
         remedy = Remedy("find the old pods", kubectl(survey.namespace, "get", "pods", "-o", "wide"))
         yield Finding("hint", f"speakers have different versions: {', '.join(found)}", remedy, grade="seen")
 
 
 @check("lateness")
 def lateness(survey: Survey) -> Iterator[Finding]:
+    """Report speakers whose event loop has stalled since their start."""
     late = {node: each.dataplane.loop_late_max for node, each in survey.documents.items()}
     text = f"the speaker was once delayed by up to {max(late.values(), default=0) * 1000:.0f} ms"
-    look = Remedy("see how long programs wait for a CPU; on each of them", shell("cat", "/proc/pressure/cpu"))
+    next_step = Remedy(
+        "see how long programs wait for a CPU; on each of them", shell("cat", "/proc/pressure/cpu")
+    )
     causes = "too little CPU time (a limit, or no CAP_SYS_NICE on a busy node)", "a pause of the machine"
-    hint = Finding("hint", text, look, grade="possible", causes=causes)
-    return join("Node", ((node, hint) for node, seconds in late.items() if seconds > LATE))
+    hint = Finding("hint", text, next_step, grade="possible", causes=causes)
+    return merge_findings(
+        "Node", ((node, hint) for node, seconds in late.items() if seconds > MAX_LOOP_DELAY)
+    )
 
 
 @check("kube-proxy")
 def kube_proxies(survey: Survey) -> Iterator[Finding]:
+    """Report nodes whose kube-proxy does not work."""
     has_kube_proxy = survey.cluster.has_kube_proxy
     found = (
         (node, kube_proxy_fault(node, problem, has_kube_proxy=has_kube_proxy))
         for node, state in sorted(read_kube_proxies(survey.cluster).items())
         if (problem := kube_proxy_problem(state, survey.cluster.at))
     )
-    return join("Node", found)
+    return merge_findings("Node", found)
 
 
 @check("keeping")
-def keeping(survey: Survey) -> Iterator[Finding]:
+def persistence(survey: Survey) -> Iterator[Finding]:
+    """Report nodes without connection persistence, which keeps connections open when an address moves."""
     return _check_feature(
         {node: document.keeping for node, document in survey.documents.items()},
         "hint",
         off="the speaker is older, or has --keep-connections=false",
-        well="have connection persistence",
+        ok="have connection persistence",
         fault="no connection persistence, so moving a VIP resets its connections",
         section="Connections are not kept",
     )
@@ -235,11 +263,14 @@ def keeping(survey: Survey) -> Iterator[Finding]:
 
 @check("balancing")
 def balancing(survey: Survey) -> Iterator[Finding]:
+    """Report nodes that take no part in `--balance`, which spreads an address's connections over
+    all nodes.
+    """
     return _check_feature(
         {node: document.balancing for node, document in survey.documents.items()},
         "warning",
         off="its speaker runs without --balance",
-        well="serve every address",
+        ok="serve every address",
         fault="does not balance with all nodes",
         section="Balancing does not work",
     )
@@ -248,22 +279,26 @@ def balancing(survey: Survey) -> Iterator[Finding]:
 def _check_feature(
     states: Mapping[str, KeepingStatus | BalancingStatus], severity: Severity, **texts: str
 ) -> Iterator[Finding]:
-    """Check that a feature works on all nodes, if one has it."""
+    """Report the nodes on which a feature is off or has a problem, if at least one node has it on.
+
+    `texts` has the words for a node where it is `off`, for a `fault`, for the case that all is `ok`, and the
+    `section` of docs/operating.md.
+    """
     if not any(state.enabled for state in states.values()):
         return
     found = []
     for node, state in states.items():
         if why := state.problem if state.enabled else texts["off"]:
-            grade, remedy = explain_keeping(why, node, texts["section"], is_silent=bool(state.silent))
+            grade, remedy = advise_on_bpf_problem(why, node, texts["section"], is_silent=bool(state.silent))
             fault = Finding(
-                "warning" if REFUSAL in why else severity,  # no setting has caused it
+                "warning" if KERNEL_REFUSAL in why else severity,  # the user has not chosen that
                 f"{texts['fault']}: {why}",
                 remedy,
                 grade=grade,
-                symptom=Symptom.SILENCE if state.silent else Symptom.NONE,
+                symptom=Symptom.NODE_SILENT if state.silent else Symptom.NONE,
                 suspects=named("Node", *state.silent),
             )
             found.append((node, fault))
-    yield from join("Node", found)
+    yield from merge_findings("Node", found)
     if not found:
-        yield Finding("ok", f"all {len(states)} nodes {texts['well']}")
+        yield Finding("ok", f"all {len(states)} nodes {texts['ok']}")

@@ -1,4 +1,11 @@
-"""Checks that replies leave by the network on which the requests for a VIP arrive."""
+"""Checks that a node's replies leave by the interface on which the requests for a VIP (a Service's address)
+arrive.
+
+On a node with several networks, replies follow the default route, and a stateful firewall may drop them.  The
+pool annotation `crier.dev/gateways` (symmetric routing) sends them to a gateway on the VIP's network instead.
+Each speaker, Crier's pod on a node, reports its routes and the state of these gateways.  The function with
+`@check` is a check of `crier doctor`; `crier why` also calls `find_asymmetry`.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from crier.diagnosis.finding import Finding, Subject, Symptom, join, named
+from crier.diagnosis.finding import Finding, Subject, Symptom, merge_findings, named
 from crier.diagnosis.survey import Survey, check
 from crier.diagnosis.vips import VipLine
 from crier.inspect.cluster import ClusterState
@@ -16,8 +23,9 @@ from crier.kube.model.network_policy import is_within
 from crier.ops.remedies import Remedy, edit
 
 GUIDE: Final = "docs/second-network.md"
-_OF_EBPF_PLUGINS: Final = frozenset({"cilium_host", "bpfin.cali"})
-_BYPASSED: Final = f"{GATEWAYS_ANNOTATION} has no effect if an eBPF plugin replaces kube-proxy"
+_EBPF_PLUGIN_INTERFACES: Final = frozenset({"cilium_host", "bpfin.cali"})
+"""Interfaces which show that Cilium or Calico's eBPF data plane runs on a node."""
+_GATEWAYS_BYPASSED: Final = f"{GATEWAYS_ANNOTATION} has no effect if an eBPF plugin replaces kube-proxy"
 
 
 class Asymmetry(NamedTuple):
@@ -25,13 +33,16 @@ class Asymmetry(NamedTuple):
 
     node: str
     vip: VipLine
-    inward: str
-    outward: str
+    request_interface: str
+    reply_interface: str
     gateway: GatewayStatus | None
+    """The node's state of the pool's gateway; None if the pool has no gateway."""
 
     def __str__(self) -> str:
-        node, vip, inward, outward, _ = self
-        return f"{node} gets {vip.address} on {inward}, but its default route is on {outward}"
+        node, vip, request_interface, reply_interface, _ = self
+        return (
+            f"{node} gets {vip.address} on {request_interface}, but its default route is on {reply_interface}"
+        )
 
     @property
     def has_active_gateway(self) -> bool:
@@ -39,31 +50,40 @@ class Asymmetry(NamedTuple):
 
     @property
     def advice(self) -> str:
+        """What to do about the asymmetry, or why the pool's gateway does not end it."""
         if self.gateway is None:
             return f"if a firewall drops replies, annotate pool {self.vip.pool} with {GATEWAYS_ANNOTATION}"
-        return _BYPASSED if self.has_active_gateway else f"the gateway {self.gateway.gateway} is not in use"
+        return (
+            _GATEWAYS_BYPASSED
+            if self.has_active_gateway
+            else f"the gateway {self.gateway.gateway} is not in use"
+        )
 
 
 def find_asymmetry(cluster: ClusterState, node: str, vip: VipLine) -> Asymmetry | None:
-    """Return None if the node's routes are symmetric, or the pool's gateway certainly makes them so."""
+    """Return how a node's return path for a VIP is asymmetric; None if it is symmetric or unknown.
+
+    An active gateway makes it symmetric, unless an eBPF plugin replaces kube-proxy and bypasses the rules.
+    """
     host, document, is_ipv6 = cluster.hosts.get(node), cluster.documents.get(node), ":" in vip.address
     if host is None or document is None:
         return None
     gateway = find_gateway(document.gateways, vip)
     if gateway is not None and gateway.state == "active" and host.kube_proxy:
         return None
-    everything = "::/0" if is_ipv6 else "0.0.0.0/0"
-    outward = {each.interface for each in host.routes if each.network == everything} - {""}
+    default_route = "::/0" if is_ipv6 else "0.0.0.0/0"
+    reply_interface = {each.interface for each in host.routes if each.network == default_route} - {""}
     routers = [peer.spec.peer_address or "" for peer in cluster.peers]
-    inward = find_interfaces(host.routes, routers if vip.is_only_routed else [vip.address])
-    inward = inward or set(vip.interfaces if node in vip.answering else ())  # it may have no address
-    if inward and outward and inward.isdisjoint(outward):
-        return Asymmetry(node, vip, min(inward), min(outward), gateway)
+    request_interface = find_interfaces(host.routes, routers if vip.is_only_routed else [vip.address])
+    # An interface without an address has no route, but the speaker may respond to ARP on it.
+    request_interface = request_interface or set(vip.interfaces if node in vip.answering else ())
+    if request_interface and reply_interface and request_interface.isdisjoint(reply_interface):
+        return Asymmetry(node, vip, min(request_interface), min(reply_interface), gateway)
     return None
 
 
 def find_gateway(gateways: Iterable[GatewayStatus], vip: VipLine) -> GatewayStatus | None:
-    """Return the pool's gateway of the VIP's family; of several, one that is not in use."""
+    """Return the gateway of the VIP's pool and address family.  Of several, prefer one that does not work."""
     is_ipv6 = ":" in vip.address
     fitting = (each for each in gateways if each.pool == vip.pool and (":" in each.gateway) == is_ipv6)
     return min(fitting, key=lambda each: each.state == "active", default=None)
@@ -77,14 +97,15 @@ def find_interfaces(routes: Iterable[KernelRoute], hosts: Collection[str]) -> se
 
 @check("return-path")
 def return_path(survey: Survey) -> Iterator[Finding]:
+    """Report invalid gateway annotations, gateways that nodes cannot use, and asymmetric return paths."""
     for name, pool in survey.cluster.pools.items():
         if why := explain_invalid(pool.gateways):
             remedy = Remedy("correct the annotation", edit("ipaddresspool", survey.namespace, name))
             yield Finding(
                 "warning", f"pool {name}: {why}", remedy, _list_services(survey, name), grade="seen"
             )
-    yield from join("Node", _find_unusable_gateways(survey))
-    yield from join("Node", _find_asymmetries(survey))
+    yield from merge_findings("Node", _find_unusable_gateways(survey))
+    yield from merge_findings("Node", _find_asymmetries(survey))
 
 
 def _list_services(survey: Survey, pool: str) -> tuple[Subject, ...]:
@@ -109,12 +130,14 @@ def _find_unusable_gateways(survey: Survey) -> Iterator[tuple[str, Finding]]:
                 scope = scopes.get((each.pool, ":" in each.gateway), frozenset())
                 yield (
                     node,
-                    Finding("warning", text, remedy, grade="seen", explains=Symptom.CLIENTS, scope=scope),
+                    Finding(
+                        "warning", text, remedy, grade="seen", explains=Symptom.CLIENTS_FAIL, scope=scope
+                    ),
                 )
 
 
 def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
-    """Yield a finding for each pool and node that serves it.  It names no address, so it is true for all."""
+    """Yield a finding for each pool and node with an asymmetric return path.  One VIP stands for the pool."""
     for vips in _group_addresses(survey).values():
         scope = frozenset(vip.address for vip in vips)
         examples = {vip.owner or vip.bgp_nodes[0]: vip for vip in vips if vip.owner or vip.bgp_nodes}
@@ -125,15 +148,18 @@ def _find_asymmetries(survey: Survey) -> Iterator[tuple[str, Finding]]:
 
 
 def _report_asymmetry(found: Asymmetry, host: HostDocument) -> Finding | None:
-    """Report the asymmetry.  Many routers accept such replies, so that alone is only a hint."""
+    """Return the finding for an asymmetry; None if its faulty gateway has a finding already.
+
+    Many routers accept asymmetric replies, so without a gateway this is only a hint.
+    """
     if found.gateway is None:
         remedy = Remedy(f"{found.advice}: ROUTER/PREFIX ({GUIDE})")
-        paths = f"arrive on {found.inward}, but the default route is on {found.outward}"
+        paths = f"arrive on {found.request_interface}, but the default route is on {found.reply_interface}"
         text = f"the return path is asymmetric: requests for pool {found.vip.pool} {paths}"
         return Finding("hint", text, remedy, grade="seen")
     if found.gateway.state != "active":
         return None
-    has_plugin = any(each.name in _OF_EBPF_PLUGINS for each in host.interfaces)
+    has_plugin = any(each.name in _EBPF_PLUGIN_INTERFACES for each in host.interfaces)
     remedy = Remedy(f"with such a plugin, see {GUIDE}#beside-an-ebpf-plugin")
-    text = f"has no kube-proxy, and {_BYPASSED}"
+    text = f"has no kube-proxy, and {_GATEWAYS_BYPASSED}"
     return Finding("warning" if has_plugin else "note", text, remedy, grade="follows")

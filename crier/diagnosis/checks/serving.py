@@ -1,10 +1,15 @@
-"""Reports nodes that cannot serve some addresses, and pools that contain the address of another host."""
+"""Reports nodes that cannot serve some Service addresses, and pools that contain the address of another host.
+
+Each speaker (Crier's pod on a node) tests whether its node sends and receives ARP or NDP on each network.  A
+node that fails the test gets addresses there only as a last resort.  Each function with `@check` is one check
+of `crier doctor`, and yields a finding for each fault.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from crier.diagnosis.finding import Finding, Symptom, join
+from crier.diagnosis.finding import Finding, Symptom, merge_findings
 from crier.diagnosis.survey import Survey, check
 from crier.inspect.speaker_documents import CannotServe
 from crier.kube.model.node_addresses import find_node_addresses
@@ -15,20 +20,20 @@ from crier.ops.text import some
 
 @check("serving", needs=["speakers"])
 def cannot_serve(survey: Survey) -> Iterator[Finding]:
-    """Report what the speakers have found out about their own nodes.
-
-    Other checks report kube-proxy, and interfaces that have failed.
-    """
+    """Report the nodes that have failed their speaker's own test."""
     findings = (
         (node, finding)
         for node, document in sorted(survey.documents.items())
         for fault in document.cannot_serve
         if (finding := _explain(fault, survey.namespace)) is not None
     )
-    return join("Node", findings)
+    return merge_findings("Node", findings)
 
 
 def _explain(fault: CannotServe, namespace: str) -> Finding | None:
+    """Return the finding for a failed test; None for a failed kube-proxy or interface, which other checks
+    report.
+    """
     interfaces = some(fault.interfaces) or f"the LAN of {fault.address}"
     last_resort = "so it gets addresses there only if no other node can serve them"
     match fault.reason:
@@ -39,7 +44,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                 Remedy("check the VLAN of its port on the switch"),
                 grade="seen",
                 evidence="other nodes hear each other there",
-                explains=Symptom.NO_ANSWER,
+                explains=Symptom.NO_ARP_REPLY,
             )
         case "unheard":
             return Finding(
@@ -55,7 +60,7 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
                     "a Wi-Fi chip drops ARP requests for other addresses",
                     "the switch drops its replies",
                 ),
-                explains=Symptom.NO_ANSWER,
+                explains=Symptom.NO_ARP_REPLY,
             )
         case "interface_missing":
             return Finding(
@@ -71,12 +76,15 @@ def _explain(fault: CannotServe, namespace: str) -> Finding | None:
 
 @check("other-hosts", needs=["ipaddresspools"])
 def other_hosts(survey: Survey) -> Iterator[Finding]:
-    """Find pools that are larger than the free addresses.  A Service that has such an address is an error."""
+    """Report pools that contain the address of a known host, such as a gateway or BGP peer.
+
+    If a Service has that address already, the check `duplicates` reports an error instead.
+    """
     cluster = survey.cluster
-    of_nodes = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
+    node_addresses = find_node_addresses(cluster.nodes.values(), cluster.node_leases)
     for address, host in find_other_hosts(cluster.node_leases, cluster.peers).items():
-        pool = survey.index.containing(address)
-        if pool is None or address in of_nodes or str(address) in cluster.vips:
+        pool = survey.pool_index.containing(address)
+        if pool is None or address in node_addresses or str(address) in cluster.vips:
             continue
         text = f"pool {pool.name} contains {address}, the address of {host}.  No Service gets it"
         words = "give the pool only free addresses, because Crier does not know the other hosts of the LAN"

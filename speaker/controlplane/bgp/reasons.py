@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from crier.diagnosis.obstacles import Fix, find_remedy, hindered
+from crier.diagnosis.obstacles import Fix, describe_obstacle, find_remedy
 from crier.election.candidates import NodeExclusion
 from crier.election.reasons import Obstacle
 from crier.inspect.speaker_documents import HinderedServices
@@ -33,6 +33,8 @@ def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[Hinder
         if decision.root is not None:
             services.setdefault(decision.root, []).append(decision.service)
     return tuple(
-        replace(hindered(root.text, find_remedy(_REMEDIES.get(root, root), node)), services=tuple(keys))
+        replace(
+            describe_obstacle(root.text, find_remedy(_REMEDIES.get(root, root), node)), services=tuple(keys)
+        )
         for root, keys in services.items()
     )

@@ -13,8 +13,8 @@ import pytest
 from allocator.events import status_overwritten
 from bgp_lite.errors import Explanation
 from crier.diagnosis import checks as check_modules
-from crier.diagnosis.diagnose import RULES
-from crier.diagnosis.finding import Finding, join
+from crier.diagnosis.diagnose import ALL_CHECKS
+from crier.diagnosis.finding import Finding, merge_findings
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import (
@@ -503,14 +503,14 @@ def test_a_cluster_without_kube_proxy_hears_nothing_about_its_modes() -> None:
 
 
 def test_the_checks_of_every_module_run() -> None:
-    """If this fails, add the new module to `RULES`."""
+    """If this fails, add the new module to `ALL_CHECKS`."""
     modules = pkgutil.iter_modules(check_modules.__path__, f"{check_modules.__name__}.")
-    assert {rule.find.__module__ for rule in RULES} == {module.name for module in modules}
+    assert {rule.find.__module__ for rule in ALL_CHECKS} == {module.name for module in modules}
 
 
 def test_findings_are_joined_only_if_nothing_but_the_remedy_differs() -> None:
     fault = Finding("error", "drops packets", Remedy("look at a"), evidence="3 so far")
     found = {"a": fault, "b": replace(fault, remedy=Remedy("look at b")), "c": replace(fault, evidence="")}
-    both, other = join("Node", found.items())
+    both, other = merge_findings("Node", found.items())
     assert (both.names("Node"), both.remedy) == (("a", "b"), fault.remedy)
     assert (other.names("Node"), other.evidence) == (("c",), "")

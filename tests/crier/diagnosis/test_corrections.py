@@ -9,7 +9,7 @@ import pytest
 
 from crier.diagnosis.legacy_messages import read_remedy
 from crier.diagnosis.overview import overview
-from crier.diagnosis.persistence import explain_keeping
+from crier.diagnosis.persistence import advise_on_bpf_problem
 from crier.inspect.cluster import ClusterState, Controller
 from crier.inspect.speaker_documents import ControllerDocument, Mistake
 from crier.kube.model.bgppeer import BgpPeerObject
@@ -107,5 +107,5 @@ def test_the_command_is_the_end_of_an_older_remedy(remedy: str, words: str, comm
     ],
 )
 def test_a_remedy_names_the_platforms_that_cause_the_fault(problem, cause):
-    _, remedy = explain_keeping(problem, "node-1", "keeping", is_silent=False)
+    _, remedy = advise_on_bpf_problem(problem, "node-1", "keeping", is_silent=False)
     assert cause in str(remedy)

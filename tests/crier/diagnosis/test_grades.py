@@ -15,7 +15,7 @@ import crier
 from bgp_lite import PeerConfig
 from bgp_lite.diagnosis import connect_failed, no_open, notification_received
 from bgp_lite.wire.messages import Notification
-from crier.diagnosis.conflicts import other_host
+from crier.diagnosis.conflicts import explain_other_host
 from crier.diagnosis.diagnose import diagnose
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.obstacles import count_pods
@@ -110,7 +110,7 @@ def test_an_unheard_owner_gets_a_symptom_and_one_command() -> None:
 
 
 def test_the_gateways_own_address_is_no_proxy_arp() -> None:
-    found = other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
+    found = explain_other_host(MAC, "10.20.30.1", {MAC: "10.20.30.1"}, {}, "metallb-system")
     assert str(found.remedy) == "remove it from the pool: kubectl -n metallb-system edit ipaddresspools"
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from crier.diagnosis.finding import Finding
 from crier.diagnosis.health import judge
-from crier.diagnosis.kube_proxy import KUBE_PROXY_FRESH
-from crier.diagnosis.observations import FRESH, Observations, RouteFault
+from crier.diagnosis.kube_proxy import MAX_STATUS_AGE
+from crier.diagnosis.observations import MAX_REPLY_AGE, Observations, RouteFault
 from crier.diagnosis.verdict import Verdict
 from crier.diagnosis.vips import vip_lines
 from crier.inspect.speaker_documents import (
@@ -41,7 +41,7 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Ver
     """Judge a VIP.  `reports`: what is unusual in the report of each speaker."""
     usual: dict[str, Any] = {
         "reports": {node: report(node, **(reports or {}).get(node, {})) for node in NODES},
-        "responding": frozenset(NODES),
+        "reporting_nodes": frozenset(NODES),
         "has_kube_proxy": True,
         "kube_proxies": dict.fromkeys(NODES, KubeProxyStatus("works", NOW - 1)),
     }
@@ -51,14 +51,14 @@ def seen(reports: dict[str, dict[str, Any]] | None = None, **fields: Any) -> Ver
 def test_ok_needs_an_answer_that_another_node_got() -> None:
     verdict = seen()
     assert (verdict.health, verdict.cause) == ("ok", None)
-    assert verdict.seen == "n2, n3 got its reply 12 s ago"
+    assert verdict.evidence == "n2, n3 got its reply 12 s ago"
 
 
 @pytest.mark.parametrize(
     "others",
     [
         {"answered_by": (), "answered_at": 0.0},
-        {"answered_at": NOW - FRESH - 1},
+        {"answered_at": NOW - MAX_REPLY_AGE - 1},
         {"answered_by": ("n2",)},  # from before a move
     ],
     ids=["never asked", "old", "another owner"],
@@ -74,14 +74,14 @@ def test_nodes_that_hear_no_other_node_prove_no_fault() -> None:
     isolated = {"answered_by": (), "is_isolated": True}
     verdict = seen({"n2": isolated, "n3": isolated})
     assert (verdict.health, verdict.cause) == ("ok", None)
-    assert "the nodes cannot test that" in verdict.seen
+    assert "the nodes cannot test that" in verdict.evidence
     assert seen({"n2": isolated, "n3": {"anomaly": "unanswered", "answered_by": ()}}).health == "unanswered"
 
 
 def test_speakers_ask_less_often_if_there_are_many_vips() -> None:
     old = {node: {"answered_at": NOW - 500} for node in NODES}
     assert seen(old).health == "unknown"
-    assert seen(old, vips=1000).health == "ok"
+    assert seen(old, vip_count=1000).health == "ok"
 
 
 def test_an_older_speaker_does_not_say_when_it_asked() -> None:
@@ -91,7 +91,7 @@ def test_an_older_speaker_does_not_say_when_it_asked() -> None:
 def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
     alone = judge(
         Observations(
-            address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, responding={"n1"}
+            address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"}
         )
     )
     assert (alone.health, alone.seen) == ("ok", "n1 answers; no other node can probe it on the LAN")
@@ -123,7 +123,9 @@ def test_an_ipv6_query_can_get_lost_before_it_arrives() -> None:
     """Many switches forward no multicast without MLD queries."""
     silent = {"anomaly": "unanswered", "answered_by": ()}
     reports = {node: report(node, **(silent if node != "n1" else {})) for node in NODES}
-    verdict = judge(Observations(address="fd00::200", now=NOW, reports=reports, responding=frozenset(NODES)))
+    verdict = judge(
+        Observations(address="fd00::200", now=NOW, reports=reports, reporting_nodes=frozenset(NODES))
+    )
     assert verdict.cause
     assert "MLD" in verdict.cause.details
 
@@ -155,19 +157,20 @@ def test_an_interface_that_no_node_has() -> None:
 def test_why_no_node_may_announce_it() -> None:
     cause = Finding("error", "no L2Advertisement selects its pool")
     assert seen(reports=None, obstacle=cause).health == "ok", "speakers announce it all the same"
-    verdict = judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), obstacle=cause))
+    verdict = judge(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), obstacle=cause))
     assert (verdict.health, verdict.cause) == ("unanswered", cause)
 
 
 def test_an_owner_whose_speaker_is_silent_still_answers() -> None:
     others = {node: report(node) for node in NODES[1:]}
-    verdict = seen(reports=None, responding=frozenset(NODES[1:]))
+    verdict = seen(reports=None, reporting_nodes=frozenset(NODES[1:]))
     assert verdict.health == "ok"
-    verdict = judge(Observations(address=VIP, now=NOW, reports=others, responding=frozenset(NODES[1:])))
+    verdict = judge(Observations(address=VIP, now=NOW, reports=others, reporting_nodes=frozenset(NODES[1:])))
     assert verdict.note == "n1 answers, although its speaker did not respond"
     old = {node: report(node, answered_at=0.0) for node in NODES[1:]}
     assert (
-        judge(Observations(address=VIP, now=NOW, reports=old, responding=frozenset(old))).health == "unknown"
+        judge(Observations(address=VIP, now=NOW, reports=old, reporting_nodes=frozenset(old))).health
+        == "unknown"
     )
 
 
@@ -202,7 +205,7 @@ def test_the_kube_proxy_of_the_owner_counts() -> None:
     [
         ("absent", "works", 1, "unknown"),
         ("absent", "absent", 1, "ok"),  # for example Cilium without kube-proxy
-        ("silent", "works", KUBE_PROXY_FRESH + 1, "ok"),
+        ("silent", "works", MAX_STATUS_AGE + 1, "ok"),
         ("unhealthy", "works", 1, "unknown"),
         ("", "works", 1, "ok"),
     ],
@@ -248,17 +251,17 @@ def test_several_nodes_and_other_hosts() -> None:
     assert (verdict.health, verdict.note) == ("several", "n1, n2 answer")
     verdict = seen({"n2": {"claimed_by": STRANGER}})
     assert verdict.health == "conflict"
-    assert seen(holder=NodeAddress("n2", "eth0")).health == "conflict"
+    assert seen(node_with_address=NodeAddress("n2", "eth0")).health == "conflict"
     assert seen({node: {"owner": "n3"} for node in NODES}).health == "moving"
 
 
 def test_a_routed_address() -> None:
     def routed(**fields: Any) -> Verdict:
-        return judge(Observations(address=VIP, now=NOW, responding=frozenset(NODES), **fields))
+        return judge(Observations(address=VIP, now=NOW, reporting_nodes=frozenset(NODES), **fields))
 
     assert routed(announced_by=("n1",)).health == "ok"
     why = "the session with tor is Active"
-    verdict = routed(unreceived={"n1": RouteFault("tor", why)})
+    verdict = routed(route_faults={"n1": RouteFault("tor", why)})
     assert verdict.health == "unanswered"
     assert verdict.cause
     assert verdict.cause.suspects == (("BGPPeer", "tor"),)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from crier.diagnosis.obstacles import Fix, hindered
+from crier.diagnosis.obstacles import Fix, describe_obstacle
 from crier.diagnosis.overview import overview
 from crier.inspect.cluster import ClusterState
 from crier.inspect.speaker_documents import HinderedServices, Mistake
@@ -24,7 +24,7 @@ NOWHERE = [{"matchLabels": {"rack": "none"}}]
 
 
 def unannounced(unrouted: Any) -> ClusterState:
-    layer2 = hindered("no BGPAdvertisement or L2Advertisement selects it", Fix.ROUTE)
+    layer2 = describe_obstacle("no BGPAdvertisement or L2Advertisement selects it", Fix.ROUTE)
     group = HinderedServices(layer2.why, layer2.remedy, services=("default/web",), fix=layer2.fix)
     state = cluster(l2_advertisements=(), bgp_advertisements=(ad(),), peers=(peer(),))
     return change_documents(state, unannounced=(group,), unrouted=unrouted)

@@ -11,7 +11,7 @@ import trio
 
 from crier.diagnosis import diagnose
 from crier.diagnosis.finding import Finding, Subject, named
-from crier.diagnosis.survey import Rule, Survey
+from crier.diagnosis.survey import DeclaredCheck, Survey
 from crier.inspect.cluster import ClusterState
 from crier.inspect.lan_document import LanConnection
 from crier.inspect.speaker_documents import EgressStatus, KernelRoute
@@ -26,7 +26,9 @@ from tests.crier_cli.builders import AT, change_documents, cluster, event
 from tests.speaker.controlplane.builders import endpoint, slice_of
 
 KEY = "default/web"
-RULES = {f"{rule.find.__module__.rpartition('.')[2]}.{rule.find.__name__}": rule for rule in diagnose.RULES}
+RULES = {
+    f"{rule.find.__module__.rpartition('.')[2]}.{rule.find.__name__}": rule for rule in diagnose.ALL_CHECKS
+}
 HEALTHY = cluster({"web": (WEB,), "other": ("10.20.30.2",)}, local={"web": "iris1", "other": "iris2"})
 
 
@@ -83,7 +85,7 @@ WITHOUT_SUCH_ERROR = {
     "kernel": "forwarding limits",
     "links": "loss same_mac",
     "nodes": "down drains pressure renamed",
-    "programs": "balancing controller keeping kube_proxies lateness versions",
+    "programs": "balancing controller kube_proxies lateness persistence versions",
     "return_path": "return_path",
     "serving": "cannot_serve other_hosts",
 }
@@ -108,10 +110,15 @@ def run_why(state: ClusterState, monkeypatch: pytest.MonkeyPatch) -> tuple[comma
     return explanation, trio.run(command.show, silent)
 
 
-def replace_check(rule: Rule, subjects: tuple[Subject, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+def replace_check(
+    rule: DeclaredCheck, subjects: tuple[Subject, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     error = Finding("error", "it has a new fault", Remedy("repair it"), subjects, grade="seen")
-    rules = [Rule(rule.name, "", (), lambda _: [error]) if each is rule else each for each in RULES.values()]
-    monkeypatch.setattr(diagnose, "RULES", rules)
+    rules = [
+        DeclaredCheck(rule.name, "", (), lambda _: [error]) if each is rule else each
+        for each in RULES.values()
+    ]
+    monkeypatch.setattr(diagnose, "ALL_CHECKS", rules)
 
 
 def test_each_check_is_in_one_of_the_tables() -> None:

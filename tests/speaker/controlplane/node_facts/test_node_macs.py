@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from crier.diagnosis.conflicts import other_host
+from crier.diagnosis.conflicts import explain_other_host
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
 from speaker.controlplane.node_facts.node_macs import ASK_INTERVAL, MAX_ASKED, NodeMacs
@@ -51,6 +51,6 @@ async def test_forged_addresses_cause_few_queries():
 
 
 def test_the_finding_names_the_node_and_strict_arp():
-    finding = other_host(MAC, "192.0.2.60", {}, {MAC: "gpu-1"}, "metallb-system")
+    finding = explain_other_host(MAC, "192.0.2.60", {}, {MAC: "gpu-1"}, "metallb-system")
     assert finding.about.startswith("node gpu-1")
     assert "strictARP" in str(finding.remedy)
