@@ -94,7 +94,7 @@ def test_nobody_else_can_ask_for_the_vip_of_a_single_node() -> None:
             address=VIP, now=NOW, reports={"n1": report("n1", candidates=("n1",))}, reporting_nodes={"n1"}
         )
     )
-    assert (alone.health, alone.seen) == ("ok", "n1 answers; no other node can probe it on the LAN")
+    assert (alone.health, alone.evidence) == ("ok", "n1 answers; no other node can probe it on the LAN")
 
 
 def test_answers_that_reach_no_node_reach_no_client() -> None:
