@@ -98,24 +98,24 @@ async def others(lan: Rig, count: int, _attribute_sets: int, _runs: int) -> None
     into = ["configure terminal", "router bgp 65001", "address-family ipv4 unicast"]
     base = [*into[:2], "no bgp ebgp-requires-policy", "no bgp network import-check"]
     vty = await Vty.open(us.run_dir / "bgpd.vty")
-    await vty.ask_many([*base, "neighbor 10.9.0.1 remote-as 65000", "neighbor 10.9.0.1 timers connect 1"])
+    await vty.execute_many([*base, "neighbor 10.9.0.1 remote-as 65000", "neighbor 10.9.0.1 timers connect 1"])
     await until(lambda: "Established" in bird.ask("show protocols all peer"))
     prefixes = list(map(str, many(count, 1)))
 
     async def one_by_one() -> None:
-        await vty.ask_many(["end", *into])
+        await vty.execute_many(["end", *into])
         for prefix in prefixes:
-            await vty.ask(f"network {prefix}")
+            await vty.execute(f"network {prefix}")
 
     await timed("network, each awaited", one_by_one, bird, count)
-    await vty.ask_many([f"no network {prefix}" for prefix in prefixes])
+    await vty.execute_many([f"no network {prefix}" for prefix in prefixes])
     await counted(bird, 0)
 
     async def by_vtysh() -> None:
         await vtysh(us, lan, [*into[1:], *(f"network {prefix}" for prefix in prefixes)])
 
     await timed("network, vtysh -f", by_vtysh, bird, count)
-    await vty.ask_many([f"no network {prefix}" for prefix in prefixes])
+    await vty.execute_many([f"no network {prefix}" for prefix in prefixes])
     await counted(bird, 0)
     few = prefixes[:1000]
 

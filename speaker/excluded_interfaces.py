@@ -30,7 +30,9 @@ def read_patterns(file: Path) -> list[str]:
 
 
 def read_patterns_in_child(file: Path) -> list[str]:
-    """Do the same as `read_patterns`, but without PyYAML in this process.  It may take a second."""
+    """Do the same as `read_patterns` in a child process, so that PyYAML takes no memory here.  May take a
+    second.
+    """
     result = _parse_in_child(file, text) if (text := _read(file)) else []
     if isinstance(result, str):
         raise SettingsError(result)

@@ -1,6 +1,8 @@
-"""The speaker's metrics.
+"""The speaker's Prometheus metrics.
 
-Metrics that MetalLB also has keep MetalLB's names and labels.  The names of all others start with `crier_`.
+The control plane process serves them.  Most values come from the snapshots that the data plane process sends
+it.  Metrics that MetalLB also has keep MetalLB's names and labels.  The names of all others start with
+`crier_`.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ EVENTS: Final = (
 """Events whose counters exist from the start, with the value 0.  If a counter first appeared with the value
 1, Prometheus would see no increase."""
 LOSSES: Final = frozenset({"member_unreachable", "member_died", "member_left"})
+"""The data plane's events that report the loss of another speaker."""
 MAX_HOSTS: Final = 32
 """Largest number of MAC addresses of other hosts that become labels, because a host can use any number
 of them."""
@@ -43,11 +46,12 @@ class Metrics:
         configuration: Callable[[], tuple[bool, bool]] = lambda: (False, False),
         more: Iterable[Family] = (),
     ) -> None:
-        """`announced` returns, for each protocol, the Services that this node announces and their addresses.
+        """Register all metrics.
 
-        `kube_proxy` returns why this node's kube-proxy does not work; "" if it does.
-        `configuration` returns whether one is in use, and whether the newest one is not.
-        `more`: further metrics, which other objects count.
+        `announced` returns, for each protocol, the Services that this node announces and their addresses.
+        `kube_proxy` returns why this node's kube-proxy does not work; "" if it does.  `configuration` returns
+        whether any configuration is loaded, and whether it is stale.  `more`: further metrics, which other
+        objects count.
         """
         self.updates = Counter("metallb_k8s_client_updates_total", "Changes seen in the Kubernetes API.")
         self.update_errors = Counter(

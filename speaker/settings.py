@@ -40,12 +40,18 @@ FRR_LOG_LEVELS: Final = (
 
 
 class BgpType(StrEnum):
+    """The implementations of BGP: the speaker's own, FRR in the same pod, or FRR-K8s."""
+
     NATIVE = "native"
     FRR = "frr"
     FRR_K8S = "frr-k8s"
 
 
 class BpfHook(StrEnum):
+    """Where the BPF program of connection persistence is attached: tcx if possible (`auto`), or a tc
+    filter.
+    """
+
     AUTO = "auto"
     TC = "tc"
 

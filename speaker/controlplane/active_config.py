@@ -27,7 +27,7 @@ class ActiveConfig:
     def __init__(self) -> None:
         self.in_use: Configuration | None = None
         self.condition: Condition | None = None
-        """The condition for the ConfigurationState object; None before the first `update`."""
+        """The condition for this speaker's ConfigurationState; None before the first `update`."""
         self.waiting = ""
         """Why the newest configuration cannot be used yet."""
         self.unusable = ""

@@ -1,4 +1,9 @@
-"""Asks kube-proxies whether they work."""
+"""Checks over HTTP whether this node's kube-proxy works.
+
+A node without a working kube-proxy cannot serve new Services.  So the speaker's control plane runs
+`KubeProxyWatch`, and passes each result to the data plane, which then takes no new VIPs or hands its VIPs
+over.  Status pages use the functions to read the health and the mode of a kube-proxy.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +27,8 @@ HEALTH: Final = ("127.0.0.1", 10256)
 METRICS: Final = ("127.0.0.1", 10249)
 """Address and port of kube-proxy's metrics server, which also serves `/proxyMode`."""
 CHECK_INTERVAL: Final = 2.0
-"""Seconds between two health checks of this node's kube-proxy, while it balances or fails them."""
-REST_INTERVAL: Final = 10.0
+"""Seconds between two health checks while they fail, before kube-proxy's first sync, and with `--balance`."""
+IDLE_INTERVAL: Final = 10.0
 """The interval while nothing changes.  A health check takes 2 ms of processor time."""
 TIMEOUT: Final = 1.0
 MAX_FAILURES: Final = 5
@@ -31,7 +36,7 @@ MAX_FAILURES: Final = 5
 RESTART_CHECKS: Final = 15
 """Number of bad results in a row (30 s) after which a kube-proxy that has worked counts as failed.  Then the
 node loses its VIPs.  An update of kube-proxy must not cause that."""
-MAX_ANSWER: Final = 4096
+MAX_RESPONSE: Final = 4096
 MAX_METRICS: Final = 512 * 1024
 _SYNC_METRICS: Final = "kubeproxy_sync_proxy_rules_"
 _SYNCED: Final = re.compile(rf"^{_SYNC_METRICS}last_timestamp_seconds\S* [1-9]", re.MULTILINE)
@@ -40,25 +45,27 @@ State: TypeAlias = Literal["works", "unhealthy", "silent", "absent"]
 
 
 class Reply(NamedTuple):
-    """The response of a kube-proxy.  `state`: see `KubeProxyStatus`."""
+    """The result of an HTTP request: status 200 (`works`), another status (`unhealthy`), a timeout
+    (`silent`), or no connection (`absent`).
+    """
 
     state: State
     text: str = ""
 
 
-async def ask(host: str, port: int, path: str) -> Reply:
+async def http_get(host: str, port: int, path: str) -> Reply:
     """Send a GET request, and return the response after at most `TIMEOUT` seconds."""
     with trio.move_on_after(TIMEOUT):
         try:
             async with await trio.open_tcp_stream(host, port) as stream:
-                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_ANSWER)
+                return await _get(stream, path, MAX_METRICS if path == "/metrics" else MAX_RESPONSE)
         except (OSError, trio.BrokenResourceError, h11.ProtocolError):
             return Reply("absent")
     return Reply("silent")
 
 
 async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
-    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_ANSWER)
+    connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_RESPONSE)
     headers = [("host", "localhost"), ("connection", "close")]
     request = connection.send(h11.Request(method="GET", target=path, headers=headers)) or b""
     await stream.send_all(request + (connection.send(h11.EndOfMessage()) or b""))
@@ -66,7 +73,7 @@ async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
     while len(body) < limit:
         match connection.next_event():
             case h11.NEED_DATA:
-                connection.receive_data(bytes(await stream.receive_some(MAX_ANSWER)))
+                connection.receive_data(bytes(await stream.receive_some(MAX_RESPONSE)))
             case h11.Response() as response:
                 status = response.status_code
             case h11.Data() as part:
@@ -77,13 +84,13 @@ async def _get(stream: trio.SocketStream, path: str, limit: int) -> Reply:
 
 
 async def is_healthy(host: str, port: int, path: str) -> bool:
-    return (await ask(host, port, path)).state == "works"
+    return (await http_get(host, port, path)).state == "works"
 
 
 async def kube_proxy_mode() -> str:
     """Return `iptables`, `ipvs` or `nftables`; "" if kube-proxy does not respond."""
-    reply = await ask(*METRICS, "/proxyMode")
-    return reply.text[:32].strip() if reply.state == "works" else ""
+    response = await http_get(*METRICS, "/proxyMode")
+    return response.text[:32].strip() if response.state == "works" else ""
 
 
 async def _awaits_first_sync() -> bool:
@@ -91,7 +98,7 @@ async def _awaits_first_sync() -> bool:
 
     The time of the last sync is 0 or missing until then.  Other or incomplete metrics show nothing.
     """
-    text = (await ask(*METRICS, "/metrics")).text
+    text = (await http_get(*METRICS, "/metrics")).text
     return _SYNC_METRICS in text and len(text.encode()) < MAX_METRICS and not _SYNCED.search(text)
 
 
@@ -104,7 +111,7 @@ class KubeProxyWatch:
         record: Callable[[Event], None] = lambda _: None,
         changed: Callable[[KubeProxyState], None] = lambda _: None,
     ) -> None:
-        """`record` sends a Kubernetes Event.  `changed` is called with each new result for the data plane."""
+        """Start without a result.  `record` writes a Kubernetes Event; `changed` gets each new result."""
         self._node, self._record, self._changed = node, record, changed
         self.status = KubeProxyStatus()
         self.works: bool | None = None
@@ -114,33 +121,38 @@ class KubeProxyWatch:
         self._awaits_sync = False
         self._bad_results = 0
         """Number of checks in a row in which kube-proxy did not work, for any reason."""
-        self._patience = MAX_FAILURES
-        """The value of `_bad_results` at which it has failed."""
+        self._failure_threshold = MAX_FAILURES
+        """The value of `_bad_results` at which kube-proxy counts as failed.  It is higher once kube-proxy has
+        worked.
+        """
         self._hold_down = HoldDown()
-        self._told: KubeProxyState | None = None
+        self._reported: KubeProxyState | None = None
 
     async def run(self, balances: bool = False) -> None:
-        """Ask again and again until cancelled."""
+        """Check kube-proxy until cancelled.  `balances`: True with `--balance`, which needs frequent
+        checks.
+        """
         while True:
             await self.check()
-            is_urgent = balances or self._awaits_sync or 0 < self._bad_results < self._patience
-            await trio.sleep(CHECK_INTERVAL if is_urgent else REST_INTERVAL)
+            is_urgent = balances or self._awaits_sync or 0 < self._bad_results < self._failure_threshold
+            await trio.sleep(CHECK_INTERVAL if is_urgent else IDLE_INTERVAL)
 
     async def check(self) -> None:
+        """Run one health check, and report a changed result."""
         host, port = HEALTH
-        reply = await ask(host, port, "/healthz")
-        if reply.state == "absent":
-            reply = await ask(host := "::1", port, "/healthz")  # K3s with IPv6
+        response = await http_get(host, port, "/healthz")
+        if response.state == "absent":
+            response = await http_get(host := "::1", port, "/healthz")  # K3s with IPv6
         # on a node that is being deleted, it works but wants no new connections (KEP-3836)
-        is_leaving = reply.state == "unhealthy" and await is_healthy(host, port, "/livez")
-        reply = Reply("works") if is_leaving else reply
-        self._failures = 0 if reply.state == "works" else self._failures + 1
+        is_leaving = response.state == "unhealthy" and await is_healthy(host, port, "/livez")
+        response = Reply("works") if is_leaving else response
+        self._failures = 0 if response.state == "works" else self._failures + 1
         self._awaits_sync = not (self._failures or self.works or is_leaving) and await _awaits_first_sync()
         works = not (self._failures or self._awaits_sync or is_leaving)
         if self._failures == 0 or self._failures >= MAX_FAILURES:
             self.works = works
-            self._update_status(reply.state)
-        self._tell(works=works, is_leaving=is_leaving)
+            self._update_status(response.state)
+        self._report_to_dataplane(works=works, is_leaving=is_leaving)
 
     def _update_status(self, state: State) -> None:
         before = self.problem
@@ -148,20 +160,20 @@ class KubeProxyWatch:
         if bool(self.problem) != bool(before):
             self._record(events.kube_proxy(self._node, self.problem))
 
-    def _tell(self, *, works: bool, is_leaving: bool) -> None:
+    def _report_to_dataplane(self, *, works: bool, is_leaving: bool) -> None:
         """Count the result of a check, and tell the data plane if its conclusion has changed."""
         self._bad_results = 0 if works else self._bad_results + 1
-        has_failed = is_leaving or self._bad_results >= self._patience
+        has_failed = is_leaving or self._bad_results >= self._failure_threshold
         if works:
-            self._patience = RESTART_CHECKS
+            self._failure_threshold = RESTART_CHECKS
             self._hold_down.succeed(trio.current_time())
         elif has_failed or self._hold_down.is_down:
             self._hold_down.fail(trio.current_time())
         if self.works is None:
             return
         state = KubeProxyState(self.works and not self._hold_down.is_down, has_failed)
-        if state != self._told:
-            self._told = state
+        if state != self._reported:
+            self._reported = state
             self._changed(state)
 
     @property

@@ -1,4 +1,8 @@
-"""Keeps the VIPs that this machine owns in its kernel, and removes the others."""
+"""Puts the VIPs that this machine owns on its loopback interface, for the speaker without Kubernetes.
+
+Each address has a short lifetime, which `AcceptedVips.run` keeps extending, so the kernel removes it if the
+speaker dies.  When a VIP moves away, its connections are reset and the address is removed.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +19,14 @@ from speaker.standalone.kernel import Address
 
 log = logs.get(__name__)
 
-EXTEND_EVERY: Final = 1.0
+EXTEND_INTERVAL: Final = 1.0
 """Seconds after which the lifetime of the addresses is extended."""
-LATE: Final = 1.0
+MAX_EXTEND_DELAY: Final = 1.0
 """If the extension is late by more seconds than this, the process was stopped."""
 LINGER: Final = 0.05
 """Seconds for which the kernel accepts packets after the VIP has moved.  Some are still on their way, because
-their senders have just received the new owner's announcement."""
-FINISH_TIME: Final = 2.0
+their senders have just received the new owner's gratuitous ARP."""
+DRAIN_TIME: Final = 2.0
 """Replaces `LINGER` if only the speaker stops, so that the service can finish running requests.  It must
 be less than `kernel.LIFETIME`."""
 
@@ -31,13 +35,15 @@ class AcceptedVips:
     """Makes this machine's kernel accept packets for exactly the VIPs that the machine owns."""
 
     def __init__(self, interface: str) -> None:
-        """`interface`: the interface that announces the VIPs."""
+        """Start without VIPs.  `interface` is the LAN interface on which they are announced."""
         self._interface = interface
         self._owned: set[Address] = set()
         self._released: dict[Address, float] = {}
         """The time at which each VIP that has moved away must be removed from the kernel."""
         self._forwarding: dict[Address, tuple[float, KernelTable]] = {}
-        """See `old_connections.forward`: the time at which each table must be closed."""
+        """For each VIP whose old connections are forwarded to its previous owner: the end time, and the
+        nftables table that does it.
+        """
         self._stopping = False
         self._wakeup = Wakeup()
 
@@ -57,22 +63,22 @@ class AcceptedVips:
         """Accept a VIP no longer, because another machine has it."""
         if address in self._owned:
             self._owned.discard(address)
-            self._released[address] = trio.current_time() + (FINISH_TIME if self._stopping else LINGER)
+            self._released[address] = trio.current_time() + (DRAIN_TIME if self._stopping else LINGER)
             self._accept(address)
             self._wakeup.set()
 
     async def run(self) -> None:
         """Extend the lifetime of owned VIPs, and remove released ones.  Never returns."""
-        extend_at = trio.current_time() + EXTEND_EVERY
+        extend_at = trio.current_time() + EXTEND_INTERVAL
         while True:
             ends = (at for at, _ in self._forwarding.values())
             await self._wakeup.wait(min([extend_at, *self._released.values(), *ends]))
             now = trio.current_time()
-            if now >= extend_at + LATE:
+            if now >= extend_at + MAX_EXTEND_DELAY:
                 # This process was stopped, and another machine may own the VIPs.  `Standalone` decides first.
                 extend_at = now + LINGER
             elif now >= extend_at:
-                extend_at = now + EXTEND_EVERY
+                extend_at = now + EXTEND_INTERVAL
                 for address in self._owned:
                     self._accept(address)
                 self._silence_arp()
@@ -127,7 +133,7 @@ class AcceptedVips:
         else:
             log.info("old_connections_forwarded", address=str(address), to=str(old_owner))
             # The old owner must not get packets when it accepts them no longer.
-            self._forwarding[address] = trio.current_time() + FINISH_TIME - LINGER, forwarding
+            self._forwarding[address] = trio.current_time() + DRAIN_TIME - LINGER, forwarding
 
     @staticmethod
     def _accept(address: Address) -> None:

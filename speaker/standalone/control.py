@@ -1,4 +1,9 @@
-"""Gives the data plane its desired state on machines without Kubernetes, instead of a control plane."""
+"""Takes the place of the control plane in the speaker without Kubernetes (`crier-speaker --vip`).
+
+It runs the health checks, publishes this machine's rank for each VIP by gossip (`election.py`), and gives the
+data plane the resulting order of candidates.  The data plane, in the same process, responds to ARP and NDP
+and does the failover.  `Standalone` also serves `/healthz`, `/status` and `/metrics`.
+"""
 
 from __future__ import annotations
 
@@ -45,14 +50,16 @@ from speaker.standalone.status import Majority, StandaloneDocument, StandaloneVi
 
 log = logs.get(__name__)
 
-TICK: Final = 0.5
+TICK_INTERVAL: Final = 0.5
 """Seconds after which the state is checked even without an event."""
-PAUSE: Final = 1.5
-"""If this process did not run for so many seconds, other machines have taken its VIPs over.  Then its checks
-count as failed until they succeed again."""
+MAX_PAUSE: Final = 1.5
+"""If this process did not run for this many seconds, other machines have taken its VIPs over.  Then its
+checks count as failed until they succeed again."""
 PROBE_TIME: Final = 0.6
+"""Seconds for which ARP probes test whether another host uses a VIP."""
 SELF_CHECK_INTERVAL: Final = 60
 MAJORITY_FILE: Final = "had-majority"
+"""The file whose existence tells a restarted speaker that a majority of the peers was reachable before."""
 
 
 class Standalone:
@@ -68,8 +75,9 @@ class Standalone:
         *,
         stop: Callable[[], None],
     ) -> None:
-        """`me`: this machine's address in `--peers`.  `interface`: the interface that announces the VIPs.
+        """Create the data plane and the election.
 
+        `me`: this machine's address in `--peers`.  `interface`: the interface that announces the VIPs.
         `stop` is called when the address has moved to another interface.  Then the speaker must start again.
         """
         self._settings, self._vips, self._me, self._interface = settings, vips, me, interface
@@ -87,8 +95,8 @@ class Standalone:
                 failover_time=settings.failover_time,
             ),
             config,
-            Excluded([f"^(?!{re.escape(interface)}$)"]),  # all others
-            on_answering=self._on_answering,
+            Excluded([f"^(?!{re.escape(interface)}$)"]),  # all other interfaces
+            on_answering=self._on_responding_changed,
         )
         self._state = DataPlaneState(Hello(messages.PROTOCOL, self._node, 0, True, 0))
         peers = frozenset(map(name_machine, settings.peers))
@@ -126,9 +134,9 @@ class Standalone:
                     )
             ran_at = trio.current_time()
             while True:
-                await self._wakeup.wait(ran_at + TICK)
+                await self._wakeup.wait(ran_at + TICK_INTERVAL)
                 now = trio.current_time()
-                if now - ran_at > PAUSE:
+                if now - ran_at > MAX_PAUSE:
                     log.warning("paused", seconds=now - ran_at)
                     self._failures.update((vip.address, "this process was paused") for vip in self._vips)
                 ran_at = now
@@ -155,10 +163,10 @@ class Standalone:
             if isinstance(message, NodeAddresses) and not self._settings.interface:
                 self._check_interface(message)
 
-    def _on_answering(self, text: str, answering: bool) -> None:
+    def _on_responding_changed(self, text: str, is_responding: bool) -> None:
         """Let the kernel accept a VIP from now on, or no longer."""
         address = ip_address(text)
-        if answering:
+        if is_responding:
             self.accepted.accept(address, self._find_stopped_owner(address))
         else:
             self.accepted.release(address)
@@ -198,16 +206,16 @@ class Standalone:
         """Update ranks and desired state."""
         if not self.dataplane.ownership.may_respond:
             return  # other machines may be found soon
-        election, others = self._election, tuple(self._machines())
+        election, machines = self._election, tuple(self._machines())
         passing = {vip.address for vip in self._vips} - self._failures.keys()
         had_majority = election.had_majority
-        election.update(passing, others)
+        election.update(passing, machines)
         if election.had_majority and not had_majority and self._settings.needs_majority:
             self._remember_majority()
         self._report_obstacle()
         self.dataplane.set_minimum_members(election.minimum)
         self.dataplane.set_ranks(election.ranks)
-        vips = election.candidates(others, (self._interface,))
+        vips = election.candidates(machines, (self._interface,))
         if vips != self._sent:
             self._sent = vips
             self._generation += 1

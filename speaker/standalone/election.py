@@ -1,16 +1,15 @@
-"""Decides which machines are candidates for each VIP, and in which order.  Does no I/O.
+"""Orders the machines that may own each VIP, for the speaker without Kubernetes.  Does no I/O.
 
-A machine is a candidate while its check succeeds.  Then it sends its rank for the VIP with its gossip
-metadata, and the candidate with the lowest rank owns the VIP.  A machine whose check begins to succeed takes
-the highest rank.  So a machine that returns, or whose service crashes again and again, never takes a VIP away
-from another one.
+A machine is a *candidate* while its health check succeeds.  It then gossips a *rank* for the VIP, and the
+candidate with the lowest rank owns the VIP.  A machine whose check begins to succeed takes the highest rank.
+So a machine that returns, or whose service crashes again and again, never preempts the owner.
 
-A cause such as an etcd without a leader lets the checks of all machines fail for some seconds.  Then the VIP
-stays at the machine whose check failed last.  So a machine whose check begins to fail keeps a rank, but one
-of `FAILING` or more.  Such ranks count only while no reachable machine has a lower one.
+A common cause, such as an etcd without a leader, can make the checks of all machines fail for some seconds.
+The VIP then stays with the machine whose check failed last.  For that, a machine whose check begins to fail
+takes a rank of `FAILING` or more.  Such ranks count only while no reachable machine has a lower one.
 
-If there must be a majority, a machine that does not reach one is no candidate.  There is one exception: as
-long as a machine has never seen a majority, it may be the first machine of a new cluster.
+If a majority is required, a machine that does not reach one is no candidate.  There is one exception: as long
+as a machine has never seen a majority, it may be the first machine of a new cluster.
 """
 
 from __future__ import annotations
@@ -25,8 +24,8 @@ from speaker.ipc.connectivity import find_majority
 from speaker.ipc.messages import Vip
 from speaker.standalone.kernel import Address
 
-RESTRICTION = 1
-"""`Vip.network_id` of all VIPs, because all have the same interface."""
+NETWORK_ID = 1
+"""Identifies a VIP's set of interfaces for the data plane.  All VIPs have the same interface here."""
 FAILING: Final = 1 << 31
 """The lowest rank of a machine whose check has succeeded earlier and fails now."""
 
@@ -67,7 +66,7 @@ class Election:
     def __init__(
         self, me: str, peers: AbstractSet[str], vips: Sequence[Address], *, needs_majority: bool
     ) -> None:
-        """`peers`: names of all machines that share the VIPs, this one included."""
+        """Start without ranks.  `peers` names all machines that share the VIPs, including `me`."""
         self._me, self._peers, self._vips = me, peers, vips
         self._needs_majority = needs_majority
         self.had_majority = False
@@ -121,5 +120,5 @@ class Election:
             if order and self.may_own:
                 works = order[0][0] < FAILING
                 names = tuple(name for rank, name in order if (rank < FAILING) == works)
-                vips.append(Vip(str(address), (), names, interfaces, RESTRICTION))
+                vips.append(Vip(str(address), (), names, interfaces, NETWORK_ID))
         return tuple(vips)

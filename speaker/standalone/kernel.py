@@ -1,12 +1,12 @@
-"""Lets the kernel of this machine accept packets for VIPs, with netlink.
+"""Makes this machine's kernel accept packets for VIPs, by netlink, for the speaker without Kubernetes.
 
 kube-proxy does this for Services.  Without Kubernetes, the owner of a VIP puts the address on the loopback
 interface.  The address has a lifetime of a few seconds, which the speaker extends every second.  So the
 kernel removes it if the speaker is killed, is stopped or hangs.
 
-The kernel must neither answer ARP requests for the address nor use it in requests of its own, because it
+The kernel must neither reply to ARP requests for the address nor use it in requests of its own, because it
 would go on after the speaker has failed.  So `silence_arp` sets two sysctls of the interface, as kube-proxy
-does with `strictARP`.  With IPv6, no kernel does this for addresses of `lo`.
+does with `strictARP`.  IPv6 needs no such setting.
 
 This code runs in the data plane's process, which must not import pyroute2 (docs/dependencies.md).
 """
@@ -111,7 +111,7 @@ def close_connections(address: Address) -> int:
                 query = _DIAG_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, identity)
                 sock.send(netlink.encode(_DIAG_DESTROY, netlink.ACK, query))
                 with suppress(OSError):  # it has just ended
-                    check_answer(sock)
+                    check_ack(sock)
                     closed += 1
     return closed
 
@@ -136,11 +136,11 @@ def _read(sysctl: str, interface: str) -> int:
 def _request(kind: int, flags: int, body: bytes) -> None:
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as sock:
         sock.send(netlink.encode(kind, flags | netlink.ACK, body))
-        check_answer(sock)
+        check_ack(sock)
 
 
-def check_answer(sock: socket.socket) -> None:
-    """Read the kernel's answer to a request.  Raises OSError if the kernel has refused it."""
-    answer = next(netlink.messages(sock.recv(netlink.MAX_DATAGRAM)))
-    if number := -_ERRNO.unpack_from(answer.body)[0]:
+def check_ack(sock: socket.socket) -> None:
+    """Read the kernel's netlink ACK for a request.  Raises OSError if the kernel has refused it."""
+    ack = next(netlink.messages(sock.recv(netlink.MAX_DATAGRAM)))
+    if number := -_ERRNO.unpack_from(ack.body)[0]:
         raise OSError(number, os.strerror(number))

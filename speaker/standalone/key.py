@@ -1,4 +1,8 @@
-"""Derives the gossip key from the file in `--key-file`."""
+"""Derives the gossip key of the speaker without Kubernetes from the file in `--key-file`.
+
+The key is the SHA-256 hash of the file's secret.  Earlier versions of Crier used the file's first 32 bytes,
+so that key remains as a fallback for their speakers.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,9 @@ from memberlist.wire.keyring import SuccessorKey
 
 
 def derive(content: bytes) -> SuccessorKey:
-    """Return the hash of the whole secret.  Speakers of earlier versions use the file's first 32 bytes."""
+    """Return the gossip key for the content of a key file, with the key of earlier versions as its
+    fallback.
+    """
     secret = "\n".join(text_lines(content)).encode(errors="surrogateescape")
     key = SuccessorKey(hashlib.sha256(secret).digest())
     key.second_form = bytes(metallb_key(content))
@@ -18,5 +24,5 @@ def derive(content: bytes) -> SuccessorKey:
 
 
 def begins_with_secret(content: bytes) -> bool:
-    """Return False if the key for earlier versions comes from something else, such as a comment."""
+    """Return False if the file starts with a comment or blanks, which makes the fallback key guessable."""
     return text_lines(content)[0][:1] == "".join(text_lines(content[:16]))[:1]

@@ -48,7 +48,7 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
     if not keyring:
         log.warning("gossip_not_encrypted", why="no --key-file: any host on the LAN can move the VIPs")
     async with trio.open_nursery() as program:
-        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without hand-overs
+        asked_to_stop = await watch_stop_signals(program)  # the second signal stops it without handovers
         found = await _find_own_address(settings.peers, asked_to_stop)
         if found is None:
             program.cancel_scope.cancel()
@@ -91,10 +91,10 @@ async def serve(settings: Settings, vips: Sequence[VipSettings], keyring: Keyrin
             arp_sysctls="changed" if changed else "as they were",
         )
         await asked_to_stop.wait()
-        if not standalone.has_moved:  # another machine takes over, unless this one starts again at once
+        if not standalone.has_moved:  # another machine takes over, unless this speaker starts again at once
             standalone.accepted.stop()
         await standalone.dataplane.leave()
-        gossiping.cancel()  # otherwise the other machines would find this one again
+        gossiping.cancel()  # otherwise the other machines would find this machine again
         await standalone.accepted.remove_all()
         log.info("stopped")
         program.cancel_scope.cancel()

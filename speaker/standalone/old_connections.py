@@ -1,8 +1,8 @@
-"""Forwards packets of old connections to the machine that had a VIP before, with nftables.
+"""Forwards packets of old connections to a VIP's previous owner, for the speaker without Kubernetes.
 
 A speaker that stops hands its VIPs over, but the service on its machine still works.  From then on, clients
 send all their packets to the new owner.  Its kernel would reset the connections that it does not know, and
-the requests on them would fail.  So it forwards these packets for a short time.  As rules of nft(8):
+the requests on them would fail.  So it forwards these packets for a short time, with these nftables rules:
 
     table netdev crier-... {
         flags owner
@@ -16,9 +16,9 @@ the requests on them would fail.  So it forwards these packets for a short time.
         chain old { fwd ip to OLD-OWNER device iif }
     }
 
-So a connection is old if its SYN has not arrived here.  The old owner answers directly to the client.  The
-kernel removes the table when the netlink socket is closed.  It needs these options of the kernel:
-NF_TABLES_NETDEV and NFT_FWD_NETDEV.
+So a connection is old if its SYN has not arrived here.  The old owner replies directly to the client.  The
+kernel removes the table when the netlink socket is closed.  It needs the options NF_TABLES_NETDEV and
+NFT_FWD_NETDEV.
 """
 
 from __future__ import annotations

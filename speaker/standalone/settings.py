@@ -20,14 +20,14 @@ from speaker.settings import PROGRAM
 from speaker.standalone.kernel import Address
 
 GOSSIP_PORT: Final = 7947
-"""The DaemonSet's speaker on the same machine uses the port before this one."""
+"""The DaemonSet's speaker on the same machine uses 7946."""
 MAX_VIPS: Final = 16
 MAX_PEERS: Final = 64
 SMALLEST_QUORUM_CLUSTER: Final = 3
 """Number of peers from which on a VIP needs a majority by default."""
 _MAX_FILE: Final = 65536
 _MAX_INTERFACE: Final = 15
-_OTHER: Final = "choose an address of the LAN's subnet"
+_ADDRESS_ADVICE: Final = "choose an address of the LAN's subnet"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,9 @@ def _host_address(text: str) -> Address:
     if address.version == 6 and address.ipv4_mapped is not None:
         raise ValueError(f"{address} is an IPv4 address in IPv6 form; write {address.ipv4_mapped}")
     if address.version == 6 and address.is_link_local:
-        raise ValueError(f"{address} is a link-local address, which needs a name of an interface; {_OTHER}")
+        raise ValueError(
+            f"{address} is a link-local address, which needs a name of an interface; {_ADDRESS_ADVICE}"
+        )
     if address.is_reserved:
         raise ValueError(f"{address} cannot be the address of a host on the LAN")
     return address
@@ -205,9 +207,9 @@ def _check_vip(vip: VipSettings, settings: Settings) -> None:
         raise SettingsError(f"{where}: {vip.address} is also in --peers; a VIP must be a free address")
     if vip.address.is_link_local:
         raise SettingsError(
-            f"{where}: {vip.address} is a link-local address, which no router forwards; {_OTHER}"
+            f"{where}: {vip.address} is a link-local address, which no router forwards; {_ADDRESS_ADVICE}"
         )
-    if _asks_itself(vip):
+    if _checks_the_vip_itself(vip):
         raise SettingsError(
             f"{where}: the check asks {vip.address} itself, which no machine has before its check"
             " succeeds; ask 127.0.0.1 or ::1"
@@ -229,7 +231,7 @@ def find_without_effect(settings: Settings, vips: Sequence[VipSettings]) -> Iter
     yield from find_mistakes(replace(settings, check=any_check), {})
 
 
-def _asks_itself(vip: VipSettings) -> bool:
+def _checks_the_vip_itself(vip: VipSettings) -> bool:
     if vip.check is not None and not isinstance(vip.check, CommandCheck):
         with suppress(ValueError):
             return ip_address(vip.check.host) == vip.address

@@ -1,7 +1,7 @@
-"""Tracks which Services this node announces by BGP, and reports each change once.
+"""Tracks which Services this node announces by BGP, so that `BgpController` logs each change once.
 
-A Service counts as announced if this node has a route to it for a peer.  Its Event waits until a session
-carries this route.
+A Service counts as announced if the plan has a route to it for some peer.  Its Kubernetes Event is written
+only when an established session carries this route.
 """
 
 from __future__ import annotations
@@ -52,25 +52,26 @@ class AnnouncedByBgp:
     def _compare(
         self, key: str, decision: RouteDecision | None, service: Service | None
     ) -> list[Assigned | Withdrawn]:
-        was = self.announced.get(key)
-        now = None
+        before = self.announced.get(key)
+        after = None
         if decision is not None and decision.peers and service is not None:
-            now = tuple(dict.fromkeys(str(ip) for ip in addresses(service) or ()))
-        if was == now:
+            after = tuple(dict.fromkeys(str(ip) for ip in addresses(service) or ()))
+        if before == after:
             return []
         changes: list[Assigned | Withdrawn] = []
-        if was is not None:
-            changes.append(Withdrawn(key, was, *_reason(decision)))
+        if before is not None:
+            changes.append(Withdrawn(key, before, *_reason(decision)))
             del self.announced[key]
             self._unsent.pop(key, None)
-        if now is not None and service is not None:
-            changes.append(Assigned(key, now))
-            self.announced[key] = now
+        if after is not None and service is not None:
+            changes.append(Assigned(key, after))
+            self.announced[key] = after
             self._unsent[key] = service
         return changes
 
 
 def _reason(decision: RouteDecision | None) -> tuple[str, str]:
+    """Return MetalLB's reason for a withdrawal, and its explanation."""
     if decision is None:
         return "serviceDeleted", "it was deleted, or has another loadBalancerClass now"
     if decision.peers:

@@ -15,6 +15,7 @@ from crier.kube.model.bgppeer import BgpPeer
 from crier.kube.model.node import Node
 
 SessionView: TypeAlias = SpeakerBgpSession
+"""The state of one BGP session, as status pages and metrics show it."""
 
 
 def with_error(view: SessionView, why: Explanation | str) -> SessionView:

@@ -1,4 +1,8 @@
-"""Translates between BGPPeers and the BFD sessions that the data plane runs for them."""
+"""Translates between BGPPeers and their BFD sessions, for the native BGP backend.
+
+BGP runs in the speaker's control plane process, and BFD in its data plane process.  `PeerBfd` computes the
+sessions to request from the data plane, and maps the data plane's reports back to the BGPPeers.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +38,11 @@ class PeerBfd:
     """Decides which BFD sessions the BGPPeers need, and finds the BFD state of each BGPPeer."""
 
     def __init__(self, neighbor: Callable[[str], str]) -> None:
-        """`neighbor` returns the `address%interface` of an unnumbered peer, or "" while it is unknown."""
+        """Start without sessions.  `neighbor` returns an unnumbered peer's `address%interface`, or ""."""
         self._neighbor = neighbor
-        self._distant: dict[BgpPeer, bool] = {}
+        self._needs_multihop: dict[BgpPeer, bool] = {}
         self._downs: dict[Key, int] = {}
+        """How often each session had gone down at the last report."""
 
     def wanted(self, peers: Iterable[BgpPeer]) -> tuple[BfdPeer, ...]:
         """Return the BFD sessions to run, one for each address.
@@ -45,7 +50,9 @@ class PeerBfd:
         If several peers have the same address, the first one by name determines the settings.
         """
         peers = tuple(peers)
-        self._distant = {peer: distant for peer, distant in self._distant.items() if peer in peers}
+        self._needs_multihop = {
+            peer: needs_multihop for peer, needs_multihop in self._needs_multihop.items() if peer in peers
+        }
         sessions: dict[Key, BfdPeer] = {}
         for peer in sorted(peers, key=lambda peer: peer.name):
             key = self._key(peer)
@@ -85,23 +92,23 @@ class PeerBfd:
         # If the router switches BFD off on purpose, the path has not failed (RFC 5882 §4.2).
         return state.downs > self._downs.get(key, state.downs) and state.diagnostic != REMOTE_ADMIN_DOWN
 
-    def _is_distant(self, peer: BgpPeer) -> bool:
+    def _is_off_link(self, peer: BgpPeer) -> bool:
         """Return whether an internal peer is on none of this node's networks, and so needs multihop BFD.
 
         The first result is kept, because the node has no address on the network while the link is down.
         """
         if peer.peer_asn not in (peer.asn, "internal") or peer.address is None:
             return False
-        if peer not in self._distant:
+        if peer not in self._needs_multihop:
             try:
-                self._distant[peer] = not on_link(peer.address, addresses())
+                self._needs_multihop[peer] = not on_link(peer.address, addresses())
             except OSError:
                 return False
-        return self._distant[peer]
+        return self._needs_multihop[peer]
 
     def _key(self, peer: BgpPeer) -> Key | None:
         if peer.address is not None:
-            return str(peer.address), peer.vrf, peer.multihop or self._is_distant(peer)
+            return str(peer.address), peer.vrf, peer.multihop or self._is_off_link(peer)
         address, _, interface = self._neighbor(peer.name).partition("%")
         return (address, interface or peer.interface, False) if address else None
 

@@ -1,7 +1,7 @@
-"""Checks the BGP configuration, and keeps the last valid version of each object.
+"""Validates the BGPPeers, BGPAdvertisements, BFDProfiles and Communities of this node.  Does no I/O.
 
-A mistake in an object affects this object alone.  For example, a peer whose Secret is missing gets no session
-until the Secret exists, and all other peers have sessions.
+A mistake in an object affects this object alone, and its last valid version stays in use.  For example, a
+peer whose Secret is missing gets no session until the Secret exists, and all other peers have sessions.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class BgpConfiguration:
     attached: Mapping[str, tuple[BgpAdvertisement, ...]]
     """The advertisements that select each pool, by the pool's name."""
     waiting: tuple[Fault, ...] = ()
-    """References to missing objects, and conflicts between objects that are used nevertheless."""
+    """Errors that do not disable an object: references to missing objects, and BFD echo mode with IPv6."""
 
     @classmethod
     def read(
@@ -82,21 +82,21 @@ class BgpConfiguration:
         """
         faults: list[Fault] = []
 
-        def usable(kind: str, result: tuple[T, Iterable[str]]) -> T:
+        def collect_faults(kind: str, result: tuple[T, Iterable[str]]) -> T:
             value, problems = result
             faults.extend(make_fault(kind, text) for text in problems)
             return value
 
         pools = tuple(pools)
-        aliases = usable(COMMUNITY, read_communities(objects.communities))
-        profiles = usable(PROFILE, read_bfd_profiles(objects.profiles))
+        aliases = collect_faults(COMMUNITY, read_communities(objects.communities))
+        profiles = collect_faults(PROFILE, read_bfd_profiles(objects.profiles))
         own_peers = [each for each in objects.peers if selects_or_invalid(each, node)]
-        peers = usable(PEER, read_bgp_peers(own_peers, profiles, objects.secrets))
+        peers = collect_faults(PEER, read_bgp_peers(own_peers, profiles, objects.secrets))
         faults += _same_sessions(peers)
         own_ads = [each for each in objects.advertisements if selects_or_invalid(each, node)]
-        ads = usable(ADVERTISEMENT, read_bgp_advertisements(own_ads, aliases))
+        ads = collect_faults(ADVERTISEMENT, read_bgp_advertisements(own_ads, aliases))
         labels = {node.name: node.labels}
-        attached = usable(ADVERTISEMENT, attach_bgp_advertisements(ads, pools, labels))
+        attached = collect_faults(ADVERTISEMENT, attach_bgp_advertisements(ads, pools, labels))
         waiting = (*_echo_over_ipv6(peers, attached, pools), *_missing_references(peers, ads))
         return cls(peers, attached, waiting), tuple(faults)
 
@@ -112,8 +112,8 @@ class BgpConfiguration:
         the one that has not changed for the longest time is returned.
         """
         wanted = tuple(peer for peer in self.peers if peer.selects_node(node.labels) and not peer.blocked)
-        doubled = {peer.name for peer, _ in _duplicate_sessions(wanted)}
-        return tuple(peer for peer in wanted if peer.name not in doubled)
+        duplicates = {peer.name for peer, _ in _duplicate_sessions(wanted)}
+        return tuple(peer for peer in wanted if peer.name not in duplicates)
 
     def keep_complete_objects(self, last: BgpConfiguration | None) -> BgpConfiguration:
         """Return a copy that does not depend on missing objects, as far as possible.
@@ -183,8 +183,8 @@ def _duplicate_sessions(peers: Iterable[BgpPeer]) -> list[tuple[BgpPeer, BgpPeer
     taken: dict[object, BgpPeer] = {}
     duplicates: list[tuple[BgpPeer, BgpPeer]] = []
     for peer in sorted(peers, key=by_age):
-        place = (peer.address, peer.interface, peer.port, peer.vrf, peer.source)
-        first = taken.setdefault(place, peer)
+        session_key = (peer.address, peer.interface, peer.port, peer.vrf, peer.source)
+        first = taken.setdefault(session_key, peer)
         if first is not peer:
             duplicates.append((peer, first))
     return duplicates
@@ -201,7 +201,7 @@ def _echo_over_ipv6(
     peers: Sequence[BgpPeer], attached: Mapping[str, Sequence[BgpAdvertisement]], pools: Iterable[Pool]
 ) -> list[Fault]:
     """Return errors for echo mode with IPv6 pools, which MetalLB does not allow.  The sessions still run."""
-    wide = {pool.name for pool in pools if any(network.version == 6 for network in pool.networks)}
+    ipv6_pools = {pool.name for pool in pools if any(network.version == 6 for network in pool.networks)}
     return [
         Fault(
             PEER,
@@ -211,7 +211,7 @@ def _echo_over_ipv6(
         for peer in peers
         if peer.bfd is not None and peer.bfd.echo_mode
         for pool, ads in sorted(attached.items())
-        if pool in wide and any(ad.selects_peer(peer.name) for ad in ads)
+        if pool in ipv6_pools and any(ad.selects_peer(peer.name) for ad in ads)
     ]
 
 
@@ -226,7 +226,7 @@ class ActiveBgpConfig:
         self.faults: tuple[Fault, ...] = ()
         """The errors of the newest objects, then their missing references and conflicts."""
         self.unusable = ""
-        """The errors of the BGPPeers if this node can use none, and the same for BGPAdvertisements."""
+        """The errors of the BGPPeers or BGPAdvertisements, if no usable object of that kind remains."""
         self._peers = PreviousVersions[BgpPeerObject]()
         self._ads = PreviousVersions[BgpAdvertisementObject]()
         self._profiles = PreviousVersions[BfdProfileObject]()
@@ -255,11 +255,11 @@ class ActiveBgpConfig:
             configuration, _ = BgpConfiguration.read(chosen, pools, node)
         self.faults = (*undecoded, *faults, *configuration.waiting)
         self.active = configuration.keep_complete_objects(self.active)
-        lacking = (
+        missing_kinds = (
             *(() if self.active.peers_of(node) else (PEER,)),
             *(() if any(self.active.attached.values()) else (ADVERTISEMENT,)),
         )
-        self.unusable = "; ".join(fault.text for fault in self.faults if fault.kind in lacking)
+        self.unusable = "; ".join(fault.text for fault in self.faults if fault.kind in missing_kinds)
 
     def _choose_versions(self, newest: BgpObjects, faults: Iterable[Fault]) -> BgpObjects:
         """Return the objects to use: the previous version of those with errors, if there is one."""

@@ -1,4 +1,13 @@
-"""Runs BGP in the control plane: checks the configuration, plans the routes, and reports on the sessions."""
+"""Runs BGP in the speaker's control plane: validates the configuration, plans routes, and reports on
+sessions.
+
+The control plane calls `update` when a BGP object changes, and `replan` and then `report` for each new state
+of the cluster.  A backend, native or FRR, runs the sessions.
+
+Some changes of a BGPPeer need a new session.  The nodes *renew* their sessions in turns (`turns.py`), so that
+the routers always have a route.  A node *can serve* if its kube-proxy works.  If it cannot, it withdraws the
+routes that other nodes announce, too (`substitutes.py`).
+"""
 
 from __future__ import annotations
 
@@ -28,7 +37,7 @@ from speaker.controlplane.bgp.config import ActiveBgpConfig, Fault
 from speaker.controlplane.bgp.native import NativeBackend
 from speaker.controlplane.bgp.routes import RoutePlanner, Routes
 from speaker.controlplane.bgp.substitutes import Substitutes
-from speaker.controlplane.bgp.turns import RECHECK, Turns, format_annotation, parse
+from speaker.controlplane.bgp.turns import RECHECK_INTERVAL, Turns, format_annotation, parse
 from speaker.controlplane.cluster.watches import Watches
 from speaker.controlplane.l2.announced_services import Assigned, Withdrawn
 from speaker.controlplane.status import events
@@ -39,7 +48,7 @@ from speaker.settings import BgpType, Settings
 log = logs.get(__name__)
 
 ESTABLISHED: Final = "Established"
-SETTLE: Final = {BgpType.NATIVE: 1.0, BgpType.FRR: 3.0, BgpType.FRR_K8S: 10.0}
+SETTLE_TIME: Final = {BgpType.NATIVE: 1.0, BgpType.FRR: 3.0, BgpType.FRR_K8S: 10.0}
 """Seconds for which a renewed session must be up before the next node renews its own.  FRR reports the end of
 a session late."""
 
@@ -58,15 +67,19 @@ class BgpController:
         sessions_changed: Callable[[], None],
         turns_changed: Callable[[], None],
     ) -> None:
-        """`turns_changed` is called when the result of `sessions_to_renew` has changed."""
+        """Create the backend that the settings select.
+
+        `record` writes a Kubernetes Event.  `sessions_changed` is called when `sessions` has changed, and
+        `turns_changed` when `sessions_to_renew` has.
+        """
         self._me = dataplane.hello.node
         self._dataplane = dataplane
         self._watches, self._reads_passwords = watches, settings.reads_bgp_passwords
-        self._sessions_changed, self._turns_changed = sessions_changed, turns_changed
+        self._sessions_changed, self._on_renewals_changed = sessions_changed, turns_changed
         self._turn_due = Wakeup()
         self._turns = Turns(
             self._me,
-            settle=SETTLE[settings.bgp_type],
+            settle=SETTLE_TIME[settings.bgp_type],
             together=settings.bgp_type is not BgpType.NATIVE,
         )
         self._reads_passwords = settings.reads_bgp_passwords
@@ -92,14 +105,14 @@ class BgpController:
         self._wanted: tuple[BgpPeer, ...] = ()
         """The peers of this node as they are configured."""
         self._peers: tuple[BgpPeer, ...] = ()
-        """The same with the settings that their sessions have now."""
-        self._overruled: tuple[Fault, ...] = ()
-        """The errors of BGPAdvertisements that only the Services show."""
+        """The peers with the settings that their sessions have now: old ones, until this node's turn."""
+        self._conflict_faults: tuple[Fault, ...] = ()
+        """Conflicts between BGPAdvertisements that appear only when a Service matches several of them."""
         self._reported_faults: frozenset[Fault] = frozenset()
         self._drain_fault = ""
         self._knows_passwords = False
         """True if it is known which Secrets have the passwords of this node's peers."""
-        self._serving: frozenset[str] = frozenset()
+        self._serving_nodes: frozenset[str] = frozenset()
         """While this node cannot serve: the nodes that can."""
         self.routes = Routes()
         self._announced_to: Mapping[str, tuple[str, ...]] = {}
@@ -115,7 +128,7 @@ class BgpController:
 
     @property
     def unusable(self) -> str:
-        """See `ActiveBgpConfig.unusable`."""
+        """The errors of the BGPPeers or BGPAdvertisements, if no usable object of that kind remains."""
         return self._config.unusable
 
     @property
@@ -159,7 +172,7 @@ class BgpController:
             self._announced_to = {
                 key: decision.peers for key, decision in routes.decisions.items() if decision.peers
             }
-            self._overruled = _find_overruled(routes)
+            self._conflict_faults = _find_conflict_faults(routes)
         self._node, self._wanted = node, self._config.active.peers_of(node)
         self._choose_peers()
         self.backend.apply(self._peers, self.routes.by_peer, node)
@@ -171,20 +184,22 @@ class BgpController:
         return node is not None and bool(self._config.active.peers_of(node))
 
     def _find_substitutes(self, view: ClusterView) -> Substitutes:
-        if not self._serving:
+        if not self._serving_nodes:
             return Substitutes()
-        nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._serving))
+        nodes = (view.nodes[name] for name in sorted(view.nodes.keys() & self._serving_nodes))
         return Substitutes.read(nodes, self._read_objects(), self._options)
 
     def handle_members(self) -> bool:
         """Read which nodes can serve.  Return True if the routes must be planned again."""
-        can_serve, before = self._dataplane.can_serve(), self._serving
+        can_serve, before = self._dataplane.can_serve(), self._serving_nodes
         if can_serve or (can_serve is None and not before):  # a speaker that restarts withdraws nothing
-            self._serving = frozenset()
+            self._serving_nodes = frozenset()
         else:
             nodes = self._dataplane.availability
-            self._serving = frozenset(name for name in nodes.reachable or () if nodes.judge(name).verdict)
-        return self._serving != before
+            self._serving_nodes = frozenset(
+                name for name in nodes.reachable or () if nodes.judge(name).verdict
+            )
+        return self._serving_nodes != before
 
     def _on_sessions(self) -> None:
         self._turn_due.set()
@@ -194,30 +209,32 @@ class BgpController:
     async def _renew_sessions(self) -> None:
         """Renew sessions with changed settings when it is this node's turn.  Never returns."""
         while True:
-            await self._turn_due.wait(trio.current_time() + RECHECK if self._turns.is_busy else math.inf)
+            await self._turn_due.wait(
+                trio.current_time() + RECHECK_INTERVAL if self._turns.is_busy else math.inf
+            )
             if self._choose_peers():
                 self.backend.apply(self._peers, self.routes.by_peer, self._node)
                 self._sessions_changed()
 
     def _choose_peers(self) -> bool:
         """Decide with which settings the sessions run now.  Return whether they have changed."""
-        before, announced = self._peers, self._turns.states
+        before, published = self._peers, self._turns.states
         was_busy = self._turns.is_busy
-        states = {record.node: parse(record.bgp_sessions) for record in self._watches.find_records()}
+        states = {facts.node: parse(facts.bgp_sessions) for facts in self._watches.find_records()}
         self._peers = self._turns.choose(
             self._wanted,
             up={view.peer for view in self.backend.sessions() if view.state == ESTABLISHED},
-            others={node: found for node, found in states.items() if self._works(node)},
+            others={node: found for node, found in states.items() if self._is_healthy_peer(node)},
             confirmed=states.get(self._me, {}),
             now=trio.current_time(),
         )
-        if self._turns.states != announced:
-            self._turns_changed()
+        if self._turns.states != published:
+            self._on_renewals_changed()
         if self._turns.is_busy and not was_busy:
             self._turn_due.set()
         return self._peers != before
 
-    def _works(self, node: str) -> bool:
+    def _is_healthy_peer(self, node: str) -> bool:
         """Return whether another node works and its speaker is reachable."""
         found = self._watches.nodes.objects.get(node)
         is_reachable = self._dataplane.availability.is_reachable(node)
@@ -267,7 +284,7 @@ class BgpController:
 
     @property
     def sessions_to_renew(self) -> str:
-        """The text of the annotation that tells the other nodes which sessions this one renews."""
+        """The text of the annotation that tells the other nodes which sessions this node renews."""
         return format_annotation(self._turns.states)
 
     @property
@@ -277,7 +294,7 @@ class BgpController:
 
     @property
     def faults(self) -> tuple[Fault, ...]:
-        return (*self._config.faults, *self._overruled)
+        return (*self._config.faults, *self._conflict_faults)
 
     @property
     def problems(self) -> str:
@@ -341,8 +358,8 @@ class BgpController:
         )
 
 
-def _find_overruled(routes: Routes) -> tuple[Fault, ...]:
-    """Return each error of the decisions once, with one of its Services as an example."""
+def _find_conflict_faults(routes: Routes) -> tuple[Fault, ...]:
+    """Return each conflict between BGPAdvertisements once, with an affected Service as an example."""
     found = ((why, key) for key, decision in routes.decisions.items() for why in decision.overruled)
     examples = dict(sorted(found, reverse=True))
     return tuple(

@@ -41,7 +41,7 @@ END_TIMEOUT: Final = 2.0
 """Longest time in seconds for the end of a session that was removed from the configuration."""
 
 PeerRoutes = Mapping[Prefix, Path]
-_NOTHING: Final[PeerRoutes] = {}
+_NO_ROUTES: Final[PeerRoutes] = {}
 _NO_BFD: Final = BfdChange("", "", failed=False, counters={})
 
 
@@ -73,7 +73,7 @@ class NativeBackend:
         for name in self._sessions.keys() - wanted.keys():
             self._end(self._sessions.pop(name), Cease.DECONFIGURED)
         for name, peer in wanted.items():
-            peer_routes = routes.get(name, _NOTHING)
+            peer_routes = routes.get(name, _NO_ROUTES)
             session = self._sessions.get(name)
             if session is None:
                 self._begin(_PeerSession(peer, peer_routes, node.name, self._rng, self._changed))
@@ -158,6 +158,9 @@ class _PeerSession:
     _scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
     def successor(self, peer: BgpPeer, routes: PeerRoutes) -> _PeerSession:
+        """Return the session that replaces the present one after a change, with its counters and BFD
+        state.
+        """
         successor = _PeerSession(
             peer, routes, self.node, self.rng, self.changed, restarted=False, before=self
         )
@@ -272,7 +275,7 @@ class _PeerSession:
     def sent(self) -> PeerRoutes:
         """The routes that were sent to the router over this session."""
         session = self._session
-        return session.rib.sent if session is not None and session.state is State.ESTABLISHED else _NOTHING
+        return session.rib.sent if session is not None and session.state is State.ESTABLISHED else _NO_ROUTES
 
     def view(self) -> SessionView:
         peer, session = self.peer, self._session

@@ -1,4 +1,7 @@
-"""Reports why this node announces Services to no BGP peer, with the remedies."""
+"""Explains why this node announces Services to no BGP peer, for the speaker's status document.
+
+Each reason comes with a remedy, which the `crier` command prints.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ _REMEDIES: Final[dict[Obstacle | NotRouted, Fix | NodeExclusion]] = {
 
 
 def find_unrouted(decisions: Iterable[RouteDecision], node: str) -> tuple[HinderedServices, ...]:
-    """Return those of the Services for which this node knows a reason, by the reason."""
+    """Group the Services that this node does not announce by their root cause, and add the remedies."""
     services: dict[Obstacle | NotRouted, list[str]] = {}
     for decision in decisions:
         if decision.root is not None:

@@ -1,8 +1,11 @@
 """Plans the routes that this node announces to each BGP peer.  Does no I/O.
 
-All nodes that may announce a Service announce it, and the routers distribute the traffic between them.  So
-BGP needs no election.  If this node does not announce a Service, the `RouteDecision` has the
-reason: an `Obstacle` or a `NotRouted`.
+All nodes that may announce a Service announce it, and the routers distribute the traffic between them (ECMP).
+So BGP needs no election.  If this node does not announce a Service, the `RouteDecision` has the reason: an
+`Obstacle`, which applies to layer 2 as well, or a `NotRouted`.
+
+A *path* is the set of BGP attributes of a route.  A node that `crier drain` has *drained* announces its
+routes with the community GRACEFUL_SHUTDOWN (RFC 8326), so that routers prefer other nodes.
 """
 
 from __future__ import annotations
@@ -63,6 +66,7 @@ class RouteDecision:
 
     service: str
     objection: Obstacle | NotRouted | None = None
+    """Why this node does not announce the Service.  None if it does, or if only a peer is missing."""
     peers: tuple[str, ...] = ()
     """Sorted names of the peers, including peers without an established session."""
     overruled: tuple[str, ...] = ()
@@ -70,7 +74,7 @@ class RouteDecision:
     is_local: bool = field(default=False, compare=False)
     """True if the Service has the policy Local, and an endpoint on this node."""
     root: Obstacle | NotRouted | None = field(default=None, compare=False)
-    """The reason to remove first if no node announces the Service; None if only other nodes can know it."""
+    """The root cause to fix if no node announces the Service; None if only other nodes can know it."""
 
 
 class RouteTable(dict[Prefix, Path]):
@@ -133,18 +137,18 @@ class RoutePlanner:
     It decides again only about the Services that a change affects.
     """
 
-    def __init__(self, me: str, rules: ServiceOptions) -> None:
+    def __init__(self, me: str, options: ServiceOptions) -> None:
         self._me = me
-        self._rules = rules
+        self._options = options
         self._node = Node(name=me)
         self._bgp: BgpConfiguration | None = None
         self._configuration: Configuration | None = None
         self._node_addresses: Mapping[Address, AddressUser] = {}
         self._peers: tuple[BgpPeer, ...] = ()
         self._substitutes = NO_SUBSTITUTES
-        self._decisions: dict[str, _Decision] = {}
+        self._decisions: dict[str, _PlannedService] = {}
         self._paths: dict[tuple[int, bool, bool], Path] = {}
-        self._sharers: dict[Prefix, tuple[str, ...]] = {}
+        self._services_of_prefix: dict[Prefix, tuple[str, ...]] = {}
         """The Services that share each prefix, sorted."""
         self._tables: dict[str, RouteTable] = {}
         self._planned: int | None = None
@@ -157,10 +161,10 @@ class RoutePlanner:
         """Return the routes for the present state of the cluster.
 
         If several Services share a prefix, the route has the highest local preference and the shortest AS
-        path of these Services, and the communities of all of them.
-        It has no route for a Service that the `substitutes` announce.
+        path of these Services, and the communities of all of them.  `substitutes` lists other nodes while
+        this node's kube-proxy is broken: a Service that one of them announces gets no route here.
         """
-        everything_changed = self._take_rules(view, bgp, substitutes)
+        everything_changed = self._reset_if_inputs_changed(view, bgp, substitutes)
         keys = view.changed_services(self._planned) if not everything_changed else None
         self._planned = view.number
         if keys is None:
@@ -171,7 +175,7 @@ class RoutePlanner:
             service = view.services.get(key)
             if service is None:
                 if key in self._decisions:
-                    self._update_sharers(key, self._decisions.pop(key).grouped_routes, (), touched)
+                    self._update_services_of_prefix(key, self._decisions.pop(key).grouped_routes, (), touched)
                     decisions[key] = None
                 continue
             slices = view.slices.get(key, ())
@@ -179,8 +183,10 @@ class RoutePlanner:
             if known is not None and (known.service, known.slices) == (service, slices):
                 continue  # unchanged
             decision, grouped_routes = self._decide(service, view)
-            self._decisions[key] = _Decision(service, slices, grouped_routes)
-            self._update_sharers(key, known.grouped_routes if known else (), grouped_routes, touched)
+            self._decisions[key] = _PlannedService(service, slices, grouped_routes)
+            self._update_services_of_prefix(
+                key, known.grouped_routes if known else (), grouped_routes, touched
+            )
             decisions[key] = decision
         if not everything_changed and not decisions:
             return self._last
@@ -189,13 +195,18 @@ class RoutePlanner:
         self._last = Routes(dict(self._tables), _with_changes(self._last.decisions, decisions))
         return self._last
 
-    def _take_rules(self, view: ClusterView, bgp: BgpConfiguration | None, substitutes: Substitutes) -> bool:
-        """Forget all decisions if something has changed that they all depend on.  Return True then."""
+    def _reset_if_inputs_changed(
+        self, view: ClusterView, bgp: BgpConfiguration | None, substitutes: Substitutes
+    ) -> bool:
+        """Forget all decisions, and return True, if pools, BGP objects or the node have changed."""
         node = view.nodes.get(self._me, Node(name=self._me))
         has_same_pools = (
             view.configuration is self._configuration and view.node_addresses == self._node_addresses
         )
-        has_same_nodes = _find_rules(node) == _find_rules(self._node) and substitutes == self._substitutes
+        has_same_nodes = (
+            _find_routing_properties(node) == _find_routing_properties(self._node)
+            and substitutes == self._substitutes
+        )
         is_unused = _is_empty(bgp) and _is_empty(self._bgp)  # without BGP, the nodes do not matter
         if has_same_pools and (is_unused or (bgp is self._bgp and has_same_nodes)):
             return False
@@ -207,7 +218,7 @@ class RoutePlanner:
         self._node, self._bgp, self._configuration = node, bgp, configuration
         self._peers = bgp.peers_of(node) if bgp is not None else ()
         self._decisions.clear()
-        self._sharers.clear()
+        self._services_of_prefix.clear()
         self._paths.clear()
         self._tables = {peer.name: RouteTable() for peer in self._peers}
         self._last = Routes()
@@ -218,7 +229,7 @@ class RoutePlanner:
         The decision is None if the Service has another loadBalancerClass.
         """
         key = service.key
-        result = _applicable(service, view, self._bgp, self._node, self._rules)
+        result = _applicable(service, view, self._bgp, self._node, self._options)
         if result is NotAnnounceable.OTHER_CLASS:
             return None, ()
         if not isinstance(result, tuple):
@@ -268,7 +279,7 @@ class RoutePlanner:
             if paths:
                 grouped_routes.setdefault(tuple(paths.items()), []).append(peer.name)
         peers = tuple(sorted(name for names in grouped_routes.values() for name in names))
-        if not peers:  # as in MetalLB, this is no objection
+        if not peers:  # as in MetalLB, a missing peer is no objection
             reason = self._explain_no_peer(ads)
             return replace(self._refuse(service, view, reason), objection=None), ()
         return RouteDecision(service.key, peers=peers, overruled=tuple(sorted(overruled))), tuple(
@@ -305,7 +316,7 @@ class RoutePlanner:
             path = self._paths[key] = graceful_shutdown_path(path) if is_draining else path
         return path
 
-    def _update_sharers(
+    def _update_services_of_prefix(
         self, key: str, before: _GroupedRoutes, after: _GroupedRoutes, touched: set[Prefix]
     ) -> None:
         """Update the Services behind each prefix, and add the affected prefixes to `touched`."""
@@ -314,13 +325,13 @@ class RoutePlanner:
         old, new = _prefixes(before), _prefixes(after)
         touched |= old | new
         for prefix in old - new:
-            rest = tuple(sharer for sharer in self._sharers[prefix] if sharer != key)
+            rest = tuple(other_key for other_key in self._services_of_prefix[prefix] if other_key != key)
             if rest:
-                self._sharers[prefix] = rest
+                self._services_of_prefix[prefix] = rest
             else:
-                del self._sharers[prefix]
+                del self._services_of_prefix[prefix]
         for prefix in new - old:
-            self._sharers[prefix] = tuple(sorted((*self._sharers.get(prefix, ()), key)))
+            self._services_of_prefix[prefix] = tuple(sorted((*self._services_of_prefix.get(prefix, ()), key)))
 
     def _merge(self, peer: str, touched: Iterable[Prefix]) -> None:
         """Merge the paths of all Services for the touched prefixes, and update the peer's table."""
@@ -328,7 +339,7 @@ class RoutePlanner:
         changes: dict[Prefix, Path | None] = {}
         for prefix in touched:
             path: Path | None = None
-            for key in self._sharers.get(prefix, ()):
+            for key in self._services_of_prefix.get(prefix, ()):
                 service_path = _find_path(self._decisions[key].grouped_routes, peer, prefix)
                 merged = path if service_path is None else _merged(path, service_path)
                 if merged is not None and fits_into_message(merged):
@@ -344,7 +355,7 @@ peers in a group, and their routes."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Decision:
+class _PlannedService:
     """The routes for a Service, and the objects from which they were made."""
 
     service: Service
@@ -383,39 +394,39 @@ def _find_path(grouped_routes: _GroupedRoutes, peer: str, prefix: Prefix) -> Pat
 
 
 def _applicable(
-    service: Service, view: ClusterView, bgp: BgpConfiguration | None, node: Node, rules: ServiceOptions
+    service: Service, view: ClusterView, bgp: BgpConfiguration | None, node: Node, options: ServiceOptions
 ) -> tuple[tuple[Address, ...], tuple[BgpAdvertisement, ...]] | Obstacle | NotRouted:
     """Return a Service's addresses and advertisements, or the reason why this node does not announce it.
 
     The oldest advertisement is first.  The checks have MetalLB's order, so that the reasons are the same.
     """
     result = locate_pool(
-        service, view.configuration if bgp is not None else None, view.node_addresses, rules.lb_class
+        service, view.configuration if bgp is not None else None, view.node_addresses, options.lb_class
     )
     if not isinstance(result, tuple):
         return result
     assert bgp is not None
     ips, pool = result
-    mine = tuple(ad for ad in bgp.attached.get(pool.name, ()) if ad.selects_node(node.labels))
-    if not mine:
+    node_ads = tuple(ad for ad in bgp.attached.get(pool.name, ()) if ad.selects_node(node.labels))
+    if not node_ads:
         return NotRouted.NOT_SELECTED
-    ads = tuple(ad for ad in mine if ad.selects_service(service.labels))
+    ads = tuple(ad for ad in node_ads if ad.selects_service(service.labels))
     if not ads:
         return NotRouted.NO_ADVERTISEMENT
-    if (reason := _find_why_not_served(service, ips, view, node, rules)) is not None:
+    if (reason := _find_why_not_served(service, ips, view, node, options)) is not None:
         return reason
     usable = tuple(sorted((ad for ad in ads if not ad.unknown), key=by_age))
     return (ips, usable) if usable else NotRouted.WAITING
 
 
 def _find_why_not_served(
-    service: Service, ips: tuple[Address, ...], view: ClusterView, node: Node, rules: ServiceOptions
+    service: Service, ips: tuple[Address, ...], view: ClusterView, node: Node, options: ServiceOptions
 ) -> NotRouted | None:
     """Return why the node must get no packets for a Service, whatever the advertisements say."""
     if node.network_unavailable:
         return NotRouted.NETWORK_UNAVAILABLE
     # A drained node with the label has finished its drain, so `ignore_exclude_lb` does not apply.
-    if node.excluded and (not rules.ignore_exclude_lb or _drains(node, ips)):
+    if node.excluded and (not options.ignore_exclude_lb or _drains(node, ips)):
         return NotRouted.EXCLUDED
     slices = view.slices.get(service.key, ())
     if find_only_nodes(service, slices) is not None and not _has_endpoint(slices, node.name):
@@ -468,7 +479,7 @@ def _is_empty(bgp: BgpConfiguration | None) -> bool:
     return bgp is not None and bgp.is_empty
 
 
-def _find_rules(node: Node) -> object:
+def _find_routing_properties(node: Node) -> object:
     """Return all properties of a node that its routes depend on.  A cordoned node keeps its routes."""
     return node.labels, node.network_unavailable, node.drained
 
@@ -478,16 +489,16 @@ def _drains(node: Node, ips: Iterable[Address]) -> bool:
 
 
 def _merged(one: Path | None, other: Path) -> Path:
+    """Return the path for a prefix that two advertisements or Services share."""
     if one is None or one == other:
         return other
     if 0 in (one.local_pref, other.local_pref):
-        return graceful_shutdown_path(
-            _united(one, other)
-        )  # if one Service of a shared prefix is drained, routers must avoid the whole prefix
-    return _united(one, other)
+        # if one Service of a shared prefix is drained, routers must avoid the whole prefix
+        return graceful_shutdown_path(_combine_attributes(one, other))
+    return _combine_attributes(one, other)
 
 
-def _united(one: Path, other: Path) -> Path:
+def _combine_attributes(one: Path, other: Path) -> Path:
     highest = max(path.local_pref or DEFAULT_LOCAL_PREF for path in (one, other))
     return Path(
         communities=tuple(sorted({*one.communities, *other.communities})),

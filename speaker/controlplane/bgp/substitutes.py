@@ -1,7 +1,7 @@
-"""Finds the other nodes that announce a Service by BGP, for a node that cannot serve it.  Does no I/O.
+"""Finds *substitutes*: other nodes that announce a Service by BGP while this node's kube-proxy is broken.
 
-This node withdraws a route only if there is one.  Its test may be wrong, and without any route the Service
-is certainly down.
+This node withdraws its route only if there is a substitute.  Its test of kube-proxy may be wrong, and without
+any route the Service is certainly down.  Does no I/O.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from speaker.controlplane.bgp.config import BgpObjects
 
 @dataclass(frozen=True, slots=True)
 class Substitutes:
-    """The nodes that can serve, with their peers and advertisements.  Empty while this node can serve."""
+    """The healthy nodes, with their peers and advertisements.  Empty while this node is healthy."""
 
     nodes: tuple[Node, ...] = ()
     peers: tuple[BgpPeer, ...] = ()
@@ -34,9 +34,9 @@ class Substitutes:
     """The nodes that use a BGPAdvertisement, by its name and the IP version."""
 
     @classmethod
-    def read(cls, nodes: Iterable[Node], objects: BgpObjects, rules: ServiceOptions) -> Substitutes:
+    def read(cls, nodes: Iterable[Node], objects: BgpObjects, options: ServiceOptions) -> Substitutes:
         """Read the objects of all nodes.  This node's `BgpConfiguration` lacks those of other racks."""
-        usable = tuple(node for node in nodes if _may_announce(node, rules))
+        usable = tuple(node for node in nodes if _may_announce(node, options))
         if not usable:
             return cls()
         peers, _ = read_bgp_peers(objects.peers, read_bfd_profiles(objects.profiles)[0], None)
@@ -50,7 +50,10 @@ class Substitutes:
     def announce(
         self, service: Service, addresses: Iterable[Address], pool: Pool, only_on: AbstractSet[str] | None
     ) -> bool:
-        """Return whether one of the nodes announces each address.  `only_on`: see `find_only_nodes`."""
+        """Return whether each address of a Service is announced by some substitute.
+
+        `only_on`: the nodes with endpoints if externalTrafficPolicy is Local, otherwise None.
+        """
         ads = [
             ad for ad in self.advertisements if ad.selects_pool(pool) and ad.selects_service(service.labels)
         ]
@@ -74,6 +77,6 @@ class Substitutes:
 NO_SUBSTITUTES: Final = Substitutes()
 
 
-def _may_announce(node: Node, rules: ServiceOptions) -> bool:
-    is_excluded = node.excluded and not rules.ignore_exclude_lb
+def _may_announce(node: Node, options: ServiceOptions) -> bool:
+    is_excluded = node.excluded and not options.ignore_exclude_lb
     return not (is_excluded or node.network_unavailable or node.drained)

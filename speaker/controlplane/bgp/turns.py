@@ -1,11 +1,11 @@
-"""Lets the nodes renew their BGP sessions one after the other.  Does no I/O.
+"""Lets the nodes reset their BGP sessions one after the other, like a rolling update.  Does no I/O.
 
-Some changes of a BGPPeer need a new session.  If all nodes ended their sessions at once, the routers would
-have no route for a moment.  So each node announces in an annotation what it is about to do, and waits for its
-turn: the order is that of the nodes' names.
+Some changes of a BGPPeer need a new session: the session is *renewed*. If all nodes did that at once, the
+routers would have no route for a moment.  So each node lists its pending renewals in an annotation of its
+Lease, and *holds* the old settings until its turn.  Turns follow the order of the nodes' names.
 
-A session that does not come up with the new settings stops the others, which keep their old settings.  So a
-wrong setting costs the session of one node.
+If a session does not come up with the new settings, the remaining nodes keep the old ones.  So a wrong
+setting costs the session of one node only.
 """
 
 from __future__ import annotations
@@ -18,15 +18,17 @@ from crier.kube.model.bgppeer import BgpPeer
 
 PENDING, CHANGING, FAILED = "pending", "changing", "failed"
 """States of a peer in the annotation: its session will be renewed, is being renewed, or did not come up."""
-ANNOUNCE: Final = 1.0
-"""Seconds from the announcement until the first node begins.  Meanwhile the other nodes announce, too."""
-UNCONFIRMED: Final = 5.0
-"""Longest time in seconds for which the API server may take to show the announcement."""
-FAILURE: Final = 15.0
+START_DELAY: Final = 1.0
+"""Seconds from publishing a pending renewal until the first node begins.  Meanwhile, all other nodes publish
+theirs.
+"""
+ANNOTATION_TIMEOUT: Final = 5.0
+"""Longest time in seconds for which this node waits to see its own annotation in the API."""
+SESSION_TIMEOUT: Final = 15.0
 """Seconds after which a new session that is not up counts as failed."""
 TURN_TIMEOUT: Final = 20.0
 """Seconds after which a node is passed over if it is its turn and it reports nothing new."""
-RECHECK: Final = 0.25
+RECHECK_INTERVAL: Final = 0.25
 """Seconds between two checks while a session waits or is renewed."""
 MAX_ENTRIES: Final = 1024
 
@@ -50,10 +52,10 @@ def needs_new_session(old: BgpPeer, new: BgpPeer) -> bool:
 
     If BFD is turned off, many routers end the session, too.
     """
-    return _in_place(old, new) != new
+    return _apply_in_place(old, new) != new
 
 
-def _in_place(old: BgpPeer, new: BgpPeer) -> BgpPeer:
+def _apply_in_place(old: BgpPeer, new: BgpPeer) -> BgpPeer:
     """Return the old BGPPeer with all changes that do not affect a running session."""
     changed = replace(
         old,
@@ -67,10 +69,10 @@ def _in_place(old: BgpPeer, new: BgpPeer) -> BgpPeer:
 
 
 @dataclass(slots=True)
-class _Change:
+class _Renewal:
     """A session that is being renewed."""
 
-    began: float
+    started_at: float
     up_since: float | None = None
 
 
@@ -78,21 +80,22 @@ class Turns:
     """Decides when this node renews its sessions."""
 
     def __init__(self, me: str, *, settle: float = 1.0, together: bool = False) -> None:
-        """`settle`: seconds for which a new session must be up before the next node may begin.
+        """Start without sessions.
 
-        `together`: True if all peers must change at once, because the backend refuses mixed settings.
+        `settle`: seconds for which a new session must be up before the next node may begin.  `together`: True
+        if all peers must change at once, because the backend refuses mixed settings.
         """
         self._me, self._settle, self._together = me, settle, together
         self._running: dict[str, BgpPeer] = {}
         """The peers as they were chosen last."""
         self._pending: dict[str, float] = {}
         """The peers that wait, and since when."""
-        self._changing: dict[str, _Change] = {}
+        self._changing: dict[str, _Renewal] = {}
         self._failed: set[str] = set()
-        self._others: Mapping[str, States] = {}
-        self._first: tuple[str, States] = ("", {})
+        self._other_nodes: Mapping[str, States] = {}
+        self._current_turn: tuple[str, States] = ("", {})
         """The node whose turn it is, and its states."""
-        self._first_since = 0.0
+        self._current_turn_since = 0.0
         self._passed_over: dict[str, States] = {}
         """Nodes that did not use their turn, with their states at that time."""
         self.held: dict[str, str] = {}
@@ -109,7 +112,7 @@ class Turns:
 
     @property
     def is_busy(self) -> bool:
-        """True if `choose` must be called again after `RECHECK` seconds."""
+        """True if `choose` must be called again after `RECHECK_INTERVAL` seconds."""
         return bool(self.held or self._changing or self._failed)
 
     def choose(
@@ -126,7 +129,7 @@ class Turns:
         `up`: the names of the peers whose sessions are established.  `others`: the annotations of the other
         nodes that work.  `confirmed`: this node's annotation in the API.
         """
-        self._others = others
+        self._other_nodes = others
         self._follow_changes({peer.name for peer in wanted}, up, now)
         waiting = {
             peer.name
@@ -137,7 +140,8 @@ class Turns:
             waiting &= set(up)  # a session that is down has nothing to lose
         self._hold(waiting, confirmed, now)
         chosen = tuple(
-            _in_place(self._running[peer.name], peer) if peer.name in self.held else peer for peer in wanted
+            _apply_in_place(self._running[peer.name], peer) if peer.name in self.held else peer
+            for peer in wanted
         )
         self._running = {peer.name: peer for peer in chosen}
         return chosen
@@ -147,7 +151,7 @@ class Turns:
         for name, change in list(self._changing.items()):
             if name not in up:
                 change.up_since = None
-                if now - change.began > FAILURE:
+                if now - change.started_at > SESSION_TIMEOUT:
                     self._failed.add(name)
             elif change.up_since is None:
                 change.up_since = now
@@ -162,8 +166,10 @@ class Turns:
         """Decide which of the waiting peers keep their old settings for now."""
         self.held = {}
         for name in waiting:
-            if where := [node for node, states in sorted(self._others.items()) if states.get(name) == FAILED]:
-                self.held[name] = f"the session of {where[0]} did not come up with the new ones"
+            if failed_nodes := [
+                node for node, states in sorted(self._other_nodes.items()) if states.get(name) == FAILED
+            ]:
+                self.held[name] = f"the session of {failed_nodes[0]} did not come up with the new ones"
         if self._together and self.held:
             self.held = dict.fromkeys(waiting, next(iter(self.held.values())))
         ready = waiting - self.held.keys()
@@ -173,22 +179,24 @@ class Turns:
         if why := self._reason_to_wait(confirmed, now):
             self.held |= dict.fromkeys(ready, why)
             return
-        self._changing |= {name: _Change(now) for name in ready}
+        self._changing |= {name: _Renewal(now) for name in ready}
         self._pending = {}
 
     def _reason_to_wait(self, confirmed: States, now: float) -> str:
         """Return why this node may not begin to renew its sessions; "" if it may."""
         waited = now - max(self._pending.values())
-        if waited < ANNOUNCE or (waited < UNCONFIRMED and not self._pending.keys() <= confirmed.keys()):
+        if waited < START_DELAY or (
+            waited < ANNOTATION_TIMEOUT and not self._pending.keys() <= confirmed.keys()
+        ):
             return "the nodes agree on their order"
-        first = self._find_first(now)
+        first = self._find_current_turn(now)
         if first != self._me:
             return f"it is the turn of {first}"
         return "another session of this node is renewed first" if self._changing else ""
 
-    def _find_first(self, now: float) -> str:
+    def _find_current_turn(self, now: float) -> str:
         """Return the node whose turn it is.  A node that has not used its turn is passed over."""
-        nodes = {**self._others, self._me: self.states}
+        nodes = {**self._other_nodes, self._me: self.states}
         while True:
             busy = [
                 (CHANGING not in states.values(), node)
@@ -196,8 +204,8 @@ class Turns:
                 if {CHANGING, PENDING} & set(states.values()) and self._passed_over.get(node) != states
             ]
             first = min(busy)[1]
-            if (first, nodes[first]) != self._first:
-                self._first, self._first_since = (first, nodes[first]), now
-            if first == self._me or now - self._first_since < TURN_TIMEOUT:
+            if (first, nodes[first]) != self._current_turn:
+                self._current_turn, self._current_turn_since = (first, nodes[first]), now
+            if first == self._me or now - self._current_turn_since < TURN_TIMEOUT:
                 return first
             self._passed_over[first] = nodes[first]

@@ -1,4 +1,9 @@
-"""Collects the facts that this speaker publishes about its node, and decides in which objects it does so."""
+"""Collects the facts that this speaker publishes about its node: addresses, subnets, gateways and API
+servers.
+
+The controller reads them from the node's Lease, and gives none of these addresses to a Service.  Earlier
+versions of Crier read them from annotations of the ConfigurationState instead.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +31,11 @@ class FactCollector:
         bgp_sessions: Callable[[], str],
         api_url: str,
     ) -> None:
-        """`configuration` returns the one in use.  `bgp_sessions`: see `BGP_SESSIONS_ANNOTATION`."""
+        """Store the sources of the facts.
+
+        `configuration` returns the configuration in use, and `bgp_sessions` the sessions that this node is
+        about to reset.
+        """
         self._node = dataplane.hello.node
         self._api_server = other_hosts.read_url(api_url)
         self._dataplane, self._watches = dataplane, watches
@@ -45,12 +54,12 @@ class FactCollector:
         )
 
     def describe_other_hosts(self) -> str:
-        """Return the value of `OTHER_HOSTS_ANNOTATION`."""
+        """Return the annotation that lists this node's gateways and the API servers."""
         addresses, configuration = self._dataplane.addresses, self._configuration()
         if addresses is None or configuration is None:
             return ""
         api_servers = set(self._api_server)
-        speakers = (record.node for record in self._watches.node_leases.objects.values())
+        speakers = (facts.node for facts in self._watches.node_leases.objects.values())
         if other_hosts.reports_endpoints(self._node, speakers):
             api_servers |= other_hosts.read_endpoints(self._watches.api_endpoints.objects.values())
         return format_annotation(other_hosts.list_gateways(addresses, configuration.pools), api_servers)
@@ -63,8 +72,8 @@ class FactCollector:
     def annotate(self, *, is_needed: bool) -> Annotations | None:
         """Return the annotations of the ConfigurationState; None while they are not known.
 
-        It has some only while another program needs them, because it does not read the Leases.
-        `is_needed`: True if that is known already.
+        Their values are None unless a program runs that does not read the Leases.  `is_needed` is True if the
+        caller already knows of such a program.
         """
         facts = self.collect()
         if facts is None or not self._dataplane.joined:
@@ -76,7 +85,9 @@ class FactCollector:
         return facts if is_needed else dict.fromkeys(facts)
 
     def find_claimed(self, plan: L2Plan) -> tuple[str, ...]:
-        """Return the VIPs that other hosts are said to have, and that this speaker checks on the LAN."""
+        """Return the VIPs that Leases list as addresses of other hosts, and that this speaker must verify by
+        ARP.
+        """
         claimed = (
             str(address)
             for address, user in self._watches.claimed_addresses.items()

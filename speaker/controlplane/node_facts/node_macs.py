@@ -1,7 +1,8 @@
-"""Finds out whether a host that uses a VIP is one of the cluster's own nodes.
+"""Finds out whether a host that conflicts with a VIP is one of the cluster's own nodes.
 
-Gossip knows only the MAC addresses of nodes with a speaker.  So this asks the host whether it has the
-InternalIP of one of the others.
+Gossip knows only the MAC addresses of nodes with a speaker.  So a *lookup* sends the conflicting host unicast
+ARP requests or neighbor solicitations for the InternalIPs of all other nodes, and sees to which it replies.
+The node's Lease publishes the result, so that messages can name the node.
 """
 
 from __future__ import annotations
@@ -18,12 +19,14 @@ from crier.kube.model.node import Node
 from crier.kube.model.taken_addresses import MAX_NODE_MACS
 from crier.net.host_query import ask_host
 
-MAX_ASKED: Final = 2
-"""Number of MAC addresses that are asked within `ASK_INTERVAL` and are no node's.  A host can forge more."""
-ASK_INTERVAL: Final = 10.0
+MAX_LOOKUPS: Final = 2
+"""Limit for the unsuccessful lookups within `LOOKUP_INTERVAL` seconds.  A host can forge any number of MAC
+addresses.
+"""
+LOOKUP_INTERVAL: Final = 10.0
 MAX_NODES: Final = 128
 MAX_INTERFACES: Final = 8
-"""A host gets one frame for each address of this many nodes, on this many interfaces."""
+"""A lookup sends one frame for each address of at most `MAX_NODES` nodes, on at most this many interfaces."""
 
 
 class NodeMacs:
@@ -32,16 +35,18 @@ class NodeMacs:
     def __init__(self) -> None:
         self.nodes: dict[str, str] = {}
         """The node of each MAC address that has turned out to be a node's."""
-        self._asked_at: dict[str, float] = {}
+        self._looked_up_at: dict[str, float] = {}
         self._waiting: list[str] = []
 
     def note(self, mac: str, now: float) -> bool:
         """Note a host that uses a VIP.  Return True if `identify` must be called."""
-        self._asked_at = {each: at for each, at in self._asked_at.items() if now < at + ASK_INTERVAL}
-        is_known = mac in self.nodes or mac in self._asked_at
-        if not mac or is_known or max(len(self._asked_at), len(self._waiting)) >= MAX_ASKED:
+        self._looked_up_at = {
+            each: at for each, at in self._looked_up_at.items() if now < at + LOOKUP_INTERVAL
+        }
+        is_known = mac in self.nodes or mac in self._looked_up_at
+        if not mac or is_known or max(len(self._looked_up_at), len(self._waiting)) >= MAX_LOOKUPS:
             return False
-        self._asked_at[mac] = now
+        self._looked_up_at[mac] = now
         self._waiting.append(mac)
         return True
 
@@ -50,7 +55,7 @@ class NodeMacs:
         return bool(self._waiting)
 
     async def identify(self, nodes: Iterable[Node], interfaces: Collection[str]) -> None:
-        """Ask the hosts that were noted.  `nodes`: those whose MAC addresses gossip does not know."""
+        """Look up the hosts that were noted.  `nodes`: those whose MAC addresses gossip does not know."""
         families: dict[int, dict[Address, str]] = {}
         for node in islice(nodes, MAX_NODES):
             for address in valid_addresses(node.internal_ips[:2]):
@@ -58,11 +63,11 @@ class NodeMacs:
         macs, self._waiting = self._waiting, []
         async with trio.open_nursery() as nursery:
             for mac, interface, names in product(macs, islice(interfaces, MAX_INTERFACES), families.values()):
-                nursery.start_soon(self._ask, mac, interface, names)
+                nursery.start_soon(self._look_up, mac, interface, names)
 
-    async def _ask(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
+    async def _look_up(self, mac: str, interface: str, names: Mapping[Address, str]) -> None:
         with suppress(OSError):  # the host then counts as no node
             found = {names[address] for address in await ask_host(interface, mac, names)}
             if len(found) == 1 and len(self.nodes) < MAX_NODE_MACS:  # a proxy replies for several nodes
                 self.nodes[mac] = found.pop()
-                self._asked_at.pop(mac, None)
+                self._looked_up_at.pop(mac, None)

@@ -1,7 +1,7 @@
-"""Chooses the gateways and API servers that this speaker publishes.  Does no I/O.
+"""Chooses the gateways and API servers that this speaker publishes in its node's Lease.  Does no I/O.
 
-It also names those that lie in no pool.  Otherwise the controller could give such an address to a waiting
-Service in the moment in which a pool is created.
+The controller gives none of these addresses to a Service.  The list also has addresses outside all pools.
+Otherwise a waiting Service could get one at the moment when a new pool is created.
 """
 
 from __future__ import annotations

@@ -1,7 +1,15 @@
-"""Publishes the facts about this speaker's node: its addresses and subnets, and whether it reaches others.
+"""Writes this node's Lease, from which the controller learns which addresses it must not give to a Service.
 
-They are in a Lease (`crier/kube/model/node_facts.py`).  While a program runs that does not read the Lease,
-the speaker also writes them to the annotations of its ConfigurationState.
+The Lease has (`crier/kube/model/node_facts.py`):
+
+- the node's addresses, subnets and gateways, and whether its speaker reaches a majority of the speakers;
+- *former* addresses, which the node had in the last ten minutes;
+- *taken* addresses, for which another host has replied to an ARP probe;
+- *confirmed* addresses: VIPs that another node's Lease lists as that node's address or gateway, and for which
+  this speaker has really seen that host reply.
+
+While a program runs that does not read the Lease, `needs_annotations` makes the speaker write the facts to
+its ConfigurationState, too.
 """
 
 from __future__ import annotations
@@ -38,73 +46,77 @@ from speaker.settings import Settings
 log = logs.get(__name__)
 
 FIELD_MANAGER: Final = "crier-node-record"
-FORMER_TIME: Final = 600.0
-"""Seconds for which an address that the node has lost stays in the record.  keepalived or kube-vip may bring
+FORMER_ADDRESS_LIFETIME: Final = 600.0
+"""Seconds for which an address that the node has lost stays in the Lease.  keepalived or kube-vip may bring
 it back."""
 CONTROLLER_INTERVAL: Final = 30.0
 """Seconds between two reads of the controller's Lease, which shows whether it needs the annotations."""
-USED: Final = frozenset({"answered_twice", "answered_by_wrong_host"})
+CONFLICT_ANOMALIES: Final = frozenset({"answered_twice", "answered_by_wrong_host"})
 """Values of `VipStatus.anomaly` that confirm that another host has the address."""
 
 
 def find_former(before: NodeFacts | None, present: Iterable[Address], now: float) -> dict[Address, float]:
     """Return the addresses that the node has lost, and the Unix time of each loss.
 
-    `before`: the record as it is in the API.  `present`: all addresses that the node has.
+    `before`: the Lease as it is in the API.  `present`: all addresses that the node has.
     """
     if before is None:
         return {}
     lost = dict.fromkeys(parse_annotation(before.node_addresses), float(int(now))) | dict(before.former)
-    has = frozenset(present)
-    return {address: at for address, at in lost.items() if address not in has and abs(now - at) < FORMER_TIME}
+    present_addresses = frozenset(present)
+    return {
+        address: at
+        for address, at in lost.items()
+        if address not in present_addresses and abs(now - at) < FORMER_ADDRESS_LIFETIME
+    }
 
 
-def find_confirmed(node: str, records: Iterable[NodeFacts], vips: Iterable[VipStatus]) -> frozenset[Address]:
+def find_confirmed(node: str, leases: Iterable[NodeFacts], vips: Iterable[VipStatus]) -> frozenset[Address]:
     """Return the addresses of other nodes that this speaker has found in use.
 
     An address stays confirmed until the other node no longer claims it, because no speaker checks it then.
-    `vips`: the results of the data plane's queries.
+    `vips`: the results of the data plane's ARP requests for VIPs.
     """
-    records = tuple(records)
-    claimed = find_node_addresses((), (record for record in records if record.node != node))
+    leases = tuple(leases)
+    claimed = find_node_addresses((), (lease for lease in leases if lease.node != node))
     if not claimed:
         return frozenset()
-    known = next((record.confirmed for record in records if record.node == node), frozenset())
-    texts = {str(address): address for address in claimed}
+    known = next((lease.confirmed for lease in leases if lease.node == node), frozenset())
+    claimed_by_text = {str(address): address for address in claimed}
     found = {
-        texts[vip.address]
+        claimed_by_text[vip.address]
         for vip in vips
-        if vip.address in texts
-        and vip.anomaly in USED
-        and vip.owner != claimed[texts[vip.address]].node
-        and claimed[texts[vip.address]].node in vip.answered_by
+        if vip.address in claimed_by_text
+        and vip.anomaly in CONFLICT_ANOMALIES
+        and vip.owner != claimed[claimed_by_text[vip.address]].node
+        and claimed[claimed_by_text[vip.address]].node in vip.answered_by
     }
     return frozenset(known & claimed.keys() | found)
 
 
 def find_confirmed_gateways(
-    node: str, records: Collection[NodeFacts], vips: Iterable[VipStatus]
+    node: str, leases: Collection[NodeFacts], vips: Iterable[VipStatus]
 ) -> frozenset[Address]:
-    """Return the gateways of other nodes that have replied to this speaker's queries for a VIP.
+    """Return the gateways of other nodes that have replied to this speaker's ARP requests for a VIP.
 
-    This silences a VIP that is the gateway of only one node.  See `find_confirmed`.
+    With this confirmation, speakers stop announcing a VIP even if only one node names it as its gateway.
     """
-    known = next((record.confirmed for record in records if record.node == node), frozenset())
+    known = next((lease.confirmed for lease in leases if lease.node == node), frozenset())
     used = {vip.address for vip in vips if _is_used_by_host(vip)}
     if not known and not used:
         return frozenset()
-    hosts = find_other_hosts(record for record in records if record.node != node)
+    hosts = find_other_hosts(lease for lease in leases if lease.node != node)
     gateways = (address for address, host in hosts.items() if host.role is Role.GATEWAY)
     return frozenset(address for address in gateways if address in known or str(address) in used)
 
 
 def _is_used_by_host(vip: VipStatus) -> bool:
     """Return whether a host that is not a speaker has replied.  It has a MAC address in place of a name."""
-    return vip.anomaly in USED and any(":" in name for name in vip.answered_by)
+    return vip.anomaly in CONFLICT_ANOMALIES and any(":" in name for name in vip.answered_by)
 
 
 class NodeLeaseWriter(Writer):
-    """Writes the Lease with the record of this node."""
+    """Keeps this node's Lease in the API up to date."""
 
     kind = resources.LEASES.kind
 
@@ -119,17 +131,17 @@ class NodeLeaseWriter(Writer):
         on_change: Callable[[], None],
         on_error: Callable[[str], None],
     ) -> None:
-        """`on_change` is called if `needs_annotations` has changed."""
+        """Create the writer.  `on_change` is called when `needs_annotations` has changed."""
         super().__init__(api, settings, on_error)
-        self._records, self._nodes = watches.node_leases, watches.nodes
+        self._leases, self._nodes = watches.node_leases, watches.nodes
         self._dataplane, self._facts = dataplane, facts
         self._on_change = on_change
-        self._refused = False
+        self._is_forbidden = False
         """True if the API refuses to write the Lease, because Crier's roles or MetalLB's are older."""
         self._has_old_controller = False
         self._controller_read_at = -math.inf
         self._new_taken: dict[Address, Taken] = {}
-        """The results of probes that the record in the API does not have yet."""
+        """The results of ARP probes that the Lease in the API does not have yet."""
         self.node_macs = NodeMacs()
 
     def identify(self, mac: str) -> None:
@@ -138,13 +150,13 @@ class NodeLeaseWriter(Writer):
             self.wake()
 
     def add_taken(self, address: str, mac: str) -> None:
-        """Publish that the host with this MAC address has replied to the probe for an untried address."""
+        """Publish that the host with this MAC address has replied to the ARP probe for a new VIP."""
         found = {parse_address(address): Taken(mac, float(int(unix_time())))}
         self._new_taken = keep_newest(self._new_taken | found)
         self.wake()
 
     def _collect_taken(self, existing: NodeFacts | None, now: float) -> dict[Address, Taken]:
-        """Return the taken addresses that the record must have."""
+        """Return the taken addresses that the Lease must have."""
         published = find_taken([existing.taken] if existing else [], now)
         self._new_taken = {
             address: taken
@@ -156,8 +168,8 @@ class NodeLeaseWriter(Writer):
     @property
     def needs_annotations(self) -> bool:
         """True if the facts must also be in the ConfigurationState, even if no older speaker runs."""
-        cannot_read = not self._records.synced and bool(self._records.problem)
-        return self._refused or cannot_read or self._has_old_controller
+        cannot_read = not self._leases.synced and bool(self._leases.problem)
+        return self._is_forbidden or cannot_read or self._has_old_controller
 
     async def write(self) -> float:
         before = self.needs_annotations
@@ -166,7 +178,7 @@ class NodeLeaseWriter(Writer):
             await self._identify_hosts()
             return await self._write()
         except Forbidden:
-            self._refused = True
+            self._is_forbidden = True
             raise
         finally:
             if self.needs_annotations != before:
@@ -175,11 +187,11 @@ class NodeLeaseWriter(Writer):
     async def _identify_hosts(self) -> None:
         if self.node_macs.is_due and (own := self._dataplane.addresses) is not None:
             known = {self._node, *(each.name for each in self._dataplane.member_statuses if each.reachable)}
-            others = [node for name, node in self._nodes.objects.items() if name not in known]
-            await self.node_macs.identify(others, [link.name for link in own.links])
+            unknown_nodes = [node for name, node in self._nodes.objects.items() if name not in known]
+            await self.node_macs.identify(unknown_nodes, [link.name for link in own.links])
 
     async def _read_controller(self) -> None:
-        """Find out whether the leading controller reads the records."""
+        """Find out whether the leading controller reads the nodes' Leases."""
         if trio.current_time() < self._controller_read_at + CONTROLLER_INTERVAL:
             return
         try:
@@ -190,16 +202,16 @@ class NodeLeaseWriter(Writer):
         self._controller_read_at = trio.current_time()
 
     async def _write(self) -> float:
-        """Write the record if it differs from the one in the API.  Return the time of the next check."""
+        """Write the Lease if it differs from the one in the API.  Return the time of the next check."""
         check_at = self._controller_read_at + CONTROLLER_INTERVAL * random.uniform(1.0, 1.2)
         facts, node = self._facts.collect(), self._nodes.objects.get(self._node)
-        if facts is None or node is None or not self._records.synced:
+        if facts is None or node is None or not self._leases.synced:
             return check_at
-        records, now = self._records.objects, unix_time()
-        existing = records.get(f"{self._namespace}/{speaker_name(self._node)}")
+        leases, now = self._leases.objects, unix_time()
+        existing = leases.get(f"{self._namespace}/{speaker_name(self._node)}")
         former = find_former(existing, self._facts.list_addresses(), now)
-        confirmed = find_confirmed(self._node, records.values(), self._dataplane.vip_statuses)
-        confirmed |= find_confirmed_gateways(self._node, records.values(), self._dataplane.vip_statuses)
+        confirmed = find_confirmed(self._node, leases.values(), self._dataplane.vip_statuses)
+        confirmed |= find_confirmed_gateways(self._node, leases.values(), self._dataplane.vip_statuses)
         other_hosts = self._facts.describe_other_hosts()
         taken, macs = self._collect_taken(existing, now), self.node_macs.nodes
         wanted = (dict(facts), former, confirmed, other_hosts)
@@ -207,7 +219,7 @@ class NodeLeaseWriter(Writer):
         if (
             found != wanted
             or (existing and (existing.taken, existing.node_macs) != (taken, macs))
-            or self._refused
+            or self._is_forbidden
         ):
             log.info("node_record_changed", addresses=facts[NODE_ADDRESSES_ANNOTATION], former=len(former))
             lease = record_document(
@@ -216,7 +228,7 @@ class NodeLeaseWriter(Writer):
             await self._api.apply(
                 resources.LEASES, lease, namespace=self._namespace, field_manager=FIELD_MANAGER
             )
-            self._refused = False
+            self._is_forbidden = False
             return min(check_at, trio.current_time() + WATCH_TIMEOUT)  # the watch must show what was written
         oldest = min(former.values(), default=math.inf)
-        return min(check_at, trio.current_time() + max(oldest + FORMER_TIME - now, 1.0))
+        return min(check_at, trio.current_time() + max(oldest + FORMER_ADDRESS_LIFETIME - now, 1.0))

@@ -1,7 +1,8 @@
-"""Decides what to write to this speaker's ConfigurationState, `speaker-<node>`.
+"""Decides what to write to this speaker's ConfigurationState, `speaker-<node>`.  Does no I/O.
 
-Its status says whether the speaker can use the newest configuration.  It has annotations only while older
-programs need them (`node_facts.py`).
+The object's status says whether the speaker can use the newest configuration.  The speaker publishes facts
+about its node, such as its addresses, in a Lease.  While an earlier version of Crier runs that does not read
+this Lease, the ConfigurationState has the same facts as annotations.
 """
 
 from __future__ import annotations
@@ -57,13 +58,13 @@ def summarize(own: Condition | None, bgp: str) -> str:
     return f"{ERROR}{bgp}" if bgp and own and own.status == "True" else ""
 
 
-def is_current(state: ConfigurationState, condition: Condition, shown: str = "") -> bool:
+def is_current(state: ConfigurationState, condition: Condition, metallb_summary: str = "") -> bool:
     """Return True if the status has this condition, and the result and summary that follow from it.
 
-    `shown`: the result of `summarize`.
+    `metallb_summary`: the result of `summarize`.
     """
     result, summary = judge([condition])
-    judged = (result.value, shown or summary)
+    judged = (result.value, metallb_summary or summary)
     return condition in state.conditions and (state.result, state.error_summary) == judged
 
 
@@ -76,9 +77,9 @@ def make_annotations(
 ) -> Annotations:
     """Return the facts about a speaker's node, as values of annotations.
 
-    They list those of the node's own addresses that lie in a pool, the subnets that contain an address of a
-    pool, and the other subnets of the same interfaces.  `in_minority`: see `MINORITY_ANNOTATION`.
-    `bgp_sessions`: see `BGP_SESSIONS_ANNOTATION`.
+    They list the node's own addresses that lie in a pool, the subnets that contain an address of a pool, and
+    the other subnets of the same interfaces.  `in_minority`: True if this speaker reaches no majority of the
+    speakers.  `bgp_sessions`: the BGP sessions that this node is about to reset.
     """
     interfaces: dict[Address, str] = {}
     for entry in node.addresses:
@@ -126,7 +127,7 @@ def new_object(node: str, pod: PodReference | None, wanted: Annotations | None) 
     return {"metadata": metadata}
 
 
-def result_patch(condition: Condition, shown: str = "") -> dict[str, Any]:
+def result_patch(condition: Condition, metallb_summary: str = "") -> dict[str, Any]:
     """Return a merge patch that sets the result and the error summary.  See `is_current`."""
     result, summary = judge([condition])
-    return {"status": {"result": result.value, "errorSummary": shown or summary or None}}
+    return {"status": {"result": result.value, "errorSummary": metallb_summary or summary or None}}

@@ -25,6 +25,8 @@ COMPONENT: Final = "metallb-speaker"
 
 @dataclass(frozen=True, slots=True)
 class Event:
+    """A Kubernetes Event to write, about a Service, a Node or an object of the configuration."""
+
     about: Reference
     type: EventType
     reason: str
@@ -71,7 +73,7 @@ def kube_proxy(node: str, problem: str) -> Event:
 
 
 def rules_restored(node: str) -> Event:
-    """Return the event which says that another program had removed the one that keeps connections."""
+    """Return the event which says that another program had removed Crier's BPF program."""
     about = Reference("v1", "Node", "", node, node)
     message = (
         "another program removed Crier's BPF program from an interface, and the speaker attached it again. "
@@ -126,7 +128,7 @@ def used_by_node(service: Service, used: UsedByNode) -> Event:
 
 
 def left_out(service: Service) -> Event:
-    """Return the event for a Service whose VIPs do not fit into the message to the data planes."""
+    """Return the event for a Service that is not announced because its namespace has too many VIPs."""
     message = (
         "not announced: the LoadBalancer Services of this namespace have more addresses than the speakers "
         "can handle. Delete some of these Services"
@@ -156,7 +158,8 @@ VIP_CHECKS: Final[Mapping[str, tuple[EventType, str]]] = {
     "answered_by_wrong_host": ("Warning", "addressAnsweredByWrongHost"),
     "answered_well": ("Normal", "addressAnsweredWell"),
 }
-"""Type and reason of the event for each result of the data plane's check of a VIP."""
+"""Type and reason of the event for each result of a self-check, in which a speaker sends an ARP request for a
+VIP and sees who replies."""
 
 
 def vip_checked(service: Service, result: str, address: str, node: str, why: str) -> Event:

@@ -1,4 +1,4 @@
-"""Reports changes of the Services that this node announces, in the log and in Kubernetes Events."""
+"""Reports changes of this node's layer 2 Services, in the log and in Kubernetes Events."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ def report_change(change: Change, service: Service | None, dataplane: DataPlaneS
             return events.no_interface(service, address, dataplane.hello.node) if service else None
         case AddressUsedByNode(key, used):
             log.warning("serviceNotAnnounced", service=key, reason=used.reason, why=used.text)
-            is_ours = dataplane.reports_node(used.user.node if isinstance(used.user, NodeAddress) else "")
-            return events.used_by_node(service, used) if service and is_ours else None
+            is_reporter = dataplane.reports_node(used.user.node if isinstance(used.user, NodeAddress) else "")
+            return events.used_by_node(service, used) if service and is_reporter else None
         case LeftOut(key):
             log.warning("serviceNotAnnounced", service=key, reason="tooManyAddresses")
-            is_ours = dataplane.reports_node("")  # one speaker for all
-            return events.left_out(service) if service and is_ours else None
+            is_reporter = dataplane.reports_node("")  # only one speaker of the cluster writes the Event
+            return events.left_out(service) if service and is_reporter else None

@@ -177,7 +177,7 @@ class CreateBackoff:
     """
 
     def __init__(self, max_pause: float) -> None:
-        """`max_pause`: longest pause in seconds before another object is created for the same Service."""
+        """Start without history.  `max_pause` limits the pause between two objects, in seconds."""
         self._max_pause = max_pause
         self._created: dict[str, tuple[float, float]] = {}
         """For each Service, when its last object was created, and the pause in seconds until the next one."""
@@ -193,7 +193,8 @@ class CreateBackoff:
         self._created[service] = (now, FIRST_CREATE_PAUSE if is_first else min(pause * 2, self._max_pause))
 
     def forget_all_except(self, announced: Iterable[str], now: float) -> None:
-        """Remove the Services that are no longer announced, because no fight goes on for them.
+        """Remove the Services that are no longer announced, because no two speakers compete for their
+        objects.
 
         The first pause still counts, for a VIP that comes and goes all the time.
         """

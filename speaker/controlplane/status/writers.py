@@ -48,7 +48,7 @@ WATCH_TIMEOUT: Final = 5.0
 """Longest time in seconds until the watch reports a write of this speaker."""
 CONFLICT_PAUSE: Final = 0.2
 """Seconds until the next attempt after another client changed the object first."""
-SERVICES_PER_TURN: Final = 100
+BATCH_SIZE: Final = 100
 """Number of Services that are checked before other tasks may run."""
 
 
@@ -58,7 +58,7 @@ class Writer(ABC):
     kind: str
 
     def __init__(self, api: Api, settings: Settings, on_error: Callable[[str], None]) -> None:
-        """`on_error` is called with the kind of each object that could not be written."""
+        """Create an idle writer.  `on_error` is called with the kind of each object that was not written."""
         self._api = api
         self._node = settings.node_name
         self._namespace = settings.namespace
@@ -108,18 +108,19 @@ class ServiceStatusWriter(Writer, Generic[S]):
         on_error: Callable[[str], None],
         others: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
-        """`announced` returns, for each Service that this node announces, the interfaces or peers to list.
+        """Create the writer for one kind of status.
 
-        It returns None while the announced Services are not known.  `others` returns those of the Services
-        that belong to another node, and this node.  Its speaker does not run, so this one writes the object.
+        `announced` returns the interfaces or peers to list for each Service that this speaker announces, or
+        None while these Services are not known.  `others` returns the owner node of each Service for which
+        this speaker stands in (proxy ARP).  The owner's speaker is down, so this speaker writes the object.
         """
         super().__init__(api, settings, on_error)
         self.kind = kind.resource.kind
         self._status_kind: StatusKind[S] = kind
         self._mirror: Mirror[S] = mirror
-        self._get_announced, self._get_others = announced, others
+        self._get_announced, self._get_stand_in_nodes = announced, others
         self._announced: Mapping[str, tuple[str, ...]] = {}
-        self._others: Mapping[str, str] = {}
+        self._stand_in_nodes: Mapping[str, str] = {}
         self._objects: ObjectsByService[S] = ObjectsByService()
         self._create_backoff = CreateBackoff(kind.max_create_pause)
         self._due: set[str] = set()
@@ -134,7 +135,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         for service in retries:
             del self._retry_at[service]
         checked = 0
-        while self._read() and self._due:
+        while self._collect_changes() and self._due:
             service = self._due.pop()
             try:
                 await self._write_next(service)
@@ -142,11 +143,11 @@ class ServiceStatusWriter(Writer, Generic[S]):
                 self._due.add(service)
                 raise
             checked += 1
-            if checked % SERVICES_PER_TURN == 0:
+            if checked % BATCH_SIZE == 0:
                 await trio.lowlevel.checkpoint()
         return min(self._retry_at.values(), default=math.inf)
 
-    def _read(self) -> bool:
+    def _collect_changes(self) -> bool:
         """Add to `_due` the Services that have changed since the last call.
 
         Returns False while the announced Services or the existing objects are unknown.
@@ -159,9 +160,9 @@ class ServiceStatusWriter(Writer, Generic[S]):
             self._due |= before.keys() - announced.keys()
             self._due.update(key for key, details in announced.items() if before.get(key) != details)
             self._create_backoff.forget_all_except(announced, trio.current_time())
-        if (others := self._get_others()) != self._others:
-            self._due.update(service for service, _ in self._others.items() ^ others.items())
-            self._others = others
+        if (others := self._get_stand_in_nodes()) != self._stand_in_nodes:
+            self._due.update(service for service, _ in self._stand_in_nodes.items() ^ others.items())
+            self._stand_in_nodes = others
         self._due |= self._objects.update(self._mirror.take_changes(), self._mirror.objects)
         return True
 
@@ -169,7 +170,7 @@ class ServiceStatusWriter(Writer, Generic[S]):
         """Perform the next write for one Service.  Raises ApiError."""
         now = trio.current_time()
         kind, details = self._status_kind, self._announced.get(service)
-        node, pod = self._others.get(service, self._node), self.pod
+        node, pod = self._stand_in_nodes.get(service, self._node), self.pod
         if node != self._node:  # the object may still belong to the pod of the other speaker
             pod = None
         action = next_action(kind, details, self._objects.groups.get(service, ()), node, pod)
@@ -221,10 +222,10 @@ class ConfigurationStateWriter(Writer):
         annotations: Callable[[], configstate.Annotations | None],
         on_error: Callable[[str], None],
     ) -> None:
-        """`condition` returns the condition to write, or None until a configuration was checked.
+        """Create the writer from functions that return the wanted content.
 
-        `summary` returns the result of `configuration_state.summarize`, and `annotations` the annotations, or
-        None while they are not known.
+        `condition` returns None until a configuration was checked, and `annotations` while they are not
+        known.  `summary` returns MetalLB's text for the first error, if it differs from the condition's.
         """
         super().__init__(api, settings, on_error)
         self._states = states

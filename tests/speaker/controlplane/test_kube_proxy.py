@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from speaker.controlplane import kube_proxy
-from speaker.controlplane.kube_proxy import CHECK_INTERVAL, MAX_FAILURES, REST_INTERVAL, KubeProxyWatch, Reply
+from speaker.controlplane.kube_proxy import CHECK_INTERVAL, IDLE_INTERVAL, MAX_FAILURES, KubeProxyWatch, Reply
 from speaker.ipc.messages import KubeProxyState
 
 
@@ -14,25 +14,25 @@ async def test_few_questions_while_kube_proxy_works_and_a_failure_is_known_soon(
     """Each question takes processor time, also on nodes that do not balance."""
     state, asked = "works", []
 
-    async def ask(host, port, path):
+    async def http_get(host, port, path):
         if path == "/healthz":
             asked.append(trio.current_time())
         return Reply(state)
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", http_get)
     watch = KubeProxyWatch("a")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
-        await trio.sleep(9.5 * REST_INTERVAL)
+        await trio.sleep(9.5 * IDLE_INTERVAL)
         assert len(asked) == 10
         state = "absent"
-        await trio.sleep(REST_INTERVAL + MAX_FAILURES * CHECK_INTERVAL)
+        await trio.sleep(IDLE_INTERVAL + MAX_FAILURES * CHECK_INTERVAL)
         assert watch.problem == "does not run"
         state = "works"
-        await trio.sleep(REST_INTERVAL)
+        await trio.sleep(IDLE_INTERVAL)
         assert not watch.problem
         nursery.cancel_scope.cancel()
-    assert asked[1] - asked[0] == pytest.approx(REST_INTERVAL)
+    assert asked[1] - asked[0] == pytest.approx(IDLE_INTERVAL)
 
 
 SYNC = "kubeproxy_sync_proxy_rules_"
@@ -55,11 +55,11 @@ PENDING = f"{SYNC}endpoint_changes_pending 0\n{SYNC}last_queued_timestamp_second
 async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkeypatch, metrics, has_rules):
     paths, told = [], []
 
-    async def ask(host, port, path):
+    async def http_get(host, port, path):
         paths.append(path)
         return Reply("works", metrics if path == "/metrics" else "")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", http_get)
     watch = KubeProxyWatch("a", changed=lambda state: told.append(state.works))
     await watch.check()
     assert (watch.works, watch.problem) == (has_rules, "")
@@ -73,10 +73,10 @@ async def test_a_healthy_kube_proxy_works_unless_its_metrics_show_no_sync(monkey
 
 @pytest.mark.parametrize(("livez", "warnings"), [("works", 0), ("unhealthy", 1)])
 async def test_a_node_that_is_being_deleted_gets_no_connections_and_no_warning(monkeypatch, livez, warnings):
-    async def ask(host, port, path):
+    async def http_get(host, port, path):
         return Reply(livez if path == "/livez" else "unhealthy")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", http_get)
     recorded = []
     watch = KubeProxyWatch("a", recorded.append)
     for _ in range(MAX_FAILURES):
@@ -91,7 +91,7 @@ class Watched:
         self.told: list[KubeProxyState] = []
         self._state = "absent"
         self._watch = KubeProxyWatch("a", changed=self.told.append)
-        monkeypatch.setattr(kube_proxy, "ask", self._ask)
+        monkeypatch.setattr(kube_proxy, "http_get", self._ask)
 
     async def _ask(self, *_: object) -> Reply:
         return Reply(self._state)
@@ -134,10 +134,10 @@ async def test_a_kube_proxy_that_flaps_gets_no_vip_back_until_it_is_steady(monke
 
 
 async def test_a_node_that_is_being_deleted_stops_serving_at_once(monkeypatch, autojump_clock):
-    async def ask(host, port, path):
+    async def http_get(host, port, path):
         return Reply("works" if path == "/livez" else "unhealthy")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", http_get)
     told = []
     await KubeProxyWatch("a", changed=told.append).check()
     assert told == [FAILED]

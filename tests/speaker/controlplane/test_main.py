@@ -129,7 +129,7 @@ async def test_the_dataplane_learns_that_kube_proxy_works(monkeypatch: pytest.Mo
     async def ask(*_: object) -> kube_proxy.Reply:
         return kube_proxy.Reply("works")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", ask)
     async with open_cluster() as cluster, running(cluster) as speaker:
         await until(lambda: KubeProxyState(works=True) in speaker.dataplane.down)
 

@@ -1,6 +1,6 @@
 """The BGP backends that use FRR: its daemons in the speaker's pod (`frr`), or FRR-K8s (`frr-k8s`).
 
-The way of a change in the mode `frr`, which `backend` controls:
+The path of a change in the mode `frr`, which `backend` controls:
 
 1. `render` converts the BGPPeers to lines of FRR's configuration.
 2. `changes` compares them and the routes with the configuration that `running` has read from FRR.

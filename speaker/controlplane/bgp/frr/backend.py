@@ -1,8 +1,9 @@
-"""Configures FRR's daemons, which run the BGP sessions, over their vty sockets.
+"""The BGP backend for FRR in the speaker's pod: configures FRR's daemons over their vty sockets.
 
-After each change it sends only the difference between the wanted and the running configuration (`changes`).
-It reads the running configuration once for each connection.  So a restarted daemon gets the whole
-configuration, and a restarted control plane changes nothing.
+After each change it sends only the difference between the wanted and the running configuration
+(`changes.py`).  It reads the running configuration once for each connection.  So a restarted daemon gets the
+whole configuration, and a restarted control plane changes nothing.  The *extras* are an operator's own lines
+from the ConfigMap `bgpextras`.  Without vty sockets, the backend writes a frr.conf instead.
 """
 
 from __future__ import annotations
@@ -40,21 +41,28 @@ from speaker.controlplane.bgp.frr.changes import (
 )
 from speaker.controlplane.bgp.frr.extras_driver import ExtrasDriver, to_blocks
 from speaker.controlplane.bgp.frr.reload import Reload, ReloadError
-from speaker.controlplane.bgp.frr.render import NHT, Base, peer_id, render, vrf_of, without_password
+from speaker.controlplane.bgp.frr.render import (
+    NEXT_HOP_TRACKING,
+    PeerSettings,
+    peer_id,
+    render,
+    vrf_of,
+    without_password,
+)
 from speaker.controlplane.bgp.frr.running import RunningConfig, parse_bfdd, parse_bgpd
 from speaker.controlplane.bgp.frr.state import BadState, BfdState, NeighborState
 from speaker.controlplane.bgp.frr.vty import MAX_REFUSALS, MGMTD, Vty, VtyError
 
 log = logs.get(__name__)
 
-OPTIONAL: Final = (ZEBRA, BFDD, MGMTD)
+OPTIONAL_DAEMONS: Final = (ZEBRA, BFDD, MGMTD)
 """The daemons that may be missing or start later than bgpd."""
-POLL: Final = 1.0
+POLL_INTERVAL: Final = 1.0
 """Seconds between reads of the sessions' state."""
-RETRY: Final = 60.0
+RETRY_INTERVAL: Final = 60.0
 """Seconds until refused commands are sent again.  FRR may accept them then, for example because a missing
 address exists now."""
-JITTER: Final = 2.0
+START_TIME_TOLERANCE: Final = 2.0
 """Seconds by which the start time of a session may differ between two reads, because FRR rounds it."""
 CLOSE_TIMEOUT: Final = 3.0
 """Longest time of `close` in seconds."""
@@ -101,12 +109,14 @@ class FrrPaths:
 
 @dataclass(frozen=True, slots=True)
 class _Refusal:
+    """A command that FRR has refused: the name of its BGPPeer, or "", and the error."""
+
     peer: str
     text: str
 
 
 class FrrBackend:
-    """The backend for FRR's daemons: see `BgpBackend`."""
+    """Implements `BgpBackend` with FRR's daemons."""
 
     def __init__(
         self,
@@ -132,7 +142,8 @@ class FrrBackend:
         self._peers: tuple[BgpPeer, ...] = ()
         self._node = Node(name="")
         self._routes: Routes = {}
-        self._base = Base({}, {}, {})
+        self._peer_settings = PeerSettings({}, {}, {})
+        """The part of the wanted configuration that depends on the peers, and not on the routes."""
         self._applied = False
         """True after the first `apply`.  Before it, FRR keeps the configuration of the previous process."""
         self._closing = False
@@ -144,14 +155,16 @@ class FrrBackend:
         self._faults: tuple[str, ...] = ()
         """Refused commands that belong to no peer."""
         self._problem = "FRR has not answered yet"
-        """Why the state of the sessions is unknown; "" while the sockets answer."""
+        """Why the state of the sessions is unknown; "" while the daemons respond."""
         self._bgp_states: dict[state.Key, NeighborState] = {}
         self._bfd_states: dict[state.Key, BfdState] = {}
         self._views: dict[str, SessionView] = {}
         """The sessions by the names of the peers."""
 
     def apply(self, peers: Sequence[BgpPeer], routes: Routes, node: Node) -> None:
-        """See `BgpBackend`.  The tables in `routes` must not change afterwards."""
+        """Set the wanted peers and routes, and wake up `run`.  The route tables must not change
+        afterwards.
+        """
         if self._closing:
             return
         if (text := self._read_extras()) != self._extras.text:
@@ -160,7 +173,7 @@ class FrrBackend:
         ordered = tuple(sorted(peers, key=lambda peer: peer.name))
         if not self._applied or (ordered, node) != (self._peers, self._node):
             self._peers, self._node = ordered, node
-            self._base = render(ordered, node)
+            self._peer_settings = render(ordered, node)
         elif same_tables(self._routes, routes):
             return
         self._routes = dict(routes)
@@ -184,7 +197,7 @@ class FrrBackend:
                 async with AsyncExitStack() as stack:
                     daemons = await self._connect(stack)
                     failures = 0
-                    await self._follow(daemons)
+                    await self._sync_until_error(daemons)
             except VtyError as problem:
                 failures += 1
                 self._record_problem(str(problem))
@@ -194,7 +207,7 @@ class FrrBackend:
 
     async def close(self) -> None:
         self._closing = True
-        self._base, self._peers, self._routes = Base({}, {}, {}), (), {}
+        self._peer_settings, self._peers, self._routes = PeerSettings({}, {}, {}), (), {}
         with trio.move_on_after(CLOSE_TIMEOUT) as scope:
             try:
                 async with AsyncExitStack() as stack:
@@ -211,7 +224,7 @@ class FrrBackend:
     async def _connect(self, stack: AsyncExitStack) -> dict[str, Vty]:
         """Connect to all running daemons, and read their configuration.  Raises VtyError."""
         daemons: dict[str, Vty] = {}
-        for name in (BGPD, *OPTIONAL):
+        for name in (BGPD, *OPTIONAL_DAEMONS):
             if name == BGPD or self._paths.socket(name).exists():
                 daemons[name] = await Vty.open(self._paths.socket(name))
                 stack.push_async_callback(daemons[name].aclose)
@@ -228,7 +241,7 @@ class FrrBackend:
         refusals: list[_Refusal] = []
         for name in (MGMTD, ZEBRA):
             if name in daemons:
-                refusals = await self._send_block(daemons[name], Block(name, (), NHT))
+                refusals = await self._send_block(daemons[name], Block(name, (), NEXT_HOP_TRACKING))
                 if not refusals:
                     return
         for refusal in refusals:
@@ -240,7 +253,7 @@ class FrrBackend:
             profiles = parse_bfdd(await self._show(daemons[BFDD], "show running-config"))
             self._running.profiles = dict.fromkeys(profiles)
 
-    async def _follow(self, daemons: Mapping[str, Vty]) -> None:
+    async def _sync_until_error(self, daemons: Mapping[str, Vty]) -> None:
         """Send each change to the daemons, and read the state of the sessions.
 
         Raises VtyError if a daemon ends or another one starts, because all connections must then be opened
@@ -254,55 +267,55 @@ class FrrBackend:
             if trio.current_time() >= retry_at:
                 self._refused.clear()
                 sent = sent_extras = ()
-            if self._applied and not are_same(sent, (self._base, self._routes)):
-                sent = (self._base, self._routes)
+            if self._applied and not are_same(sent, (self._peer_settings, self._routes)):
+                sent = (self._peer_settings, self._routes)
                 await self._reconcile(daemons)
                 retry_at = self._find_retry_time()
-            if self._applied and not are_same(sent_extras, (self._base, self._extras.text)):
-                sent_extras = (self._base, self._extras.text)
-                await self._extras.send(self._base)
+            if self._applied and not are_same(sent_extras, (self._peer_settings, self._extras.text)):
+                sent_extras = (self._peer_settings, self._extras.text)
+                await self._extras.send(self._peer_settings)
                 self._update_views()
                 retry_at = self._find_retry_time()
             await self._read_states(daemons)
-            missing = [name for name in OPTIONAL if name not in daemons]
+            missing = [name for name in OPTIONAL_DAEMONS if name not in daemons]
             if any(self._paths.socket(name).exists() for name in missing):
                 raise VtyError(f"{', '.join(missing)} came up")
-            await self._wakeup.wait(trio.current_time() + POLL)
+            await self._wakeup.wait(trio.current_time() + POLL_INTERVAL)
 
     def _find_retry_time(self) -> float:
         """Return the time at which refused commands must be sent again; infinity if there are none."""
         refused = self._refused or self._faults or self._extras.faults
-        return trio.current_time() + RETRY if refused else float("inf")
+        return trio.current_time() + RETRY_INTERVAL if refused else float("inf")
 
     async def _reconcile(self, daemons: Mapping[str, Vty]) -> None:
         """Send the difference between the wanted and the running configuration.  Raises VtyError."""
-        base = self._without_refused()
-        wanted = build_config(base, self._routes)
+        peer_settings = self._without_refused()
+        wanted = build_config(peer_settings, self._routes)
         started = trio.current_time()
         blocks = changes(self._running, wanted)
         refusals = await self._send_blocks(daemons, blocks)
         self._running = after_changes(self._running, wanted)
-        self._record_refusals(refusals, base)
+        self._record_refusals(refusals, peer_settings)
         if refusals:
-            await self._remove_refused(daemons, base, {refusal.peer for refusal in refusals})
+            await self._remove_refused(daemons, peer_settings, {refusal.peer for refusal in refusals})
             await self._read_config(daemons)
         lines = sum(len(block.lines) for block in blocks)
         log.info("frr_configured", lines=lines, refused=len(refusals), seconds=trio.current_time() - started)
 
-    def _without_refused(self) -> Base:
+    def _without_refused(self) -> PeerSettings:
         """Return the wanted configuration without the peers that FRR refused.
 
         A refused peer is included again after a change of its settings.
         """
         routers = {}
-        for vrf, router in self._base.routers.items():
+        for vrf, router in self._peer_settings.routers.items():
             kept = tuple(
                 neighbor
                 for neighbor in router.neighbors
                 if self._refused.get(neighbor.peer, ("", ""))[0] != neighbor.digest
             )
             routers[vrf] = replace(router, neighbors=kept)
-        return replace(self._base, routers=routers)
+        return replace(self._peer_settings, routers=routers)
 
     async def _send_blocks(self, daemons: Mapping[str, Vty], blocks: Sequence[Block]) -> list[_Refusal]:
         """Send blocks of commands, and return the commands that FRR refused.
@@ -332,46 +345,48 @@ class FrrBackend:
         """
         commands = ["end", "configure terminal", *block.path, *block.lines]
         try:
-            answers = await vty.ask_many(commands)
+            responses = await vty.execute_many(commands)
         except ValueError as problem:
             return [_Refusal(block.peer, str(problem))]
         refusals = [
-            _Refusal(block.peer, f"FRR refuses {without_password(line)!r}: {without_password(answer.why)}")
-            for line, answer in zip(commands, answers, strict=True)
-            if not answer.ok and not line.startswith("no ")  # a refused removal has no effect
+            _Refusal(block.peer, f"FRR refuses {without_password(line)!r}: {without_password(response.why)}")
+            for line, response in zip(commands, responses, strict=True)
+            if not response.ok and not line.startswith("no ")  # a refused removal has no effect
         ]
         return refusals[:MAX_REFUSALS]
 
-    def _record_refusals(self, refusals: Sequence[_Refusal], base: Base) -> None:
-        digests = {neighbor.peer: neighbor.digest for _, neighbor in base.neighbors}
+    def _record_refusals(self, refusals: Sequence[_Refusal], peer_settings: PeerSettings) -> None:
+        digests = {neighbor.peer: neighbor.digest for _, neighbor in peer_settings.neighbors}
         for refusal in reversed(refusals):  # keep the first refusal of each peer
             if refusal.peer:
                 self._refused[refusal.peer] = (digests.get(refusal.peer, ""), refusal.text)
         self._faults = tuple(dict.fromkeys(refusal.text for refusal in refusals if not refusal.peer))
 
-    async def _remove_refused(self, daemons: Mapping[str, Vty], base: Base, peers: set[str]) -> None:
+    async def _remove_refused(
+        self, daemons: Mapping[str, Vty], peer_settings: PeerSettings, peers: set[str]
+    ) -> None:
         """Remove the peers for which FRR refused a command.
 
         Otherwise a session could start without its password.
         """
-        for router, neighbor in base.neighbors:
+        for router, neighbor in peer_settings.neighbors:
             if neighbor.peer in peers:
                 removal = Block(BGPD, (router.command,), (f"no neighbor {neighbor.id}",))
                 await self._send_blocks(daemons, [removal])
 
     async def _show(self, vty: Vty, command: str) -> str:
         """Run a `show` command in a daemon, and return its output.  Raises VtyError if the command fails."""
-        _, answer = await vty.ask_many(["end", command])
-        if not answer.ok:
-            raise VtyError(f"{vty.name}: {command}: {answer.why}")
-        return answer.text
+        _, response = await vty.execute_many(["end", command])
+        if not response.ok:
+            raise VtyError(f"{vty.name}: {command}: {response.why}")
+        return response.text
 
     async def _read_states(self, daemons: Mapping[str, Vty]) -> None:
         """Read the state of the BGP and BFD sessions.  Raises VtyError."""
         try:
             self._bgp_states = state.decode_neighbors(await self._show(daemons[BGPD], state.SHOW_NEIGHBORS))
             bfd_states: dict[state.Key, BfdState] = {}
-            for vrf in self._base.routers:
+            for vrf in self._peer_settings.routers:
                 if BFDD in daemons and any(peer.bfd and vrf_of(peer) == vrf for peer in self._peers):
                     name = vrf or "default"
                     shown_peers = await self._show(daemons[BFDD], state.SHOW_BFD.format(name))
@@ -399,7 +414,7 @@ class FrrBackend:
 
     def _view(self, peer: BgpPeer) -> SessionView:
         key = (vrf_of(peer), peer_id(peer))
-        refused = self._base.refused.get(peer.name) or self._refused.get(peer.name, ("", ""))[1]
+        refused = self._peer_settings.refused.get(peer.name) or self._refused.get(peer.name, ("", ""))[1]
         bgp = None if refused else self._bgp_states.get(key)
         wanted = self._routes.get(peer.name, {})
         view = SessionView(
@@ -428,12 +443,12 @@ class FrrBackend:
         retry_at = float("inf")
         self._running = RunningConfig()
         while not self._paths.socket(BGPD).exists():
-            if self._applied and not are_same(sent, (self._base, self._routes, self._extras.text)):
+            if self._applied and not are_same(sent, (self._peer_settings, self._routes, self._extras.text)):
                 if sent:
                     await trio.sleep(self._debounce)  # wait for further changes
-                sent = (self._base, self._routes, self._extras.text)
+                sent = (self._peer_settings, self._routes, self._extras.text)
                 failure = await self._write_file()
-                retry_at = trio.current_time() + RETRY if failure else float("inf")
+                retry_at = trio.current_time() + RETRY_INTERVAL if failure else float("inf")
                 self._problem = failure or (
                     f"{self._paths.socket(BGPD)} does not exist: FRR is configured by "
                     f"{self._paths.config_file}, its sessions cannot be seen"
@@ -443,19 +458,19 @@ class FrrBackend:
             if self._reload.has_reloader and (failure := self._reload.status()):
                 self._problem = failure
             self._update_views()
-            await self._wakeup.wait(trio.current_time() + POLL)
+            await self._wakeup.wait(trio.current_time() + POLL_INTERVAL)
 
     async def _write_file(self) -> str:
         """Write the configuration file and let FRR read it.  Return the error, or ""."""
-        base = self._base  # `apply` may replace it during the write
-        wanted = build_config(base, self._routes)
-        head = Block(ZEBRA, (), NHT)
-        undo, lines = self._extras.changes(base)
-        operators = self._extras.render(base)
+        peer_settings = self._peer_settings  # `apply` may replace it during the write
+        wanted = build_config(peer_settings, self._routes)
+        head = Block(ZEBRA, (), NEXT_HOP_TRACKING)
+        undo, lines = self._extras.changes(peer_settings)
+        extra_text = self._extras.render(peer_settings)
         try:
             await self._reload.put(
-                render_file([head, *changes(RunningConfig(), wanted)]) + operators,
-                render_file([head, *changes(self._running, wanted), *to_blocks(undo)]) + operators,
+                render_file([head, *changes(RunningConfig(), wanted)]) + extra_text,
+                render_file([head, *changes(self._running, wanted), *to_blocks(undo)]) + extra_text,
             )
         except ReloadError as problem:
             log.warning("frr_not_configured", why=problem)
@@ -471,7 +486,7 @@ def _find_since(bgp: NeighborState | None, before: SessionView | None) -> float:
     known = before.since if before is not None and before.state == name else None
     if bgp is None or bgp.established_at is None:
         return unix_time() if known is None else known
-    if known is not None and abs(bgp.established_at - known) <= JITTER:
+    if known is not None and abs(bgp.established_at - known) <= START_TIME_TOLERANCE:
         return known
     return bgp.established_at
 

@@ -24,7 +24,7 @@ from typing import Final
 
 from bgp_lite.prefix import Family, Prefix
 from bgp_lite.wire.attributes import Path
-from speaker.controlplane.bgp.frr.render import GLOBALS, IN_MAP, Base, Neighbor, Router
+from speaker.controlplane.bgp.frr.render import GLOBALS, IN_MAP, Neighbor, PeerSettings, Router
 from speaker.controlplane.bgp.frr.running import RunningConfig, RunningRouter
 from speaker.controlplane.bgp.turns import needs_new_session
 
@@ -32,7 +32,7 @@ BGPD: Final = "bgpd"
 BFDD: Final = "bfdd"
 ZEBRA: Final = "zebra"
 
-WELL_KNOWN: Final = 0xFFFF0000
+FIRST_WELL_KNOWN_COMMUNITY: Final = 0xFFFF0000
 """The first well-known community (RFC 1997)."""
 IN_MAP_ENTRY: Final = f"route-map {IN_MAP} deny 10"
 LAST_ENTRY: Final = 65535
@@ -56,7 +56,8 @@ class Block:
 class FrrConfig:
     """The configuration that FRR must get."""
 
-    base: Base
+    peer_settings: PeerSettings
+    """The routers, neighbors and BFD profiles."""
     networks: Mapping[str, Mapping[str, int]]
     """For each VRF and prefix, the number of the prefix's class (see the top of this module)."""
     classes: Mapping[int, tuple[str, ...]]
@@ -65,12 +66,12 @@ class FrrConfig:
     """For each outgoing route-map and each tag, the lines of the entry that matches the tag."""
 
 
-def build_config(base: Base, routes: Mapping[str, Mapping[Prefix, Path]]) -> FrrConfig:
+def build_config(peer_settings: PeerSettings, routes: Mapping[str, Mapping[Prefix, Path]]) -> FrrConfig:
     """Build the wanted configuration.  Prefixes that are announced alike form a class."""
     networks: dict[str, dict[str, int]] = {}
     classes: dict[int, tuple[str, ...]] = {}
     entries: dict[str, dict[int, tuple[str, ...]]] = {}
-    for vrf, router in base.routers.items():
+    for vrf, router in peer_settings.routers.items():
         peer_paths, indexes_of_prefix = _group_by_path(router.neighbors, routes)
         class_of_indexes: dict[tuple[int, ...], int] = {}
         class_of_prefix = networks[vrf] = {}
@@ -81,7 +82,7 @@ def build_config(base: Base, routes: Mapping[str, Mapping[Prefix, Path]]) -> Frr
                 number, lines = _add_class(vrf, [peer_paths[index] for index in indexes], entries)
                 class_of_indexes[indexes], classes[number] = number, lines
             class_of_prefix[_text(*key)] = number
-    return FrrConfig(base, networks, classes, entries)
+    return FrrConfig(peer_settings, networks, classes, entries)
 
 
 def _add_class(
@@ -93,26 +94,30 @@ def _add_class(
     outgoing route-map of each of them.
     """
     shared = announced[0][1]
-    if _for_all(shared) and all(path == shared for _, path in announced):
-        announced, set_here = [(neighbor, Path()) for neighbor, _ in announced], set_lines(shared)
+    if _may_set_for_all_peers(shared) and all(path == shared for _, path in announced):
+        announced, class_lines = [(neighbor, Path()) for neighbor, _ in announced], set_lines(shared)
     else:
-        set_here = ()
-    set_there = [(neighbor.out_map, set_lines(path, neighbor.source.asn)) for neighbor, path in announced]
-    tag = _digest(repr((vrf, set_there)))
-    for out_map, lines_there in set_there:
-        entries[out_map][tag] = (f"match tag {tag}", *lines_there)
-    lines = (f"set tag {tag}", *set_here)
+        class_lines = ()
+    lines_by_out_map = [
+        (neighbor.out_map, set_lines(path, neighbor.source.asn)) for neighbor, path in announced
+    ]
+    tag = _digest(repr((vrf, lines_by_out_map)))
+    for out_map, entry_lines in lines_by_out_map:
+        entries[out_map][tag] = (f"match tag {tag}", *entry_lines)
+    lines = (f"set tag {tag}", *class_lines)
     return _digest(repr(lines)), lines
 
 
-def _for_all(path: Path) -> bool:
+def _may_set_for_all_peers(path: Path) -> bool:
     """Return whether the route-map of a class may set the attributes of this path for all peers.
 
     It must not set well-known communities such as no-export, because then FRR itself would obey them.  The AS
     number to prepend depends on the peer.
     """
     return (
-        path.next_hop is None and not path.prepend and all(value < WELL_KNOWN for value in path.communities)
+        path.next_hop is None
+        and not path.prepend
+        and all(value < FIRST_WELL_KNOWN_COMMUNITY for value in path.communities)
     )
 
 
@@ -150,9 +155,9 @@ def _group_by_path(
 
 
 @functools.lru_cache(maxsize=1 << 17)
-def _text(six: bool, nlri: bytes) -> str:
+def _text(is_ipv6: bool, nlri: bytes) -> str:
     """Format a prefix.  The results are cached, because each change needs the texts of all prefixes."""
-    return str(Prefix(Family.IPV6 if six else Family.IPV4, nlri))
+    return str(Prefix(Family.IPV6 if is_ipv6 else Family.IPV4, nlri))
 
 
 def _digest(text: str) -> int:
@@ -189,23 +194,23 @@ def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
     then the removal of unused classes.  So no prefix is announced to a wrong peer or with wrong attributes
     while FRR runs the commands.  BFD profiles are added before bgpd needs them, and removed at the end.
     """
-    base = wanted.base
+    peer_settings = wanted.peer_settings
     blocks = [
         Block(BFDD, ("bfd", f"profile {name}"), lines)
-        for name, lines in base.profiles.items()
+        for name, lines in peer_settings.profiles.items()
         if running.profiles.get(name) != lines
     ]
     blocks += _shared_settings(running, wanted)
     blocks += _unwanted_routers(running, wanted)
     blocks += _new_classes(running, wanted)
-    for vrf, router in base.routers.items():
+    for vrf, router in peer_settings.routers.items():
         current = running.routers.get(vrf)
         if current is None or current.asn != router.asn:
             current = RunningRouter(router.asn)
         blocks += _router(router, current)
         blocks += _networks(router.command, current.networks, wanted.networks[vrf])
     blocks += _old_classes(running, wanted)
-    gone = sorted(running.profiles.keys() - base.profiles.keys())
+    gone = sorted(running.profiles.keys() - peer_settings.profiles.keys())
     if gone:
         blocks.append(Block(BFDD, ("bfd",), tuple(f"no profile {name}" for name in gone)))
     return [block for block in blocks if block.lines or block.path]
@@ -213,7 +218,7 @@ def changes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
 
 def _shared_settings(running: RunningConfig, wanted: FrrConfig) -> Iterator[Block]:
     """Yield what must exist before any neighbor: the global lines, and the route-maps that deny all."""
-    if wanted.base.routers:
+    if wanted.peer_settings.routers:
         yield Block(BGPD, (), tuple(line for line in GLOBALS if line not in running.lines))
         if IN_MAP_ENTRY not in running.lines:
             yield Block(BGPD, (IN_MAP_ENTRY,), ())
@@ -222,7 +227,7 @@ def _shared_settings(running: RunningConfig, wanted: FrrConfig) -> Iterator[Bloc
             yield Block(BGPD, (f"route-map {out_map} deny {LAST_ENTRY}",), ())
 
 
-def _is_ours(description: str) -> bool:
+def _is_crier_neighbor(description: str) -> bool:
     """Return whether Crier configured the neighbor with this description."""
     return description.startswith("crier ")
 
@@ -234,16 +239,16 @@ def _unwanted_routers(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
     """
     blocks = []
     for vrf, current in running.routers.items():
-        router = wanted.base.routers.get(vrf)
+        router = wanted.peer_settings.routers.get(vrf)
         command = f"router bgp {current.asn}" + (f" vrf {vrf}" if vrf else "")
         if router is not None and router.asn == current.asn:
             continue
-        ours = [name for name, text in current.neighbors.items() if _is_ours(text)]
+        crier_neighbors = [name for name, text in current.neighbors.items() if _is_crier_neighbor(text)]
         # Remove the neighbors first.  Otherwise FRR 8.4 closes the sessions without a NOTIFICATION, and peers
         # with graceful restart would keep the routes.
-        blocks.append(Block(BGPD, (command,), tuple(f"no neighbor {name}" for name in ours)))
-        has_others = len(ours) < len(current.neighbors)
-        if router is not None or (not has_others and (ours or current.networks)):
+        blocks.append(Block(BGPD, (command,), tuple(f"no neighbor {name}" for name in crier_neighbors)))
+        has_others = len(crier_neighbors) < len(current.neighbors)
+        if router is not None or (not has_others and (crier_neighbors or current.networks)):
             blocks.append(Block(BGPD, (), (f"no {command}",)))
         else:
             blocks += _networks(command, current.networks, {})
@@ -251,6 +256,7 @@ def _unwanted_routers(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
 
 
 def _router(router: Router, current: RunningRouter) -> list[Block]:
+    """Return the commands that update one `router bgp` section and its neighbors."""
     path = (router.command,)
     wanted = {neighbor.id: neighbor for neighbor in router.neighbors}
     in_place = _find_changes_in_place(wanted, current)
@@ -288,7 +294,7 @@ def _find_outdated(
     """Yield the neighbors to remove: those that Crier wants no longer, and those that it must add again."""
     for name, description in current.neighbors.items():
         if name not in wanted:
-            if _is_ours(description):
+            if _is_crier_neighbor(description):
                 yield name
         elif wanted[name].description != description and name not in in_place:
             yield name
@@ -322,6 +328,7 @@ def neighbor_blocks(router: Router, neighbor: Neighbor) -> list[Block]:
 
 
 def _networks(command: str, current: Mapping[str, int], wanted: Mapping[str, int]) -> list[Block]:
+    """Return the commands that add, change and remove the `network` lines of a `router bgp` section."""
     lines: dict[int, list[str]] = {4: [], 6: []}
     for prefix, tag in current.items():
         if prefix not in wanted:
@@ -341,6 +348,7 @@ def _version(prefix: str) -> int:
 
 
 def _new_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
+    """Return the commands that add the route-maps of new classes, and their entries for each peer."""
     blocks = [
         Block(BGPD, (f"route-map crier-class-{number} permit 10",), wanted.classes[number])
         for number in sorted(wanted.classes.keys() - running.classes)
@@ -372,6 +380,7 @@ def entry_numbers(current: Mapping[int, int], entries: Mapping[int, object]) -> 
 
 
 def _old_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
+    """Return the commands that remove the route-maps and entries that no class needs any more."""
     lines = []
     for out_map, current in running.out_maps.items():
         entries = wanted.out_maps.get(out_map)
@@ -382,14 +391,14 @@ def _old_classes(running: RunningConfig, wanted: FrrConfig) -> list[Block]:
         lines += [f"no route-map {out_map} permit {number}" for number in current if number not in kept]
     gone = sorted(running.classes - wanted.classes.keys())
     lines += [f"no route-map crier-class-{number}" for number in gone]
-    if not wanted.base.routers and IN_MAP_ENTRY in running.lines:
+    if not wanted.peer_settings.routers and IN_MAP_ENTRY in running.lines:
         lines.append(f"no route-map {IN_MAP}")
     return [Block(BGPD, (), tuple(lines))] if lines else []
 
 
 def after_changes(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
     """Return the running configuration after all commands of `changes(running, wanted)`."""
-    base = wanted.base
+    peer_settings = wanted.peer_settings
     routers = {
         vrf: RunningRouter(
             router.asn,
@@ -399,20 +408,23 @@ def after_changes(running: RunningConfig, wanted: FrrConfig) -> RunningConfig:
             {neighbor.id: neighbor for neighbor in router.neighbors},
             dict(wanted.networks[vrf]),
         )
-        for vrf, router in base.routers.items()
+        for vrf, router in peer_settings.routers.items()
     }
     out_maps = {
         out_map: entry_numbers(running.out_maps.get(out_map, {}), entries)
         for out_map, entries in wanted.out_maps.items()
     }
-    lines = running.lines | {*GLOBALS, IN_MAP_ENTRY} if base.routers else running.lines - {IN_MAP_ENTRY}
-    return RunningConfig(lines, routers, set(wanted.classes), out_maps, dict(base.profiles))
+    lines = (
+        running.lines | {*GLOBALS, IN_MAP_ENTRY} if peer_settings.routers else running.lines - {IN_MAP_ENTRY}
+    )
+    return RunningConfig(lines, routers, set(wanted.classes), out_maps, dict(peer_settings.profiles))
 
 
 def _other_neighbors(current: RunningRouter | None, router: Router) -> dict[str, str]:
+    """Return the descriptions of the neighbors that Crier did not configure."""
     if current is None or current.asn != router.asn:
         return {}
-    return {name: text for name, text in current.neighbors.items() if not _is_ours(text)}
+    return {name: text for name, text in current.neighbors.items() if not _is_crier_neighbor(text)}
 
 
 def render_file(blocks: Sequence[Block]) -> str:

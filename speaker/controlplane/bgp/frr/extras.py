@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from speaker.controlplane.bgp.frr.changes import FAMILY_PATHS
-from speaker.controlplane.bgp.frr.render import Base
+from speaker.controlplane.bgp.frr.render import PeerSettings
 
 _OPENS: Final = re.compile(r"(router|route-map|interface|vrf|key chain|nexthop-group|pbr-map) \S.*|bfd")
 """Lines that open a section of FRR's configuration."""
@@ -24,11 +24,11 @@ _OPENS_INSIDE: Final[Mapping[str, re.Pattern[str]]] = {
     "pbr-map": re.compile(r"seq \d+"),
 }
 """Lines that open a section inside another section, by the first word of the outer section."""
-_STAYS: Final = re.compile(r"router \S.*|address-family \S.*|bfd|interface \S.*|vrf \S.*")
+_SHARED_SECTION: Final = re.compile(r"router \S.*|address-family \S.*|bfd|interface \S.*|vrf \S.*")
 """Sections that are never removed, because Crier or the system may also use them."""
 _CLOSES: Final = re.compile(r"exit(-[a-z-]+)?")
 _ROUTE_MAP: Final = re.compile(r"route-map (\S+) (permit|deny) \d+")
-_ATTACHED: Final = re.compile(r"neighbor (\S+) route-map \S+ (in|out)")
+_NEIGHBOR_ROUTE_MAP: Final = re.compile(r"neighbor (\S+) route-map \S+ (in|out)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ def parse(text: str) -> tuple[Line, ...]:
     return tuple(lines)
 
 
-def attached_route_maps(lines: Iterable[Line], base: Base) -> tuple[Line, ...]:
+def attached_route_maps(lines: Iterable[Line], peer_settings: PeerSettings) -> tuple[Line, ...]:
     """Return lines that attach the operator's route-maps `ADDRESS-in` and `ADDRESS-VRF-in` to the neighbors.
 
     In MetalLB's frr.conf each neighbor has an incoming route-map with this name, and operators add entries to
@@ -83,7 +83,7 @@ def attached_route_maps(lines: Iterable[Line], base: Base) -> tuple[Line, ...]:
     """
     maps = {match[1] for line in lines if (match := _ROUTE_MAP.fullmatch(line.text))}
     more: list[Line] = []
-    for router, neighbor in base.neighbors:
+    for router, neighbor in peer_settings.neighbors:
         name = f"{neighbor.id}{f'-{router.vrf}' if router.vrf else ''}-in"
         if name in maps:
             more += [
@@ -93,31 +93,35 @@ def attached_route_maps(lines: Iterable[Line], base: Base) -> tuple[Line, ...]:
     return tuple(more)
 
 
-def undo_lines(old: Sequence[Line], wanted: Sequence[Line], base: Base) -> tuple[Line, ...]:
+def undo_lines(old: Sequence[Line], wanted: Sequence[Line], peer_settings: PeerSettings) -> tuple[Line, ...]:
     """Return the commands that remove the operator's old lines, and restore Crier's lines that they replaced.
 
     Crier's lines come first, so that no neighbor refers to a route-map that is removed next.  They come again
     at the end, because FRR sets its own default for a setting that is removed.
     """
-    restored = restored_lines(old, wanted, base)
-    return (*restored, *removal_lines(old, wanted, base), *restored)
+    restored = restored_lines(old, wanted, peer_settings)
+    return (*restored, *removal_lines(old, wanted, peer_settings), *restored)
 
 
-def removal_lines(old: Sequence[Line], wanted: Sequence[Line], base: Base) -> tuple[Line, ...]:
+def removal_lines(
+    old: Sequence[Line], wanted: Sequence[Line], peer_settings: PeerSettings
+) -> tuple[Line, ...]:
     """Return the commands that remove the operator's old lines, in reverse order, or whole sections.
 
     Lines that Crier also uses are not removed.  The incoming route-map of a peer is not removed either,
     because without one FRR would accept all routes.  `restored_lines` replaces it by Crier's route-map.
     """
-    ours = {neighbor.id for _, neighbor in base.neighbors}
-    own_lines = {line for router in base.routers.values() for line in router.lines}
-    own_lines |= {line for _, neighbor in base.neighbors for line in neighbor.lines}
-    gone = _gone(old, wanted)
-    sections = {(*line.path, line.text) for line in gone if line.opens and not _STAYS.fullmatch(line.text)}
+    own_neighbors = {neighbor.id for _, neighbor in peer_settings.neighbors}
+    own_lines = {line for router in peer_settings.routers.values() for line in router.lines}
+    own_lines |= {line for _, neighbor in peer_settings.neighbors for line in neighbor.lines}
+    removed = _find_removed(old, wanted)
+    sections = {
+        (*line.path, line.text) for line in removed if line.opens and not _SHARED_SECTION.fullmatch(line.text)
+    }
     return tuple(
         Line(line.path, f"no {line.text}")
-        for line in reversed(gone)
-        if not _is_inside(line, sections) and not _must_stay(line, own_lines, ours)
+        for line in reversed(removed)
+        if not _is_inside(line, sections) and not _must_stay(line, own_lines, own_neighbors)
     )
 
 
@@ -129,19 +133,21 @@ def _must_stay(line: Line, own_lines: Container[str], own_neighbors: Container[s
     """Return True if no command can remove the line, or if Crier needs it."""
     if line.text.startswith("no ") or line.text in own_lines:
         return True
-    if line.opens and _STAYS.fullmatch(line.text):
+    if line.opens and _SHARED_SECTION.fullmatch(line.text):
         return True
-    attached = _ATTACHED.fullmatch(line.text)
+    attached = _NEIGHBOR_ROUTE_MAP.fullmatch(line.text)
     return attached is not None and attached[1] in own_neighbors
 
 
-def restored_lines(old: Sequence[Line], wanted: Sequence[Line], base: Base) -> tuple[Line, ...]:
+def restored_lines(
+    old: Sequence[Line], wanted: Sequence[Line], peer_settings: PeerSettings
+) -> tuple[Line, ...]:
     """Return the lines of Crier's configuration that the operator's old lines may have replaced."""
-    gone = _gone(old, wanted)
-    words = {tuple(line.text.removeprefix("no ").split()[:3]) for line in gone}
+    removed = _find_removed(old, wanted)
+    words = {tuple(line.text.removeprefix("no ").split()[:3]) for line in removed}
     lines: list[Line] = []
-    for router in base.routers.values():
-        if not any(line.path[:1] == (router.command,) for line in gone):
+    for router in peer_settings.routers.values():
+        if not any(line.path[:1] == (router.command,) for line in removed):
             continue
         lines += [Line((router.command,), line) for line in router.lines]
         for neighbor in router.neighbors:
@@ -156,7 +162,7 @@ def restored_lines(old: Sequence[Line], wanted: Sequence[Line], base: Base) -> t
     return tuple(lines)
 
 
-def _gone(old: Sequence[Line], wanted: Sequence[Line]) -> list[Line]:
+def _find_removed(old: Sequence[Line], wanted: Sequence[Line]) -> list[Line]:
     kept = frozenset(wanted)
     return [line for line in old if line not in kept]
 

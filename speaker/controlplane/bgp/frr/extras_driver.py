@@ -1,4 +1,7 @@
-"""Sends the lines of the ConfigMap `bgpextras` to FRR's daemons, and reports the lines that FRR refuses."""
+"""Sends an operator's own FRR configuration, the ConfigMap `bgpextras`, to FRR's daemons.
+
+`FrrBackend` calls it after Crier's own configuration.  It also reports the lines that FRR refuses.
+"""
 
 from __future__ import annotations
 
@@ -12,25 +15,25 @@ from typing import Final
 from crier.ops import logs
 from speaker.controlplane.bgp.frr.changes import BGPD, Block, render_lines
 from speaker.controlplane.bgp.frr.extras import Line, attached_route_maps, parse, sections, undo_lines
-from speaker.controlplane.bgp.frr.render import Base, without_password
-from speaker.controlplane.bgp.frr.vty import MAX_REFUSALS, Answer, Vty, VtyError
+from speaker.controlplane.bgp.frr.render import PeerSettings, without_password
+from speaker.controlplane.bgp.frr.vty import MAX_REFUSALS, Response, Vty, VtyError
 from speaker.controlplane.cluster.watches import EXTRAS
 
 log = logs.get(__name__)
 
-UNKNOWN: Final = 2
-"""The status with which a daemon answers a command that it does not know."""
+UNKNOWN_COMMAND: Final = 2
+"""The status that a daemon returns for a command that it does not know."""
 
 
-_NUMBER: Final = re.compile(r"(?<=-list )(?P<name>\S+) seq \d+ ")
-_KNOWN: Final = Answer("", 0)
+_LIST_SEQUENCE_NUMBER: Final = re.compile(r"(?<=-list )(?P<name>\S+) seq \d+ ")
+_ALREADY_PRESENT: Final = Response("", 0)
 
 
 class ExtrasDriver:
     """Keeps the operator's lines in FRR's configuration equal to a text."""
 
     def __init__(self, run_dir: Path) -> None:
-        """`run_dir`: the directory of the daemons' vty sockets."""
+        """Start without lines.  `run_dir` is the directory of the daemons' vty sockets."""
         self.text = ""
         self.faults: tuple[str, ...] = ()
         """Why FRR refused lines when they were last sent."""
@@ -43,27 +46,27 @@ class ExtrasDriver:
         """Replace the text.  FRR gets it with the next `send`."""
         self.text, self._lines = text, parse(text)
 
-    def changes(self, base: Base) -> tuple[tuple[Line, ...], tuple[Line, ...]]:
+    def changes(self, peer_settings: PeerSettings) -> tuple[tuple[Line, ...], tuple[Line, ...]]:
         """Return the lines that undo the old text, and those of the new one."""
-        wanted = (*self._lines, *attached_route_maps(self._lines, base))
-        return undo_lines(self._sent, wanted, base), wanted
+        wanted = (*self._lines, *attached_route_maps(self._lines, peer_settings))
+        return undo_lines(self._sent, wanted, peer_settings), wanted
 
-    def render(self, base: Base) -> str:
+    def render(self, peer_settings: PeerSettings) -> str:
         """Return the text for a frr.conf file, as the operator wrote it."""
         if not self.text:
             return ""
-        return f"{self.text}\n{render_lines(to_blocks(attached_route_maps(self._lines, base)))}"
+        return f"{self.text}\n{render_lines(to_blocks(attached_route_maps(self._lines, peer_settings)))}"
 
     def record_sent(self, lines: tuple[Line, ...]) -> None:
         """Record that FRR has got these lines, for the next `changes`."""
         self._sent = lines
 
-    async def send(self, base: Base) -> None:
+    async def send(self, peer_settings: PeerSettings) -> None:
         """Send the changes to all daemons.  Each daemon accepts only the lines that it knows.
 
         Raises VtyError.
         """
-        undo, wanted = self.changes(base)
+        undo, wanted = self.changes(peer_settings)
         if not self._sent and not wanted:
             return
         faults: list[str] = []
@@ -100,9 +103,11 @@ async def _read_list_entries(vty: Vty) -> frozenset[str]:
 
     Raises VtyError.
     """
-    _, answer = await vty.ask_many(["end", "show running-config"])
+    _, response = await vty.execute_many(["end", "show running-config"])
     return frozenset(
-        _NUMBER.sub(r"\g<name> ", line) for line in answer.text.splitlines() if _NUMBER.search(line)
+        _LIST_SEQUENCE_NUMBER.sub(r"\g<name> ", line)
+        for line in response.text.splitlines()
+        if _LIST_SEQUENCE_NUMBER.search(line)
     )
 
 
@@ -117,21 +122,24 @@ async def _send_section(
     `path`: the commands that open the section.  `entries`: for each daemon, the entries of lists that it has
     already.  FRR 10 would add them again with another number.  Raises VtyError.
     """
-    answers_of_daemons: list[list[Answer]] = []
+    responses_of_daemons: list[list[Response]] = []
     try:
         for vty in daemons:
-            opened = await vty.ask_many(["end", "configure terminal", *path])
-            if all(answer.ok for answer in opened):  # otherwise the lines would apply to another section
+            opened = await vty.execute_many(["end", "configure terminal", *path])
+            if all(response.ok for response in opened):  # otherwise the lines would apply to another section
                 known = entries.get(vty.name, frozenset())
                 new = [line for line in lines if line not in known]
-                answer_of = dict(zip(new, await vty.ask_many(new), strict=True)) if new else {}
-                answers_of_daemons.append([answer_of.get(line, _KNOWN) for line in lines])
+                response_of = dict(zip(new, await vty.execute_many(new), strict=True)) if new else {}
+                responses_of_daemons.append([response_of.get(line, _ALREADY_PRESENT) for line in lines])
     except ValueError as problem:
         return [f"{EXTRAS}: {problem}"]
     faults: list[str] = []
-    for line, answers in zip(lines, zip(*answers_of_daemons, strict=True), strict=False):
-        if any(answer.ok for answer in answers):
+    for line, responses in zip(lines, zip(*responses_of_daemons, strict=True), strict=False):
+        if any(response.ok for response in responses):
             continue
-        why = next((answer.why for answer in answers if answer.status != UNKNOWN), "no daemon knows it")
+        why = next(
+            (response.why for response in responses if response.status != UNKNOWN_COMMAND),
+            "no daemon knows it",
+        )
         faults.append(f"{EXTRAS}: FRR refuses {without_password(line)!r}: {without_password(why)}")
     return faults

@@ -26,7 +26,12 @@ from crier.ops.pacing import Wakeup, backoff
 from speaker.controlplane.bgp.backend import SessionView, with_error
 from speaker.controlplane.bgp.frr import k8sdocument as document
 from speaker.controlplane.bgp.frr.backend import same_tables
-from speaker.controlplane.bgp.frr.k8sdocument import FRR_CONFIGURATIONS, Existing, Routes, SessionState
+from speaker.controlplane.bgp.frr.k8sdocument import (
+    FRR_CONFIGURATIONS,
+    Routes,
+    SessionState,
+    StoredConfiguration,
+)
 from speaker.controlplane.bgp.frr.render import peer_id, render, vrf_of
 from speaker.controlplane.bgp.frr.state import STATES
 
@@ -43,7 +48,7 @@ CLOSE_TIMEOUT: Final = 3.0
 
 
 class FrrK8sBackend:
-    """The backend for FRR-K8s: see `BgpBackend`.
+    """Implements `BgpBackend` by writing an FRRConfiguration, and reads the sessions' state from FRR-K8s.
 
     FRR-K8s does not report the number of announced prefixes.  So `sent` equals `wanted` while a session is
     up.
@@ -70,16 +75,16 @@ class FrrK8sBackend:
         self._pause = pause
         self._finds_secrets = secret_passthrough or own_namespace in (None, namespace)
         """True if FRR-K8s can read the Secrets of the peers."""
-        self._unknown: frozenset[str] = frozenset()
+        self._unsupported_fields: frozenset[str] = frozenset()
         """Fields that this version of FRR-K8s does not have, as far as that is known."""
         self._changed, self._wall = changed, wall
         self._wakeup = Wakeup()
-        self._mirror: Mirror[Existing] = Mirror(Existing.decode)
+        self._mirror: Mirror[StoredConfiguration] = Mirror(StoredConfiguration.decode)
         self._states: Mirror[SessionState] = Mirror(SessionState.decode)
         self._peers: tuple[BgpPeer, ...] = ()
         self._routes: Routes = {}
         self._conflicts: Mapping[str, str] = {}
-        """Why FRR does not support a peer together with the others, by the peer's name."""
+        """Why FRR does not support a peer together with the other peers, by the peer's name."""
         self._refused: dict[str, str] = {}
         """Why a peer gets no session, by the peer's name."""
         self._wanted: dict[str, Any] | None = None
@@ -111,7 +116,7 @@ class FrrK8sBackend:
             return
         self._hostname = hostname
         if ordered != self._peers:
-            self._unknown = frozenset()  # FRR-K8s may be newer than at the last try
+            self._unsupported_fields = frozenset()  # FRR-K8s may be newer than at the last try
         self._peers, self._routes = ordered, dict(routes)
         self._conflicts = render(self._peers, node).refused
         self._update_wanted()
@@ -121,7 +126,7 @@ class FrrK8sBackend:
         """Make the wanted spec, without the peers that FRR-K8s does not support."""
         self._refused = dict(self._conflicts)
         for peer in self._peers:
-            if why := document.unsupported_setting(peer, self._unknown):
+            if why := document.unsupported_setting(peer, self._unsupported_fields):
                 self._refused.setdefault(peer.name, why)
         supported = [peer for peer in self._peers if peer.name not in self._refused]
         self._wanted = document.spec(supported, self._routes, self._hostname, secrets=self._finds_secrets)
@@ -137,7 +142,7 @@ class FrrK8sBackend:
         return None
 
     async def run(self) -> None:
-        mine = f"metadata.name={document.object_name(self._me)}"
+        name_selector = f"metadata.name={document.object_name(self._me)}"
         label = f"{document.NODE_LABEL}={fit_label(self._me)}"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_session_states, label)
@@ -149,7 +154,7 @@ class FrrK8sBackend:
                     self._mirror,
                     self._wakeup.set,
                     namespace=self._namespace,
-                    field_selector=mine,
+                    field_selector=name_selector,
                     task_status=task_status,
                 )
             )
@@ -180,17 +185,17 @@ class FrrK8sBackend:
             try:
                 async with self._writing:
                     until = await self._write()
-                failures, trouble = 0, ""
+                failures, write_problem = 0, ""
             except (Conflict, AlreadyExists):
                 # The object has changed.  The watch will report it.
-                until, trouble = trio.current_time() + 0.2, self._problem
+                until, write_problem = trio.current_time() + 0.2, self._problem
             except (ApiError, DecodeError) as problem:
                 failures += 1
                 log.warning("frr_configuration_not_written", error=problem, failures=failures)
-                trouble = f"FRRConfiguration {document.object_name(self._me)}: {problem}"
+                write_problem = f"FRRConfiguration {document.object_name(self._me)}: {problem}"
                 until = trio.current_time() + backoff(failures, rng)
-            if trouble != self._problem:
-                self._problem = trouble
+            if write_problem != self._problem:
+                self._problem = write_problem
                 self._update_views()
 
     async def _write(self) -> float:
@@ -212,22 +217,22 @@ class FrrK8sBackend:
         elif now < self._written_at + self._pause:
             return self._written_at + self._pause
         try:
-            # Read the newest object, because the watch may not have reported our last write.
-            newest = Existing.decode(await self._api.get(kind, name, namespace=self._namespace))
+            # Read the newest object, because the watch may not have reported the last write.
+            newest = StoredConfiguration.decode(await self._api.get(kind, name, namespace=self._namespace))
         except NotFound:
-            made = document.body(self._namespace, self._me, wanted)
-            raw = await self._api.create(kind, made, namespace=self._namespace)
+            body = document.body(self._namespace, self._me, wanted)
+            raw = await self._api.create(kind, body, namespace=self._namespace)
         else:
             if newest.spec == wanted or (wanted, newest.spec) == self._written:
                 self._written = (wanted, newest.spec)
                 return float("inf")
-            made = document.body(self._namespace, self._me, wanted, newest.metadata.resource_version)
-            raw = await self._api.replace(kind, name, made, namespace=self._namespace)
-        self._written, self._written_at = (wanted, Existing.decode(raw).spec), now
+            body = document.body(self._namespace, self._me, wanted, newest.metadata.resource_version)
+            raw = await self._api.replace(kind, name, body, namespace=self._namespace)
+        self._written, self._written_at = (wanted, StoredConfiguration.decode(raw).spec), now
         log.info("frr_configuration_written", peers=len(self._peers), namespace=self._namespace)
         unknown = document.dropped_fields(wanted, self._written[1])
-        if unknown > self._unknown and self._wanted is wanted:
-            self._unknown = unknown
+        if unknown > self._unsupported_fields and self._wanted is wanted:
+            self._unsupported_fields = unknown
             self._update_wanted()
             self._written_at = float("-inf")  # correct it before FRR-K8s has loaded it
             return now
@@ -259,18 +264,20 @@ class FrrK8sBackend:
             await trio.sleep(POLL_INTERVAL)
 
     def _update_views(self) -> None:
-        seen = {(state.vrf, state.peer): state for state in self._states.objects.values()}
+        reported = {(state.vrf, state.peer): state for state in self._states.objects.values()}
         views = {
-            peer.name: self._view(peer, seen.get((vrf_of(peer), document.status_name(peer))))
+            peer.name: self._view(peer, reported.get((vrf_of(peer), document.status_name(peer))))
             for peer in self._peers
         }
         if views != self._views:
             self._views = views
             self._changed()
 
-    def _view(self, peer: BgpPeer, seen: SessionState | None) -> SessionView:
+    def _view(self, peer: BgpPeer, reported: SessionState | None) -> SessionView:
         refused = self._refused.get(peer.name, "")
-        state = seen.state if seen is not None and seen.state in STATES and not refused else "Idle"
+        state = (
+            reported.state if reported is not None and reported.state in STATES and not refused else "Idle"
+        )
         before = self._views.get(peer.name)
         wanted = len(self._routes.get(peer.name, {}))
         view = SessionView(
@@ -282,16 +289,18 @@ class FrrK8sBackend:
             since=before.since if before is not None and before.state == state else self._wall(),
             wanted=wanted,
             sent=wanted if state == "Established" else 0,
-            bfd=(seen.bfd if seen is not None and seen.bfd else "Down") if peer.bfd is not None else "",
+            bfd=(reported.bfd if reported is not None and reported.bfd else "Down")
+            if peer.bfd is not None
+            else "",
         )
-        return with_error(view, refused or self._find_problem(peer, seen))
+        return with_error(view, refused or self._find_problem(peer, reported))
 
-    def _find_problem(self, peer: BgpPeer, seen: SessionState | None) -> str:
+    def _find_problem(self, peer: BgpPeer, reported: SessionState | None) -> str:
         """Return the first obstacle on the way from the FRRConfiguration to the session, or ""."""
         if not self._mirror.synced:
             return "FRRConfigurations cannot be read (yet)"
         if problem := self._problem or self._node_problem:
             return problem
-        if seen is None:
+        if reported is None:
             return "FRR-K8s has not reported this session yet"
-        return document.ignored_setting(self._routes.get(peer.name, {}), self._unknown)
+        return document.ignored_setting(self._routes.get(peer.name, {}), self._unsupported_fields)

@@ -30,7 +30,7 @@ NODE_LABEL: Final = f"{GROUP}/node"
 HOSTNAME: Final = "kubernetes.io/hostname"
 LOCAL_ASN: Final = "localASN"
 PREPEND: Final = "withAsPathPrepend"
-_SINCE: Final = {LOCAL_ASN: "0.0.24", PREPEND: "0.0.27"}
+_MIN_VERSION: Final = {LOCAL_ASN: "0.0.24", PREPEND: "0.0.27"}
 """Fields that not every FRR-K8s has, and the first version with each."""
 _MAX_PORT: Final = 16384
 _MAX_TEXT: Final = 256
@@ -51,7 +51,8 @@ def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
     """
     if _has_local_asn(peer):
         if LOCAL_ASN in unknown:
-            return f"spec.localASN: this FRR-K8s has no such field; update it to {_SINCE[LOCAL_ASN]} or newer"
+            version = _MIN_VERSION[LOCAL_ASN]
+            return f"spec.localASN: this FRR-K8s has no such field; update it to {version} or newer"
         if peer.peer_asn in ("internal", peer.my_asn):
             return "spec.localASN: FRR-K8s takes it only for a peer with another AS number than spec.myASN"
     if peer.port > _MAX_PORT:
@@ -62,13 +63,13 @@ def unsupported_setting(peer: BgpPeer, unknown: AbstractSet[str]) -> str:
 def ignored_setting(routes: Mapping[Prefix, Path], unknown: AbstractSet[str]) -> str:
     """Return the setting that has no effect on the routes of a peer, or ""."""
     if PREPEND in unknown and any(path.prepend for path in routes.values()):
-        return f"asPathPrepend has no effect: update FRR-K8s to {_SINCE[PREPEND]} or newer"
+        return f"asPathPrepend has no effect: update FRR-K8s to {_MIN_VERSION[PREPEND]} or newer"
     return ""
 
 
 def dropped_fields(wanted: object, stored: object) -> frozenset[str]:
     """Return the newer fields in `wanted` that the API server has not stored, because FRR-K8s is older."""
-    return frozenset(_SINCE.keys() & set(_field_names(wanted)) - set(_field_names(stored)))
+    return frozenset(_MIN_VERSION.keys() & set(_field_names(wanted)) - set(_field_names(stored)))
 
 
 def _field_names(value: object) -> Iterator[str]:
@@ -193,7 +194,7 @@ def _profile(profile: BfdProfile) -> dict[str, Any]:
     }
 
 
-class Existing(msgspec.Struct, frozen=True):
+class StoredConfiguration(msgspec.Struct, frozen=True):
     """The FRRConfiguration in the API.  Its repr omits the spec, which may contain passwords."""
 
     metadata: MetaWire
@@ -203,7 +204,7 @@ class Existing(msgspec.Struct, frozen=True):
         return f"<FRRConfiguration {self.metadata.name}>"
 
     @classmethod
-    def decode(cls, data: bytes) -> Existing:
+    def decode(cls, data: bytes) -> StoredConfiguration:
         """Decode an FRRConfiguration.  Raises DecodeError."""
         configuration = wire.decode(_SPEC, data)
         wire.named(configuration.metadata, namespaced=True)
@@ -232,7 +233,7 @@ class _NodeWire(msgspec.Struct, frozen=True):
     status: _NodeStatusWire = _NodeStatusWire()
 
 
-_SPEC: Final = msgspec.json.Decoder(Existing)
+_SPEC: Final = msgspec.json.Decoder(StoredConfiguration)
 _SESSION: Final = msgspec.json.Decoder(_SessionWire)
 _NODE: Final = msgspec.json.Decoder(_NodeWire)
 

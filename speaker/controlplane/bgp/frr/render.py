@@ -27,7 +27,7 @@ IN_MAP: Final = "crier-in"
 GLOBALS: Final = ("bgp route-map delay-timer 1",)
 """Lines for bgpd outside of all sections.  `delay-timer`: seconds until a changed route-map applies to routes
 that were sent before.  FRR's default is 5, and 0 means never."""
-NHT: Final = ("ip nht resolve-via-default", "ipv6 nht resolve-via-default")
+NEXT_HOP_TRACKING: Final = ("ip nht resolve-via-default", "ipv6 nht resolve-via-default")
 """Lines for zebra that allow BGP sessions with routers behind the default route."""
 
 _MAX_NAME: Final = 60
@@ -92,8 +92,8 @@ class Router:
 
 
 @dataclass(frozen=True, slots=True)
-class Base:
-    """The part of the configuration that depends only on the peers."""
+class PeerSettings:
+    """The part of FRR's configuration that depends only on the peers, and not on the routes."""
 
     routers: Mapping[str, Router]
     """The `router bgp` section of each VRF."""
@@ -116,7 +116,7 @@ def own_name(kind: str, name: str) -> str:
     return f"{full[:40]}-{hashlib.sha256(name.encode()).hexdigest()[:16]}"
 
 
-def render(peers: Sequence[BgpPeer], node: Node) -> Base:
+def render(peers: Sequence[BgpPeer], node: Node) -> PeerSettings:
     """Convert the peers of a node to lines.  If two peers conflict, only the first one by name is used."""
     refused: dict[str, str] = {}
     kept: list[BgpPeer] = []
@@ -132,7 +132,7 @@ def render(peers: Sequence[BgpPeer], node: Node) -> Base:
     profiles = {
         own_name("bfd", peer.bfd.name): profile_lines(peer.bfd) for peer in kept if peer.bfd is not None
     }
-    return Base(routers, dict(sorted(profiles.items())), refused)
+    return PeerSettings(routers, dict(sorted(profiles.items())), refused)
 
 
 def peer_id(peer: BgpPeer) -> str:
@@ -216,19 +216,19 @@ def _neighbor(peer: BgpPeer) -> Neighbor:
     if peer.bfd is not None:
         add("bfd")
         add(f"bfd profile {own_name('bfd', peer.bfd.name)}")
-    if _needs_no_check(peer):
+    if _must_disable_connected_check(peer):
         add("disable-connected-check")
     return Neighbor(peer.name, name, tuple(lines), tuple(sorted(peer.versions)), peer)
 
 
-def _needs_no_check(peer: BgpPeer) -> bool:
+def _must_disable_connected_check(peer: BgpPeer) -> bool:
     """Return whether FRR must not check that the peer is on a connected network.
 
     The check fails for link-local addresses.
     """
     external = peer.peer_asn not in (peer.asn, "internal")
-    six = peer.address is not None and peer.address.version == 6
-    return external and six and not peer.multihop
+    is_ipv6 = peer.address is not None and peer.address.version == 6
+    return external and is_ipv6 and not peer.multihop
 
 
 def profile_lines(profile: BfdProfile) -> tuple[str, ...]:

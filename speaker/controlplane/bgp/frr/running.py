@@ -1,4 +1,7 @@
-"""Parses the parts of FRR's running configuration that Crier has written.  Does no I/O."""
+"""Parses the parts of FRR's `show running-config` that Crier has written.  Does no I/O.
+
+`FrrBackend` compares the result with the wanted configuration, and sends only the difference.
+"""
 
 from __future__ import annotations
 

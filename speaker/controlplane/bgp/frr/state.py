@@ -78,7 +78,7 @@ class BfdState:
 
 
 def decode_neighbors(text: str) -> dict[Key, NeighborState]:
-    """Decode the answer to `SHOW_NEIGHBORS`.  Raises BadState."""
+    """Decode the output of `SHOW_NEIGHBORS`.  Raises BadState."""
     states: dict[Key, NeighborState] = {}
     for vrf, neighbors in _object(_json(text)).items():
         for name, neighbor in _object(neighbors).items():
@@ -88,7 +88,7 @@ def decode_neighbors(text: str) -> dict[Key, NeighborState]:
 
 
 def decode_bfd(peers: str, counters: str) -> dict[str, BfdState]:
-    """Decode the answers to `SHOW_BFD` and `SHOW_BFD_COUNTERS`, by address.  Raises BadState."""
+    """Decode the output of `SHOW_BFD` and `SHOW_BFD_COUNTERS`, by address.  Raises BadState."""
     counts: dict[str, dict[str, int]] = {}
     for entry in _list(_json(counters)):
         session = _object(entry)
@@ -166,7 +166,7 @@ def _object(value: Any) -> dict[str, Any]:
 
 def _list(value: Any) -> list[Any]:
     if value == {}:
-        return []  # `_json` returns {} for an empty answer
+        return []  # `_json` returns {} for an empty output
     if not isinstance(value, list):
         raise BadState("not a list where one is expected")
     return value

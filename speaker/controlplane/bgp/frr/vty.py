@@ -1,9 +1,11 @@
 """Sends commands to an FRR daemon over its vty socket, as vtysh does.
 
-A command consists of its text and a zero byte.  The answer consists of text, three zero bytes and a status
+A command consists of its text and a zero byte.  The response consists of text, three zero bytes and a status
 byte (0: success).  If a command opens a section of the configuration, the next commands apply to that
-section.  Commands are sent without waiting for each answer, which halves the time for 10,000 commands.  Only
-mgmtd, which FRR has since version 9, needs a pause: while it works on a command, it loses the next ones.
+section.
+
+Commands are pipelined, which halves the time for 10,000 of them.  The exception is mgmtd, which FRR has since
+version 9: while it works on a command, it loses the next ones.
 """
 
 from __future__ import annotations
@@ -19,14 +21,14 @@ import trio
 
 MAX_COMMAND: Final = 4000
 """Longest command in bytes.  FRR's buffer has 4,096."""
-MAX_ANSWER: Final = 1 << 26
-"""Longest answer in bytes: a running configuration with a million prefixes."""
+MAX_RESPONSE: Final = 1 << 26
+"""Longest response in bytes: a running configuration with a million prefixes."""
 CHUNK: Final = 65536
-MANY: Final = 100
-"""While more answers than this are missing, the reader pauses between two reads."""
+BULK_READ_THRESHOLD: Final = 100
+"""While more responses than this are missing, the reader pauses between two reads."""
 READ_INTERVAL: Final = 0.005
-"""Seconds between reads while more than `MANY` answers are missing.  A daemon writes each answer separately,
-and reading each one at once would cost more than the commands."""
+"""Seconds between reads while more than `BULK_READ_THRESHOLD` responses are missing.  A daemon writes each
+response separately, and reading each one at once would cost more than the commands."""
 TIMEOUT: Final = 30.0
 """Seconds without a received byte after which the connection counts as failed."""
 
@@ -34,18 +36,18 @@ MAX_REFUSALS: Final = 10
 """Largest number of refused commands that are reported at once."""
 
 MGMTD: Final = "mgmtd"
-"""The daemon that gets each command after its answer to the previous one."""
+"""The daemon that gets each command after its response to the previous one."""
 
 _END: Final = b"\0\0\0"
 
 
 class VtyError(Exception):
-    """The daemon does not run, has ended, or sent an invalid answer."""
+    """The daemon does not run, has ended, or sent an invalid response."""
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """A daemon's answer to one command."""
+class Response:
+    """A daemon's response to one command."""
 
     text: str
     status: int
@@ -72,22 +74,22 @@ def encode(command: str) -> bytes:
 
 
 class Decoder:
-    """Splits the received bytes into answers."""
+    """Splits the received bytes into responses."""
 
-    def __init__(self, limit: int = MAX_ANSWER) -> None:
+    def __init__(self, limit: int = MAX_RESPONSE) -> None:
         self._limit = limit
         self._buffer = bytearray()
         self._seen = 0
-        """Position in the buffer up to which no answer ends."""
+        """Position in the buffer up to which no response ends."""
 
-    def feed(self, data: bytes) -> list[Answer]:
-        """Add the received bytes, and return the answers that are complete now.
+    def feed(self, data: bytes) -> list[Response]:
+        """Add the received bytes, and return the responses that are complete now.
 
-        Raises VtyError if an answer is too long or its terminator is malformed.
+        Raises VtyError if a response is too long or its terminator is malformed.
         """
         buffer = self._buffer
         buffer += data
-        answers: list[Answer] = []
+        responses: list[Response] = []
         start = 0
         while True:
             at = buffer.find(0, max(self._seen, start))
@@ -99,13 +101,13 @@ class Decoder:
             if at + 4 > len(buffer):
                 self._seen = at
                 break
-            answers.append(Answer(buffer[start:at].decode("utf-8", "replace"), buffer[at + 3]))
+            responses.append(Response(buffer[start:at].decode("utf-8", "replace"), buffer[at + 3]))
             start = self._seen = at + 4
         del buffer[:start]
         self._seen -= start
         if len(buffer) > self._limit:
             raise VtyError(f"an answer of more than {self._limit} bytes")
-        return answers
+        return responses
 
 
 class Vty:
@@ -126,69 +128,69 @@ class Vty:
             raise VtyError(f"{path}: {problem}") from None
         vty = cls(stream, path.stem)
         try:
-            answer = await vty.ask("enable")
+            response = await vty.execute("enable")
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
-        if not answer.ok:
+        if not response.ok:
             await trio.aclose_forcefully(stream)
-            raise VtyError(f"{vty.name}: enable: {answer.why}")
+            raise VtyError(f"{vty.name}: enable: {response.why}")
         return vty
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)
 
-    async def ask(self, command: str) -> Answer:
+    async def execute(self, command: str) -> Response:
         """Send one command.  Raises VtyError, and ValueError for an invalid command."""
-        return (await self.ask_many([command]))[0]
+        return (await self.execute_many([command]))[0]
 
-    async def ask_many(self, commands: Sequence[str]) -> list[Answer]:
-        """Send all commands, and return their answers in order.
+    async def execute_many(self, commands: Sequence[str]) -> list[Response]:
+        """Send all commands, and return their responses in order.
 
         Raises VtyError.  Raises ValueError if a command is invalid; then nothing was sent.
         """
         encoded = list(map(encode, commands))
         if self.name != MGMTD:
-            return await self._ask(b"".join(encoded), len(encoded))
-        return [answer for command in encoded for answer in await self._ask(command, 1)]
+            return await self._exchange(b"".join(encoded), len(encoded))
+        return [response for command in encoded for response in await self._exchange(command, 1)]
 
-    async def _ask(self, data: bytes, count: int) -> list[Answer]:
-        """Send `count` commands at once, and return their answers.  Raises VtyError."""
+    async def _exchange(self, data: bytes, count: int) -> list[Response]:
+        """Send `count` commands at once, and return their responses.  Raises VtyError."""
         if self._broken:
             raise VtyError(f"{self.name}: the connection broke before")
         self._broken = True
-        answers: list[Answer] = []
+        responses: list[Response] = []
         failure = ""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send, data)
             try:
-                await self._receive(count, answers.extend)
+                await self._receive(count, responses.extend)
             except trio.TooSlowError:
                 failure = f"silent for {TIMEOUT:.0f} s"
             except (VtyError, OSError, trio.BrokenResourceError, trio.ClosedResourceError) as problem:
                 failure = str(problem)
             nursery.cancel_scope.cancel()
-        if failure or len(answers) != count:
-            why = failure or f"{len(answers)} answers to {count} commands"
+        if failure or len(responses) != count:
+            why = failure or f"{len(responses)} answers to {count} commands"
             raise VtyError(f"{self.name}: {why}")
         self._broken = False
-        return answers
+        return responses
 
     async def _send(self, data: bytes) -> None:
         # `_receive` notices a daemon that does not read or has ended.
         with suppress(OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             await self._stream.send_all(data)
 
-    async def _receive(self, count: int, take: Callable[[list[Answer]], None]) -> None:
+    async def _receive(self, count: int, take: Callable[[list[Response]], None]) -> None:
         while count > 0:
             with trio.fail_after(TIMEOUT):
                 data = await self._stream.receive_some(CHUNK)
             if not data:
                 raise VtyError("the daemon closed the connection")
-            answers = self._decoder.feed(bytes(data))
-            count -= len(answers)
-            take(answers)
-            if count > MANY:
+            responses = self._decoder.feed(bytes(data))
+            count -= len(responses)
+            take(responses)
+            if count > BULK_READ_THRESHOLD:
                 await trio.sleep(READ_INTERVAL)
 
 

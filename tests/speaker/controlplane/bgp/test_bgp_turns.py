@@ -11,7 +11,14 @@ from hypothesis import strategies as st
 
 from crier.kube.model.bfdprofile import BfdProfile
 from crier.kube.model.bgppeer import BgpPeer
-from speaker.controlplane.bgp.turns import FAILED, RECHECK, TURN_TIMEOUT, Turns, format_annotation, parse
+from speaker.controlplane.bgp.turns import (
+    FAILED,
+    RECHECK_INTERVAL,
+    TURN_TIMEOUT,
+    Turns,
+    format_annotation,
+    parse,
+)
 
 TOR = BgpPeer(name="tor", my_asn=64500, peer_asn=65000, address=ip_address("192.0.2.1"), connect_time=1)
 SPINE = replace(TOR, name="spine", address=ip_address("192.0.2.2"))
@@ -50,7 +57,7 @@ class Cluster:
     def run(self, seconds: float) -> None:
         until = self.now + seconds
         while self.now < until:
-            self.now += RECHECK
+            self.now += RECHECK_INTERVAL
             annotations = {node.name: parse(format_annotation(node.turns.states)) for node in self.nodes}
             for node in self.nodes:
                 if not node.hangs:
@@ -100,7 +107,7 @@ def test_one_session_after_the_other_is_renewed(delays: list[float]) -> None:
 def test_what_the_router_does_not_notice_waits_for_nobody() -> None:
     cluster = Cluster()
     cluster.edit(bfd=BfdProfile(name="fast"), password_secret="tor")
-    cluster.run(RECHECK)
+    cluster.run(RECHECK_INTERVAL)
     assert len(cluster.have(password_secret="tor")) == 4
 
 
@@ -112,7 +119,7 @@ def test_a_setting_that_the_router_refuses_costs_one_session() -> None:
     assert cluster.have(peer_asn=65001) == ["node-0"]
     assert cluster.nodes[2].turns.held == {"tor": "the session of node-0 did not come up with the new ones"}
     cluster.edit(connect_time=7)  # a change in place is not held up
-    cluster.run(RECHECK)
+    cluster.run(RECHECK_INTERVAL)
     assert cluster.most_down == 1
     # The router gets the new AS number, and ends the old sessions.
     cluster.accepts = lambda peer: peer.peer_asn == 65001 or peer.name == "spine"

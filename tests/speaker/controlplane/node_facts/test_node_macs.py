@@ -6,7 +6,7 @@ import trio
 from crier.diagnosis.conflicts import explain_other_host
 from crier.kube.model.node import Node
 from lab.host import netns, run_directory
-from speaker.controlplane.node_facts.node_macs import ASK_INTERVAL, MAX_ASKED, NodeMacs
+from speaker.controlplane.node_facts.node_macs import LOOKUP_INTERVAL, MAX_LOOKUPS, NodeMacs
 from tests.tools.waiting import wait_until
 
 MAC, PRINTER = "02:00:00:00:00:14", "02:00:00:00:00:3c"
@@ -45,9 +45,9 @@ def test_a_node_is_recognized_on_any_of_its_networks(speaker, internal_ip):
 
 async def test_forged_addresses_cause_few_queries():
     macs = NodeMacs()
-    assert sum(macs.note(f"02:00:00:00:01:{each:02x}", 0.0) for each in range(100)) == MAX_ASKED
+    assert sum(macs.note(f"02:00:00:00:01:{each:02x}", 0.0) for each in range(100)) == MAX_LOOKUPS
     await macs.identify([], [])
-    assert (macs.note(MAC, 1.0), macs.note(MAC, ASK_INTERVAL)) == (False, True)
+    assert (macs.note(MAC, 1.0), macs.note(MAC, LOOKUP_INTERVAL)) == (False, True)
 
 
 def test_the_finding_names_the_node_and_strict_arp():

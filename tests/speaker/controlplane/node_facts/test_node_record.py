@@ -11,7 +11,7 @@ from crier.kube.model.node import Node
 from crier.kube.model.node_addresses import NodeAddress, find_confirmed_addresses
 from crier.kube.model.node_facts import NodeFacts, combine, record_document
 from crier.kube.model.states import ConfigurationState
-from speaker.controlplane.node_facts.writer import FORMER_TIME, find_confirmed, find_former
+from speaker.controlplane.node_facts.writer import FORMER_ADDRESS_LIFETIME, find_confirmed, find_former
 from speaker.ipc.messages import VipStatus
 
 VIP, OTHER = ip_address("192.0.2.200"), ip_address("192.0.2.201")
@@ -31,9 +31,9 @@ def test_a_lost_address_stays_in_the_record_for_ten_minutes() -> None:
     lost = find_former(before, (OTHER,), NOW)
     assert lost == {VIP: NOW}
     later = NodeFacts(node="a", node_addresses=f"{OTHER}=eth1", former=lost)
-    assert find_former(later, (OTHER,), NOW + FORMER_TIME - 1) == lost
+    assert find_former(later, (OTHER,), NOW + FORMER_ADDRESS_LIFETIME - 1) == lost
     assert find_former(later, (OTHER, VIP), NOW + 1) == {}, "keepalived has brought it back"
-    assert find_former(later, (OTHER,), NOW + FORMER_TIME) == {}
+    assert find_former(later, (OTHER,), NOW + FORMER_ADDRESS_LIFETIME) == {}
 
 
 def test_the_record_is_read_back_from_its_lease() -> None:

@@ -69,7 +69,7 @@ async def test_the_answers_of_kube_proxy(
     monkeypatch.setattr(kube_proxy, "TIMEOUT", 5.0 if answer else 0.2)
 
     async def use(port: int) -> None:
-        assert await kube_proxy.ask("127.0.0.1", port, "/healthz") == reply
+        assert await kube_proxy.http_get("127.0.0.1", port, "/healthz") == reply
 
     await serve(answer, use)
 
@@ -81,7 +81,7 @@ async def test_a_kube_proxy_is_broken_after_several_questions(monkeypatch: pytes
     async def ask(_host: str, _port: int, path: str) -> Reply:
         return replies.pop(0) if path == "/healthz" else Reply("absent")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", ask)
     recorded: list[Event] = []
     watch = KubeProxyWatch("n1", recorded.append)
     found = []
@@ -97,7 +97,7 @@ async def test_a_cluster_without_kube_proxy_has_no_problem(monkeypatch: pytest.M
     async def ask(*_: object) -> Reply:
         return Reply("absent")
 
-    monkeypatch.setattr(kube_proxy, "ask", ask)
+    monkeypatch.setattr(kube_proxy, "http_get", ask)
     recorded: list[Event] = []
     watch = KubeProxyWatch("n1", recorded.append)
     for _ in range(2 * kube_proxy.MAX_FAILURES):

@@ -120,7 +120,7 @@ def test_a_secret_is_referred_to_if_frr_k8s_can_read_it() -> None:
 @pytest.mark.parametrize(
     ("decode", "fields"),
     [
-        (document.Existing.decode, {"spec": yaml.safe_load(EVERY_FIELD)}),
+        (document.StoredConfiguration.decode, {"spec": yaml.safe_load(EVERY_FIELD)}),
         (
             document.SessionState.decode,
             {"status": {"peer": "10.9.0.1", "vrf": "red", "bgpStatus": "Established", "bfdStatus": "Up"}},

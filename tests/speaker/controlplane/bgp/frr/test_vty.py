@@ -16,19 +16,19 @@ from hypothesis import strategies as st
 
 from speaker.controlplane.bgp.frr import state
 from speaker.controlplane.bgp.frr.state import BadState, NeighborState
-from speaker.controlplane.bgp.frr.vty import MAX_COMMAND, TIMEOUT, Answer, Decoder, Vty, VtyError, encode
+from speaker.controlplane.bgp.frr.vty import MAX_COMMAND, TIMEOUT, Decoder, Response, Vty, VtyError, encode
 
 texts = st.text(st.characters(min_codepoint=1, max_codepoint=0x2FF), max_size=40)
 
 
 @given(st.lists(st.tuples(texts, st.integers(0, 255))), st.lists(st.integers(1, 9)))
-def test_answers_can_be_split_anywhere(answers: list[tuple[str, int]], cuts: list[int]) -> None:
-    data = b"".join(text.encode() + b"\0\0\0" + bytes((status,)) for text, status in answers)
-    decoder, found = Decoder(), list[Answer]()
+def test_answers_can_be_split_anywhere(responses: list[tuple[str, int]], cuts: list[int]) -> None:
+    data = b"".join(text.encode() + b"\0\0\0" + bytes((status,)) for text, status in responses)
+    decoder, found = Decoder(), list[Response]()
     for cut in [*cuts, len(data)]:
         found += decoder.feed(data[:cut])
         data = data[cut:]
-    assert found == [Answer(text, status) for text, status in answers]
+    assert found == [Response(text, status) for text, status in responses]
 
 
 @given(st.lists(st.binary(max_size=20)))
@@ -36,7 +36,7 @@ def test_any_octets_are_answers_or_raise_vty_error(pieces: list[bytes]) -> None:
     decoder = Decoder(limit=64)
     with suppress(VtyError):
         for piece in pieces:
-            assert all(0 <= answer.status <= 255 for answer in decoder.feed(piece))
+            assert all(0 <= response.status <= 255 for response in decoder.feed(piece))
 
 
 def test_an_answer_that_is_too_long() -> None:
@@ -53,8 +53,8 @@ def test_invalid_commands(command: str) -> None:
 
 
 def test_why() -> None:
-    assert Answer("% [BGP] Unknown command:\n  x\n\n", 2).why == "[BGP] Unknown command: x"
-    assert Answer("", 13).why == "status 13"
+    assert Response("% [BGP] Unknown command:\n  x\n\n", 2).why == "[BGP] Unknown command: x"
+    assert Response("", 13).why == "status 13"
 
 
 Serve = Callable[[trio.SocketStream], Awaitable[None]]
@@ -93,12 +93,12 @@ async def test_many_commands_and_their_answers(tmp_path: Path) -> None:
     async with Daemon(tmp_path, obliging) as path:
         vty = await Vty.open(path)
         commands = [f"{'no ' if number % 3 == 0 else ''}network {number}" for number in range(2000)]
-        answers = await vty.ask_many(commands)
-        assert [answer.text for answer in answers] == commands
-        assert [answer.ok for answer in answers] == [not text.startswith("no") for text in commands]
+        responses = await vty.execute_many(commands)
+        assert [response.text for response in responses] == commands
+        assert [response.ok for response in responses] == [not text.startswith("no") for text in commands]
         with pytest.raises(ValueError, match="one line"):
-            await vty.ask("show\nversion")
-        assert (await vty.ask("show version")).text == "show version"
+            await vty.execute("show\nversion")
+        assert (await vty.execute("show version")).text == "show version"
         await vty.aclose()
 
 
@@ -114,7 +114,7 @@ async def test_mgmtd_gets_one_command_after_the_other(tmp_path: Path) -> None:
         vty = await Vty.open(path)
         commands = ["end", "configure terminal", "ip prefix-list ours permit 10.20.0.0/16"]
         with trio.fail_after(TIMEOUT / 2):
-            assert [answer.text for answer in await vty.ask_many(commands)] == commands
+            assert [response.text for response in await vty.execute_many(commands)] == commands
         await vty.aclose()
 
 
@@ -159,10 +159,10 @@ async def test_a_silent_daemon(autojump_clock: trio.testing.MockClock) -> None:
     vty = Vty(ours, "bgpd")
     started = trio.current_time()
     with pytest.raises(VtyError, match="bgpd: silent for 30 s"):
-        await vty.ask_many(["x" * 1000] * 1000)
+        await vty.execute_many(["x" * 1000] * 1000)
     assert trio.current_time() - started == TIMEOUT
     with pytest.raises(VtyError, match="broke before"):
-        await vty.ask("x")
+        await vty.execute("x")
 
 
 async def test_no_daemon(tmp_path: Path) -> None:
